@@ -38,7 +38,7 @@ def duration_flag(name: str, about: str, default_s: float = 0) -> Flag:
 
 
 def _format(value: str) -> str:
-    # An unknown format must fail before the request, or a new secret would be lost.
+    # Reject an unknown format before the request. Afterwards, a newly created secret would be lost.
     if value.lower() not in ("pretty", "json"):
         raise ValueError("the formats are pretty and json")
     return value.lower()
@@ -90,7 +90,7 @@ def _only_default(reason: str) -> Callable[[str], str]:
     return convert
 
 
-# Refused here, because not every endpoint of an agent would refuse it.
+# A partition is refused here, because not every endpoint of the agent would refuse it.
 PARTITION_FLAG = Flag(
     "partition",
     'Only "default": partitions are not supported.',
@@ -169,7 +169,7 @@ class CommandSpec(NamedTuple):
         return (*self.flags, *_HTTP_FLAGS[self.http])
 
     def help(self) -> str:
-        import inspect  # late: it would take a seventh of the time of `registry kv get`
+        import inspect  # imported here: it would be a seventh of the time of `registry kv get`
 
         about = inspect.cleandoc(self.run.__doc__ or "").replace("\n$ ", "\n  ")
         groups = [("Command Options", self.flags)] if self.flags else []
@@ -203,7 +203,7 @@ class Invocation:
 
     def __init__(self, command: CommandSpec, flags: ParsedFlags, arguments: list[str]) -> None:
         self.command, self.flags, self.arguments = command, flags, arguments
-        #: Whether the next answer that ACLs have filtered causes a warning. One is enough.
+        #: Whether to warn if ACLs filter an answer. It turns False after the first warning.
         self.warns_of_filter = True
 
     def __getitem__(self, flag: str) -> Any:
@@ -217,7 +217,7 @@ class Invocation:
     @cached_property
     def client(self) -> Client:
         """The client for the agent. Raises `CommandError` if an address or a file is invalid."""
-        from registry.client import Client, Settings  # late: `registry agent` needs no client
+        from registry.client import Client, Settings  # `registry agent` skips this import
 
         # The fields of `Settings` are named like the flags, except for the address.
         flags = _HTTP_FLAGS[self.command.http]

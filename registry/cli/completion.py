@@ -54,7 +54,7 @@ def _candidates(words: list[str], last: str) -> Iterable[str]:
 def _plugin_commands() -> Iterable[str]:
     from registry.cli.commands.plugins import cli_commands
 
-    # The shell shows the error output of this program in the line that the user types.
+    # Silence errors, which the shell would print into the line that the user is typing.
     with redirect_stderr(io.StringIO()):
         return cli_commands()
 

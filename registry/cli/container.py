@@ -122,7 +122,7 @@ def command_line(words: Sequence[str], environment: Mapping[str, str]) -> list[s
         )
         return [PROGRAM, "agent", *directories, *addresses, *words[1:]]
     if words[0] in _FIRST_WORDS or shutil.which(words[0]) is None:
-        return [PROGRAM, *words]  # it reports commands that do not exist
+        return [PROGRAM, *words]  # the program itself reports an unknown command
     return list(words)
 
 
@@ -274,7 +274,7 @@ def main(words: Sequence[str] | None = None) -> int:
         print(f"==> CONSUL_LOCAL_CONFIG cannot be used: {error}", file=sys.stderr)
         return 1
     if account is not None:
-        with suppress(OSError):  # the agent reports it
+        with suppress(OSError):  # the agent reports a directory that it cannot use
             data_dir.mkdir(parents=True)
         for directory in {data_dir, config_dir, *data_dirs(command)}:
             change_owner(directory, account)

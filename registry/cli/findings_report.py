@@ -51,7 +51,7 @@ def _view(place: str, key: str, reason: str) -> dict[str, str | int]:
 
 
 def print_report(findings: Sequence[Finding]) -> None:
-    """Print nothing into a pipe if the result says it all: scripts compare it with one line."""
+    """Print the report. A pipe gets none if all works, since scripts expect a single line."""
     counts = Counter(each.verdict for each in findings)
     if not sys.stdout.isatty() and set(counts) in (set(), {Verdict.WORKS}, {Verdict.FAILS}):
         return
@@ -87,4 +87,4 @@ def _by_line(findings: Sequence[Finding]) -> list[str]:
 def _text(finding: Finding) -> str:
     if finding.verdict is Verdict.NO_EFFECT:
         return f"{finding.subject}: {finding.reason}"
-    return finding.reason  # it names its subject
+    return finding.reason  # the reason already names its subject

@@ -170,7 +170,7 @@ class Holder(ABC):
         return int(found.json()[0]["ModifyIndex"])
 
     def _failure(self, text: str) -> RegistryError:
-        """The error for a key that the session does not hold. If that has ended, a new one may."""
+        """Return the error for a key that the session does not hold; `SessionEnded` if it ended."""
         is_alive = self._client.get(f"/v1/session/info/{self._session_id}").json()
         return Rejected(text) if is_alive else SessionEnded()
 
@@ -218,8 +218,8 @@ class LockHolder(Holder):
             if not owner:
                 if self._write(self.key, {"acquire": self._session_id, "flags": LOCK_FLAGS}):
                     return True
-                # Another client was faster, or the lock delay is running. Only the first has an
-                # owner to wait for.
+                # Either another client was faster, or the lock delay is running. During a lock
+                # delay, there is no holder to wait for.
                 entry, index = self._entry()
                 if not entry.get("Session"):
                     time.sleep(min(DELAY_SECONDS, deadline.left()))
@@ -277,7 +277,7 @@ class SemaphoreHolder(Holder):
                 if self._write_holders(entry, [*holders, self._session_id]):
                     return True
                 index = 0  # another client was faster: read again
-            elif not alive.issuperset(holders):  # the end of a lock delay wakes no read
+            elif not alive.issuperset(holders):  # poll, since the end of a lock delay wakes no read
                 time.sleep(min(DELAY_SECONDS, deadline.left()))
                 index = 0
             if not deadline.left():
@@ -297,7 +297,8 @@ class SemaphoreHolder(Holder):
         return False
 
     def fencing_number(self) -> int:
-        # Other holders also write the list, so only our own key has an index that is ours alone.
+        # Take the number from our own key. Other holders write the list too, so its index is not
+        # unique.
         self._take(self._contender, b"held")
         return self._index_of_held(self._contender)
 

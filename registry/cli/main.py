@@ -31,8 +31,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit status: 127 if the command does not exist."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
-        # The process is ours. Do not search its modules for garbage while they load, or at exit.
-        gc.set_threshold(max(50_000, gc.get_threshold()[0]))  # an agent has set a higher one
+        # We own the process, so start and exit faster by collecting garbage less often.
+        gc.set_threshold(max(50_000, gc.get_threshold()[0]))  # an agent's is higher already
         atexit.register(gc.freeze)
     if "COMP_LINE" in os.environ:
         from registry.cli.completion import complete
@@ -41,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     write_utf8()
     try:
         status = _dispatch(words)
-        if words[:1] != ["agent"]:  # a lost log line is no failure of an agent
+        if words[:1] != ["agent"]:  # an agent must not fail because a log line is lost
             sys.stdout.flush()  # flush here, where a closed pipe is handled
         return status
     except (CommandError, RegistryError) as error:
@@ -104,7 +104,7 @@ def _report_early_flags(words: list[str]) -> int:
         return _show_help([word for word in rest if word not in HELP_FLAGS])
     # A flag may have its value in the next word.
     names = (longest_name(rest[at:], {*COMMANDS, *GROUPS}) for at in range(len(rest)))
-    flag = words[0].partition("=")[0]  # its value may be a token
+    flag = words[0].partition("=")[0]  # drop the value, which may be a token
     if name := next(filter(None, names), ""):
         warn(f"Flags belong after the command; did you mean {PROGRAM} {name} {flag}?")
         return 1
@@ -147,7 +147,7 @@ def _wants_help(words: Sequence[str]) -> bool:
 
 
 def _run_from_plugin(words: list[str]) -> int:
-    """Run a command of a plugin. Plugins load slowly, so only if no built-in command matches."""
+    """Run a plugin's command. This is tried last, because plugins load slowly."""
     from registry.cli.commands.plugins import cli_commands, run_command
 
     commands = cli_commands()

@@ -46,10 +46,10 @@ def say_now(text: str) -> None:
 
 def print_json(value: object) -> None:
     """Print the result of a command for -format=json: one indented document."""
-    import json  # late: not every command needs it
+    import json  # imported here: not every command needs it
 
     text = json.dumps(value, indent=4, ensure_ascii=False)
-    # JSON allows these control characters, but their escapes on a terminal would not be JSON.
+    # Escape these control characters as JSON. Our escaping for terminals would make invalid JSON.
     print(re.sub(r"[\x7f-\x9f]", lambda found: f"\\u{ord(found[0]):04x}", text))
 
 
@@ -80,7 +80,7 @@ def say_bytes(data: bytes) -> None:
     if sys.stdout.isatty():
         data = _harmless(data.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
     sys.stdout.buffer.write(data)
-    # Unbuffered output may have taken only a part. The next write then raises the error.
+    # An unbuffered write may silently be partial. This second write then raises the error.
     sys.stdout.buffer.write(b"\n")
     sys.stdout.buffer.flush()
 

@@ -24,7 +24,7 @@ def handled_by(
 
 
 def signals_named(*names: str) -> list[signal.Signals]:
-    """Those of the signals that this platform has: Windows has few."""
+    """Return the named signals that this platform has. Windows has few."""
     return [number for name in names if (number := getattr(signal, f"SIG{name}", None))]
 
 

@@ -1,4 +1,4 @@
-"""`acl auth-method`."""
+"""The commands `acl auth-method …`, which manage the ways to log in."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`acl binding-rule`."""
+"""The commands `acl binding-rule …`, which say what permissions a login gets."""
 
 from __future__ import annotations
 

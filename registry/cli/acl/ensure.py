@@ -28,13 +28,13 @@ from registry.values.uuids import strict_uuid_error
 
 T = TypeVar("T")
 
-#: Servers that are starting have no port to wait on, so the command asks again after this pause.
+#: The pause before the next attempt. Starting servers have no open port for a blocking read.
 _PAUSE_S = 0.25
 _WATCH_PAUSE_S = 2.0
 #: How long a watch waits for a change of the tokens before it reads its files again.
 _REREAD_S = 10
 _ANSWER_S = 30.0
-#: With another value, the command would no longer recognize the tokens that it has created.
+#: Never change this: the command would no longer recognize the tokens that it has created.
 _ACCESSOR_NAMESPACE = uuid.UUID("6d1c0b0e-52f4-4c7b-9a35-e8b7f3a94d21")
 
 
@@ -77,11 +77,11 @@ def ensure(call: Invocation) -> None:
 
 
 def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
-    """Retries each failure: after a restore, the management token may be missing for a moment."""
+    """Keep the tokens in place. Retry all failures: a restore may briefly remove our own token."""
     index, reported = 0, ""
     while True:
         try:
-            client = Client(client.settings)  # reads the file of its own token again
+            client = Client(client.settings)  # a new client reads the token file again
             waiting = {"index": index, "wait": f"{_REREAD_S}s"}
             answer = client.get("/v1/acl/tokens", waiting, timeout=_REREAD_S + _ANSWER_S)
             _ensure_all(client, declared, _by_secret(answer.json()))
@@ -90,13 +90,13 @@ def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
             index, outcome = 0, f"Trying again: {error}"
         if outcome != reported:
             say_now(reported := outcome)
-        time.sleep(_WATCH_PAUSE_S)  # each login changes the list
+        time.sleep(_WATCH_PAUSE_S)  # do not rerun for each login, which changes the list
 
 
 def _ensure_all(
     client: Client, declared: Sequence[_Declared], existing: Mapping[str, Fields]
 ) -> None:
-    """Raises `CommandError` before any change if a secret cannot be used."""
+    """Create or replace the tokens. An unusable secret raises `CommandError` before any write."""
     wanted = _read_secrets(declared)
     outdated = _outdated_tokens(wanted, existing)
     if own := outdated.get(token_of(client.settings)):

@@ -46,7 +46,7 @@ def login(call: Invocation) -> None:
     elif call["bearer-token-file"]:
         raise CommandError("Cannot use '-bearer-token-file' with '-type=oidc'")
     else:
-        from registry.cli.acl.oidc import oidc_token  # late: it loads an HTTP server
+        from registry.cli.acl.oidc import oidc_token  # imported here: it loads an HTTP server
 
         token = oidc_token(call)
     sink = call["token-sink-file"]

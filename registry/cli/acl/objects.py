@@ -41,7 +41,7 @@ class AclObjectKind:
         if len(prefix) == UUID_LENGTH:
             return prefix
         ids: list[str] = [each[self.id_field] for each in call.client.get(self.list_path).json()]
-        # An empty prefix is an unset variable of a script. It must not select the only object.
+        # An empty prefix, probably a script's unset variable, must not select the only object.
         found = [each for each in ids if prefix and each.startswith(prefix)]
         if not found:
             raise NotFound(f"No such {self.noun} ID with prefix: {prefix}")
@@ -84,7 +84,8 @@ class AclObjectKind:
         raise CommandError(f'{self.noun.capitalize()} not found with {label} "{key}"')
 
     def create(self, call: Invocation, fields: Fields) -> Fields:
-        # Flags after an argument are not parsed. Without one of them, a token might never expire.
+        # Refuse arguments, because flags after them are not parsed. A token might silently lose its
+        # expiry.
         call.validate_argument_count(0)
         with fails_as(f"Failed to create new {self.noun}"):
             return dict(call.client.put(self.path(), json_body=fields).json())

@@ -22,7 +22,7 @@ from registry.values.quote import quote
 
 FAILED: Final = "Error logging in"
 CALLBACK_PATH: Final = "/oidc/callback"
-#: The servers accept a login for so long.
+#: How long the servers accept the completion of a login.
 WAIT_S: Final = 600.0
 
 
@@ -51,7 +51,7 @@ def _auth_url(call: Invocation, body: dict[str, Any]) -> str:
     try:
         started = call.client.request("POST", "/v1/acl/oidc/auth-url", json_body=body)
     except ApiError as error:
-        if error.status == 403 and "ACL not found" in error.text:  # it is not about a token
+        if error.status == 403 and "ACL not found" in error.text:  # here, the method is not found
             raise CommandError(
                 f"{FAILED}: there is no auth method {quote(call['method'])}"
             ) from None
@@ -71,7 +71,7 @@ def _show(url: str) -> None:
 
 
 class _Listener(ThreadingTCPServer):
-    """Has a thread for each connection, because browsers open some that they never use."""
+    """Receives the redirect. Uses threads, since browsers open connections they never use."""
 
     allow_reuse_address = daemon_threads = True
 
@@ -105,7 +105,8 @@ class _Callback(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         query = _query(self.path)
-        # Each web page can send requests to this port. They must not end the login.
+        # Any web page can send requests to this port. A request without our state must not end the
+        # login.
         if not secrets.compare_digest(query.get("state", "").encode(), self.server.state.encode()):
             self._respond(400, "This request does not belong to the running login.")
             return
@@ -123,7 +124,7 @@ class _Callback(BaseHTTPRequestHandler):
         self.wfile.write(text.encode())
 
     def log_message(self, format: str, *args: object) -> None:
-        """Log nothing: the request has the code."""
+        """Log nothing, because the request contains the authorization code."""
 
 
 @contextmanager

@@ -135,7 +135,7 @@ def _given(call: Invocation) -> Fields:
 def _warn_of_ignored_blocks(rules: str) -> None:
     from registry.acl.rules import IGNORED_BLOCKS, read_document
 
-    with suppress(InvalidRules):  # the server reports it
+    with suppress(InvalidRules):  # the server reports invalid rules
         for word in read_document(rules):
             if word.lower().removesuffix("_prefix") in IGNORED_BLOCKS:
                 warn(f'Warning! Rules in "{word}" blocks have no effect in this registry.')

@@ -1,4 +1,4 @@
-"""`acl role`."""
+"""The commands `acl role …`, which manage named sets of policies."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ def template_flags(prefix: str = "", verb: str = "use") -> tuple[Flag, Flag]:
 
 
 def given_templates(call: Invocation, name_flag: str, file_flag: str) -> list[Fields]:
-    """The templated policies of two flags. -var belongs to the first one."""
+    """Read templated policies by name and from files. -var applies to `name_flag`."""
     found = _read_file(call[file_flag]) if call[file_flag] else []
     if call[name_flag]:
         variables = dict(map(_variable, call["var"]))
@@ -52,7 +52,7 @@ def _variable(text: str) -> tuple[str, str]:
 
 def _read_file(path: str) -> list[Fields]:
     """The blocks `TemplatedPolicy "builtin/service" { Name = "web" }` of a file."""
-    from registry.acl.rules import named_blocks  # late: few commands need the parser
+    from registry.acl.rules import named_blocks  # imported here: few commands need the parser
     from registry.values.hcl import HclReader
 
     text = read_text(f"@{path}", "Error loading templated policies:")

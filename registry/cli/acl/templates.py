@@ -1,4 +1,4 @@
-"""`acl templated-policy`."""
+"""The commands `acl templated-policy …`, which show the built-in templates."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def bootstrap(call: Invocation) -> None:
     body = {}
     for path in call.arguments:
         secret = read_text(path if path == "-" else f"@{path}", "Error reading the secret:").strip()
-        if not secret:  # a random secret would lock the script out, for good
+        if not secret:  # the servers would pick a random secret, and lock the script out
             raise CommandError(f"Error reading the secret: {path} is empty")
         body["BootstrapSecret"] = secret
     with fails_as("Failed ACL bootstrapping"):

@@ -29,7 +29,7 @@ _FAILED = "Error reading the configuration"
 
 #: How long `render` waits for the agent or a release if it writes its files only once.
 _ONCE_WAIT_S = 60
-#: How long an agent that does not answer delays the end of the program.
+#: The longest time that an unresponsive agent can delay the exit.
 _LEAVE_S = 5
 
 
@@ -136,7 +136,8 @@ def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
     parts = [{**instance.selection, **each} for each in target.parts]
     last_good = None
     if call["cache"] != "off" and not target.prints:
-        # A new container has another instance id, and may reach its agent at another address.
+        # The cache's key omits the instance id and the agent's address, which a new container may
+        # change.
         identity = [call["datacenter"], instance.app, instance.profiles, target.parts]
         last_good = LastGood(call["cache-dir"], identity, call["cache"] == "secrets", _say)
     source = Source(call.client, instance.app, parts)
@@ -189,7 +190,7 @@ def _drain(instance: Instance, drain_s: float) -> None:
 
 
 def _exit_on_sigterm(status: int) -> AbstractContextManager[None]:
-    """By default, SIGTERM would skip the cleanup, and a container's first process ignores it."""
+    """Exit cleanly on SIGTERM. By default it skips the cleanup, and PID 1 ignores it."""
     return handled_by(lambda *_: sys.exit(status), signal.SIGTERM)
 
 

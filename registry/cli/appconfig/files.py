@@ -1,4 +1,4 @@
-"""Replaces the files of a program, and shows new files to a check before that."""
+"""Replaces the files of a program, and lets a check command test the new files first."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Files = Mapping[Path, bytes]
 
 
 def changed_files(files: Files, mode: int) -> Files:
-    """Return those that are not on disk with this content and mode."""
+    """Return the files that are not yet on disk with this content and mode."""
 
     def is_current(path: Path) -> bool:
         try:
@@ -49,14 +49,14 @@ def replace_files(files: Files, mode: int) -> None:
 
 @contextmanager
 def preview(files: Files) -> Iterator[Path]:
-    """Yield a private directory that looks as the common directory of the files will.
+    """Yield a private directory that looks like the files' directory after the change.
 
     All else in it is a link to the original, so that a file can include its neighbours.
     """
     root = Path(os.path.commonpath([path.parent for path in files]))
     folders = {each for path in files for each in path.parents if each.is_relative_to(root)}
     neighbours = {each for folder in folders for each in folder.iterdir()} - folders - set(files)
-    # Not in /tmp: the host has chosen where secrets may be written.
+    # Stay beside the real files: they may contain secrets, which must not go to /tmp.
     with tempfile.TemporaryDirectory(prefix=".new-", dir=next(iter(files)).parent) as name:
         for path, body in files.items():
             copy = name / path.relative_to(root)

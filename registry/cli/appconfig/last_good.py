@@ -1,4 +1,4 @@
-"""The last good result, in a file that only its user can read."""
+"""Saves the last good configuration in a private file, for a start during an outage."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from registry.cli.appconfig.source import Result
 
 
 class LastGood:
-    """The file for `identity`, which is all that selects a result. It only says its failures."""
+    """The cache file for one `identity`: all settings that select a configuration.
+
+    Failures are printed, not raised.
+    """
 
     def __init__(
         self, directory: str, identity: object, keeps_secrets: bool, say: Callable[[str], None]
@@ -38,11 +41,11 @@ class LastGood:
         return None
 
     def save(self, result: Result) -> None:
-        if result.is_canary:  # it may be rolled back while we are down
+        if result.is_canary:  # never cache a canary: it may be rolled back while we are down
             return
         if result.has_secrets and not self._keeps_secrets:
             self._say("the configuration has secrets, so only -cache=secrets would keep a copy")
-            self.delete()  # an older result is not the last good one
+            self.delete()  # the older cached result is now outdated
             return
         with self._path("save") as path:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

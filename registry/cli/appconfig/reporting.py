@@ -14,9 +14,9 @@ from registry.client import Client, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
 
-#: A restore, or the removal of the node, drops a report without notice. So it is repeated.
+#: How often a report is repeated, since a restore or the removal of the node silently drops it.
 REPEAT_S = 60.0
-#: Starts the notes of the check, which tell a registration from that of a successor.
+#: The start of the check's notes, which tell our registration from a successor's with the same id.
 NOTES_PREFIX = "Registration "
 
 
@@ -53,7 +53,10 @@ class Instance:
         return {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
 
     def register(self) -> None:
-        """If the agent is away, or loses the instance, the next report registers it."""
+        """Register the instance.
+
+        If the agent is down or loses it, the next report does so again.
+        """
         self._is_wanted = self.service is not None
         try:
             self._keep_registered()
@@ -105,7 +108,7 @@ class Instance:
 
 
 class Reporter:
-    """Sends the newest report, in the thread that calls `run`. Any thread may change it."""
+    """Sends the newest report from the thread that calls `run`. Any thread may set the report."""
 
     def __init__(self, send: Callable[[Report], None], say: Callable[[str], None]) -> None:
         self._send, self._say = send, say
@@ -114,17 +117,17 @@ class Reporter:
         self._is_due = self._is_closed = False
 
     def runs(self, change: Changed) -> None:
-        """The program has this release now. The rejection of a newer one stays."""
+        """Report that the program runs this release. A rejection of a newer release stays."""
         with self._changed:
             self._set(self._report._replace(release=change.release, digest=change.digest))
 
     def rejects(self, error: str, release: int) -> None:
-        """The newest configuration cannot be used, so the program keeps its release."""
+        """Report that the newest configuration is unusable, and the program keeps its release."""
         with self._changed:
             self._set(self._report._replace(error=error, rejected=release))
 
     def accepts(self) -> None:
-        """The newest configuration is good. `runs` follows, and reports it."""
+        """Note that the newest configuration is good. The following call of `runs` reports it."""
         with self._changed:
             self._report = self._report._replace(error="", rejected=0)
 
@@ -133,7 +136,7 @@ class Reporter:
         self._changed.notify()
 
     def send_now(self) -> None:
-        """Send it once, in place of `run`. Raises `RegistryError`."""
+        """Send the report once, for a caller that does not use `run`."""
         self._send(self._report)
 
     def close(self) -> None:
@@ -142,7 +145,7 @@ class Reporter:
             self._changed.notify()
 
     def run(self) -> None:
-        """Run until `close`. It retries while the agent is away."""
+        """Send reports until `close`, and retry while the agent is unreachable."""
         failures, said, repeat_s = 0, "", None
         while True:
             with self._changed:

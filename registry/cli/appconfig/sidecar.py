@@ -1,4 +1,4 @@
-"""`Sidecar`: gets a first result, and then follows the changes."""
+"""The main loop of the sidecar: applies a first configuration, and then each change."""
 
 from __future__ import annotations
 
@@ -46,10 +46,10 @@ class Sidecar:
         self._failures, self._said = 0, ""
 
     def start(self, patience_s: float, *, survives_rejection: bool) -> Changed:
-        """Apply the agent's result, or else the one on disk. Raises `RegistryError`.
+        """Apply the agent's configuration, or else the cached copy. Raises `RegistryError`.
 
-        Without one on disk, it waits up to `patience_s` for an agent that is away. It waits as long
-        for an application or a file that has not been released yet.
+        Without a cached copy, it waits up to `patience_s` for an unreachable agent. It waits as
+        long for an application or a file that has not been released yet.
         """
         deadline, wait_s = time.monotonic() + patience_s, 0
         while True:
@@ -71,7 +71,7 @@ class Sidecar:
                     self._pause(error)
 
     def follow(self, settle_s: float, on_change: Callable[[Changed], None]) -> None:
-        """Apply each result once it is stable. After any failure, the last one stays."""
+        """Apply each new result once it is stable. After a failure, the previous result stays."""
         while not self.ended.is_set():
             try:
                 wait_s = RETRY.pause_s(self._failures) if self._failures else WAIT_S
@@ -115,10 +115,10 @@ class Sidecar:
         if isinstance(error, Unusable):
             self.reporter.rejects(error.kind, self._source.release)
         elif isinstance(error, ApiError) and error.status in (401, 403) and self._last_good:
-            self._last_good.delete()  # or a later outage would undo the revocation
+            self._last_good.delete()  # or a later outage would serve it despite the denial
 
     def _say_once(self, consequence: str, error: RegistryError) -> None:
-        # The URL in the error differs between attempts.
+        # Compare without the error's text, whose URL differs between attempts.
         cause = "unreachable" if isinstance(error, AgentUnreachable) else str(error)
         if cause != self._said:
             self._said = cause

@@ -10,7 +10,7 @@ from msgspec import Struct
 from registry.client import ApiError, Client, Response, key_path
 from registry.errors import RegistryError
 
-#: The time for a response, after its wait.
+#: The time allowed for a response, in addition to the wait of a blocking read.
 RESPONSE_S: Final = 60
 
 #: How often the parts are read anew because a release came between two of them.
@@ -79,7 +79,7 @@ class Source:
         return self._index > 0
 
     def _read(self, at: int, wait_s: float) -> Response:
-        """Only the first part waits: each release ends its wait, even one that leaves it equal."""
+        """Read one part. Only the first part blocks, since every release ends its wait."""
         waiting = {"index": self._index, "wait": f"{wait_s:g}s"} if wait_s and self._index else {}
         etag, _ = self._known[at]
         response = self._client.get(
@@ -101,7 +101,8 @@ class Source:
         return response
 
     def _result(self, responses: list[Response]) -> Result:
-        # The digest of a whole file is not that of the configuration, which reports name.
+        # Reports name the digest of the merged configuration, so skip the parts that are whole
+        # files.
         merged = [each for at, each in enumerate(responses) if "file" not in self._parts[at]]
         return Result(
             tuple(body for _, body in self._known),

@@ -31,7 +31,7 @@ KEYBOARD = signals_named("INT", "QUIT")
 #: Signals after which the program is not restarted.
 ENDING = signals_named("INT", "QUIT", "TERM")
 
-#: How long a program that a rollout has ended waits for the former release.
+#: If the program fails during a rollout, how long to wait for the release to be rolled back.
 ROLL_BACK_S = 30.0
 
 #: Exit statuses, as in shells.
@@ -107,7 +107,7 @@ class Supervisor:
 
         Raises `OSError` if it cannot be started.
         """
-        # Some are ignored under nohup and in background jobs.
+        # Leave ignored signals ignored, as they are under nohup and in background jobs.
         heeded = [each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN]
         with handled_by(self._signalled, *heeded):
             return self._supervise(first)
@@ -121,7 +121,7 @@ class Supervisor:
             event = self._next_event()
             if event is None:
                 self._say(f"the program did not end within {self._grace_s:g} s and is killed")
-                self._kill_at = time.monotonic() + self._grace_s  # and again if it still runs then
+                self._kill_at = time.monotonic() + self._grace_s  # kill again if it survives
                 program.kill()
             elif isinstance(event, Signalled | Drained):
                 self._take_signal(event, program)
@@ -129,7 +129,7 @@ class Supervisor:
                 self._take(event, program)
             else:
                 status = _status(program.wait())
-                is_done = status == 0 and self._newest is first  # a job that met no change
+                is_done = status == 0 and self._newest is first  # a job that simply finished
                 if self._is_ending or is_done:
                     return status
                 if self._kill_at is None and not self._is_rolled_back(status):
@@ -140,7 +140,7 @@ class Supervisor:
     def _is_rolled_back(self, status: int) -> bool:
         """Reject a release that is being rolled out, and wait for another configuration.
 
-        If the sidecar ended too, the rollout would take that for scaling in, and try the next one.
+        If the sidecar exited too, the rollout would assume a scale-down, and try the next instance.
         """
         if not (self._newest.is_canary and self._on_failure):
             return False

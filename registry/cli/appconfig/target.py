@@ -27,7 +27,8 @@ NEW_FILES: Final = "{}"
 
 _NAMES_SHOWN_MAX: Final = 50
 
-#: The API's escapes of `<`, `>` and `&`. An escaped backslash matches too, so that it begins none.
+#: Matches the API's JSON escapes of `<`, `>` and `&`. It also matches an escaped backslash, so that
+#: its second half is not taken for the start of an escape.
 _HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
 
 
@@ -47,7 +48,7 @@ class Output(NamedTuple):
 
 @dataclass(kw_only=True)
 class Target:
-    """What the host wants of each result. Without `rules`, it wants no variables."""
+    """Where each configuration goes on this host. Without `rules`, it sets no variables."""
 
     outputs: Sequence[Output]
     rules: VariableRules | None
@@ -55,11 +56,11 @@ class Target:
     check: str
     reload: str
     command_timeout_s: float
-    #: Whether our supervisor starts the program, at first and for new variables.
+    #: Whether our supervisor starts the program, and restarts it for new variables.
     starts_program: bool
     say: Callable[[str], None]
-    _files: Files = field(default_factory=dict)  # of the last result that was applied
-    _variables: Mapping[str, str] | None = None  # the same; None before the first
+    _files: Files = field(default_factory=dict)  # from the last applied result
+    _variables: Mapping[str, str] | None = None  # from the last applied result, if any
     _left_out: Mapping[str, list[str]] = field(default_factory=dict)
     _owes_reload: bool = False
 
@@ -73,7 +74,7 @@ class Target:
         return any(each.path is None for each in self.outputs)
 
     def apply(self, result: Result) -> Changed:
-        """Return what is left to do for a supervisor. Raises `Unusable`."""
+        """Install a result, and return the change for the supervisor. Raises `Unusable`."""
         variables = self._choose_variables(result.bodies[-1])
         files = {}
         for output, body in zip(self.outputs, result.bodies, strict=False):
@@ -92,7 +93,7 @@ class Target:
     def _install(self, files: Files, variables: Mapping[str, str]) -> bool:
         """Return whether the files are new to the program."""
         changed = changed_files(files, self.mode)
-        # Another sidecar may have written the same files for its own program.
+        # Also compare with our last files: another sidecar may have written the new files already.
         is_new = bool(changed or (self._files and files != self._files))
         restarts = self.starts_program and variables != self._variables
         if self.check and (is_new or restarts):
@@ -123,7 +124,7 @@ class Target:
         self._owes_reload = False
 
     def _run(self, kind: str, command: str, variables: Mapping[str, str]) -> None:
-        """Its output may quote secrets, so it goes to our standard error, and into no report."""
+        """Run a command. Its output may quote secrets, so it goes to stderr and into no report."""
         stop_at = now() + self.command_timeout_s
         with Program(
             ["/bin/sh", "-c", command],

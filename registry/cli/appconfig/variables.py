@@ -60,9 +60,10 @@ def without_credentials(environment: Mapping[str, str]) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class VariableRules:
-    """Names that match `allowed` stay as they are. With a `prefix`, all others get that.
+    """Decides which variables a release may set, and under which names.
 
-    Only a name that `allowed` has in full replaces an `inherited` variable.
+    A name that matches `allowed` is kept. All other names get the `prefix`, if there is one. An
+    `inherited` variable is replaced only if `allowed` has its full name.
     """
 
     allowed: Sequence[str]
@@ -111,6 +112,6 @@ def _validate_values(variables: Mapping[str, str]) -> None:
         size_bytes = len(f"{name}={value}".encode())
         if "\0" in value or size_bytes >= _VARIABLE_BYTES_MAX:
             raise Unusable(f"the variable {name[:100]} has a zero byte or is too long; use a file")
-        total_bytes += size_bytes + 9  # its end and its pointer
+        total_bytes += size_bytes + 9  # the closing zero byte and a pointer
     if total_bytes > os.sysconf("SC_ARG_MAX") // 2:
         raise Unusable("the variables are too large for an environment; use a file")

@@ -64,7 +64,7 @@ def members(call: Invocation) -> int:
     matching.sort(key=lambda member: (member["Tags"]["segment"], member["Name"]))
     rows = [_columns(member, detailed=call["detailed"]) for member in matching]
     versions = {_version(each) for each in found if STATUS_NAMES[each["Status"]] != "left"}
-    # Otherwise the table is exactly Consul's, which scripts read.
+    # Add the column only for mixed versions. Scripts expect exactly Consul's table.
     if len(versions) > 1 and not call["detailed"]:
         for row, member in zip(rows, matching, strict=True):
             row["Version"] = _version(member)

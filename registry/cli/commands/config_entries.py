@@ -109,7 +109,7 @@ def delete(call: Invocation) -> None:
 
 
 def _entry_to_delete(call: Invocation) -> list[str]:
-    """Return its kind and name."""
+    """Return the kind and the name of the entry to delete."""
     if not call["filename"]:
         return _required_flags(call, "kind", "name")
     if call["kind"] or call["name"]:

@@ -72,7 +72,7 @@ def debug(call: Invocation) -> None:
     if length_s < DURATION_SECONDS_MIN:
         raise _invalid(f"duration must be longer than {DURATION_SECONDS_MIN}s")
     if interval_s < INTERVAL_SECONDS_MIN:
-        # Existing scripts expect this number.
+        # The message names the wrong limit on purpose: existing scripts expect this text.
         raise _invalid(f"interval must be longer than {DURATION_SECONDS_MIN}s")
     length, interval = format_duration(call["duration"]), format_duration(call["interval"])
     if length_s < interval_s:

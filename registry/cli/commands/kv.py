@@ -52,7 +52,8 @@ def _rows(found: Response) -> list[Any]:
 def _get(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
     with fails_as(QUERY_FAILED):
         found = call.client.get(key_path("/v1/kv", key), parameters, accept=(200, 404))
-    if found.status == 404 and "x-consul-index" not in found.headers:  # perhaps from a proxy
+    # Without an index, the 404 is not the agent's answer for a missing key. It may be a proxy's.
+    if found.status == 404 and "x-consul-index" not in found.headers:
         raise CommandError(f"{QUERY_FAILED}: a 404 without an index; is this an agent's address?")
     return found
 
@@ -60,7 +61,7 @@ def _get(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
 def _only_key(call: Invocation, *, needed: bool) -> str:
     """Return the argument, without one leading slash unless -exact is given.
 
-    Raises `CommandError` if that would pass over a `needed` key with that very name.
+    With `needed`, raises `CommandError` if a key exists whose name has that slash.
     """
     call.validate_argument_count(1)
     given = call.arguments[0] if call.arguments else ""
@@ -207,7 +208,7 @@ def decode_base64(data: bytes) -> tuple[bytes, str]:
 def delete(call: Invocation) -> None:
     """Deletes a key, or with -recurse everything that starts with a prefix."""
     key = _only_key(call, needed=not call["recurse"])
-    if not key and not call["all"]:  # what a script sends if "$PREFIX" or "$PREFIX/" is unset
+    if not key and not call["all"]:  # an empty key may be a script's unset "$PREFIX"
         raise CommandError("Error! An empty prefix deletes every key. Add -all if you mean that")
     if call["cas"] and not call["modify-index"]:
         raise CommandError("Must specify -modify-index with -cas!")

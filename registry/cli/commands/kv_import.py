@@ -116,7 +116,7 @@ def _together(batch: list[_Entry], operations: list[bytes]) -> _Write:
 def _alone(entry: _Entry) -> _Write:
     operation = _operation(entry)
     fits_json = len(operation) < _BODY_BYTES_MAX and not _HALF_LETTER.search(entry.key)
-    if fits_json and not entry.key.isprintable():  # an agent refuses it in a path
+    if fits_json and not entry.key.isprintable():  # an agent refuses such a key in a URL
         return _together([entry], [operation])
     parameters = {"flags": entry.flags or None}
     return _Write([entry], key_path("/v1/kv", entry.key), parameters, entry.value)
@@ -133,7 +133,7 @@ class _Import:
         self._in_doubt: Sequence[_Entry] = ()  # sent, but without a clear answer so far
 
     def run(self) -> None:
-        """Raises `CommandError` with the cause, and with what was written."""
+        """Check and write all entries. A `CommandError` says why it failed and what was written."""
         try:
             with ended_by_signals():
                 for batch, operations in _batches(self._entries):
@@ -180,7 +180,7 @@ class _Import:
                 return
             if not answer.json():
                 raise RemoteProtocolError("the agent did not confirm the write")
-        # An agent of Consul ignores `dry-run`, so it has written, too.
+        # Count this as written even in a dry run if the agent is Consul, which ignores `dry-run`.
         self._written, self._in_doubt = self._written + len(keys), ()
         self._last_key = keys[-1]
         self._progress.wrote(keys)

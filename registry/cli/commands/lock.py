@@ -194,11 +194,12 @@ def _run_held(call: Invocation, holder: Holder, lease: Lease, fence: int) -> int
         if reason == "lost":
             with contextlib.suppress(CommandError):
                 _release(call, holder)
-        elif reason != "expired":  # then the servers do not answer
+        elif reason != "expired":  # after an expiry, the servers are unreachable anyway
             _release(call, holder)
     if reason in FAILURES:
         raise CommandError(FAILURES[reason])
-    # Existing scripts do not treat a program that a signal to this command stopped as a failure.
+    # A program that was stopped by a signal to this command does not count as failed, as existing
+    # scripts expect.
     return 2 if reason == "child" and status and call["child-exit-code"] else 0
 
 
@@ -262,7 +263,7 @@ def _monitor(
             over.wait(MONITOR_RETRY_SECONDS)
             continue
         except RegistryError:
-            break  # the key is no longer our kind of lock
+            break  # another client has put something else into the key
         failures = 0
         if not held:
             break

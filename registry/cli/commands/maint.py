@@ -32,7 +32,7 @@ def maint(call: Invocation) -> None:
         raise CommandError("Only one of -enable or -disable may be provided")
     if not enable and call["reason"]:
         raise CommandError("Reason may only be provided with -enable")
-    if "service" in call.flags.given and not service:  # an unset variable of a script
+    if "service" in call.flags.given and not service:  # probably a script's unset variable
         raise CommandError("The value of -service is empty: leave the flag out to mean the node")
     if enable or disable:
         if call.wants_json:

@@ -94,7 +94,7 @@ def new(call: Invocation) -> None:
 
 
 def _validate(name: str, parts: Iterable[str]) -> None:
-    from registry.app.plugins import builtin_names  # late: it imports the agent
+    from registry.app.plugins import builtin_names  # imported here: it loads the agent
 
     if not _NAME.fullmatch(name):
         raise CommandError(

@@ -77,7 +77,7 @@ def _peer_table(servers: Iterable[Any], *, detailed: bool) -> str:
 
 
 def _describe_engine(log: Any) -> None:
-    """Scripts get the same output as on Raft, as long as the engine works."""
+    """Describe the log engine. While it works, scripts get the same output as with Raft."""
     if log["Engine"] != "raft" and (sys.stderr.isatty() or not log["Available"]):
         state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
         if log.get("Name") == "" and log["Problem"]:
@@ -92,7 +92,7 @@ def _describe_engine(log: Any) -> None:
 
 
 def _describe_conditions(log: Any, servers: Iterable[Any]) -> None:
-    """All servers usually have the same warnings, so each is shown once."""
+    """Describe the servers' problems and warnings. A warning that they share is shown once."""
     warnings = list(log.get("Warnings", ()))
     for server in servers:
         if condition := server.get("LogEngine"):
@@ -154,7 +154,8 @@ def migrate(call: Invocation) -> int:
     if not (to := call["to"]):
         raise CommandError("Error migrating: -to is required, for example -to=postgres or -to=raft")
     with fails_as("Error migrating"):
-        # Asked first: after a change of leader, the answer may be that of a repeated request.
+        # Read the engine before the move. After a change of leader, the move's own answer may come
+        # from a repeated request.
         former = call.client.get(LOG_PATH).json()
         if former["Engine"] != to:
             print(
@@ -190,7 +191,8 @@ def take_over(call: Invocation) -> int:
         try:
             call.client.put("/v1/agent/take-over", {"force": call["force"]})
         except ApiError as error:
-            # A waiting server denies even a management token; a stopped one fails to look it up.
+            # Explain which token is needed: a waiting server denies even a management token, and a
+            # stopped server cannot look it up.
             if error.status == 403 or str(NotServing()) in error.text:
                 raise CommandError(
                     "Error taking over: the server does not accept this token. Without a cluster "
@@ -338,7 +340,8 @@ def set_config(call: Invocation) -> int:
     """Changes the given settings and keeps the others."""
     response = _autopilot(call)
     settings = response.json()
-    settings.pop(response.headers.get("x-registry-default"), None)  # so that it stays a default
+    # Do not write back a setting that only has its default value.
+    settings.pop(response.headers.get("x-registry-default"), None)
     settings |= {_SETTINGS[flag]: call[flag] for flag in _SETTINGS if flag in call.flags.given}
     with fails_as("Error setting Autopilot configuration"):
         # Check-and-set: another client may have changed the settings in between.

@@ -119,7 +119,7 @@ def check(call: Invocation) -> int:
     Opens their storage engines in a temporary directory. Exits with status 1 if one of them
     has errors.
     """
-    from registry.app.plugins import load_all  # late: it imports the agent
+    from registry.app.plugins import load_all  # imported here: it loads the agent
 
     plugins = load_all(call.arguments)
     try_out(plugins)
@@ -171,7 +171,8 @@ class _Parser(argparse.ArgumentParser):
         try:
             return self.parse_args(words)
         except CommandError:
-            # A misspelled flag is the cause if a required one is reported as missing.
+            # Look for a misspelled flag first. argparse would only report that a required flag is
+            # missing.
             known = self._option_string_actions
             for word in takewhile(lambda word: word != "--", words):
                 flag = word.partition("=")[0]

@@ -63,7 +63,8 @@ def _find_wan(call: Invocation, names: list[str]) -> list[dict[str, Any]]:
         for entry in area["Coordinates"]
     }
     if any(by_name.get(name) is None for name in wanted):
-        raise CommandError(_NOT_FOUND.format(names[0]))  # the first name, whichever is missing
+        # Names the first node, even if the second is missing.
+        raise CommandError(_NOT_FOUND.format(names[0]))
     return [by_name[name] for name in wanted]
 
 
@@ -77,7 +78,8 @@ def _split(name: str) -> tuple[str, str]:
 
 def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
     """The round-trip time in seconds between two coordinates of the API."""
-    from registry.values.coordinates import Coordinate  # late: only this command needs msgspec
+    # Imported here, because few commands need msgspec.
+    from registry.values.coordinates import Coordinate
 
     one, other = (
         Coordinate(tuple(each["Vec"]), adjustment=each["Adjustment"], height=each["Height"])

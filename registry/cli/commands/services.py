@@ -80,7 +80,7 @@ def deregister(call: Invocation) -> None:
 
 
 def _may_exist(call: Invocation, service_id: str) -> bool:
-    """Ask before a deregistration, which the agent confirms even for an id that it lacks."""
+    """Check that the service exists, since the agent also confirms deregistering an unknown id."""
     try:
         call.client.get(key_path("/v1/agent/service", service_id))
     except RegistryError as error:
@@ -116,7 +116,7 @@ def _tagged_address(name: str, value: str) -> tuple[str, dict[str, Any]]:
 
 def _from_files(paths: list[str]) -> list[dict[str, Any]]:
     """The registration requests for the services in definition files, in order."""
-    from registry.app.plugins import load_all  # late: it imports the agent
+    from registry.app.plugins import load_all  # imported here: it loads the agent
 
     with brief_plugin_errors():
         plugins = load_all()  # plugins may provide file formats and check types

@@ -77,7 +77,7 @@ def save(call: Invocation) -> None:
 
 
 def _warn_of_losses(given: Any) -> None:
-    import msgspec  # other commands start without it
+    import msgspec  # imported here, so that other commands start faster
 
     from registry.values.consul_report import ConsulReport
 
@@ -138,9 +138,10 @@ def restore(call: Invocation) -> None:
 
 
 def _warn_of_drains(before: list[Any], after: list[Any] | None) -> None:
-    """Agents repair their registrations after a restore, but nothing repairs a drain."""
+    """Name the drains that a restore has ended or brought back. No agent repairs those."""
     old, new = ({summary(each) for each in it} for it in (before, after or ()))
-    ended = "may have ended" if after is None else "has ended"  # the token may be gone
+    # The drains cannot be read if the restore has removed our token.
+    ended = "may have ended" if after is None else "has ended"
     for verb, changed in (ended, old - new), ("has brought back", new - old):
         for text in sorted(changed):
             warn(f"Warning! The restore {verb} the drain of {text}")

@@ -51,7 +51,7 @@ def inspect(call: Invocation) -> None:
     For a snapshot of Consul, it also shows what a restore takes, skips and refuses.
     """
     path, is_json = call.only_argument("FILE"), call.wants_json
-    # As in Consul, the two flags that refine the details also ask for them.
+    # As in Consul, -kvdepth and -kvfilter imply -kvdetails.
     has_keys = call["kvdetails"] or not call.flags.given.isdisjoint(("kvdepth", "kvfilter"))
     meta = _verified(path)
     meta = {name: meta[name] for name in ("ID", "Size", "Index", "Term", "Version")}
@@ -146,7 +146,7 @@ class _Usage:
         self.sizes[name] += size_bytes
 
     def rows(self) -> list[dict[str, Any]]:
-        """The largest first."""
+        """Return the usage of each name, the largest first."""
         sizes = self.sizes.most_common()
         return [{"Name": name, "Sum": size, "Count": self.counts[name]} for name, size in sizes]
 

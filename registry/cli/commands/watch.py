@@ -176,7 +176,8 @@ def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str,
         data = _data(kind, answer)
         if kind == "event":
             new = seen_events.take_new(data)
-            data = [] if last is None else new  # an earlier command may have handled the old ones
+            # Skip old events: an earlier run may have handled them.
+            data = [] if last is None else new
         # If the index went back, the whole state was replaced: start from the beginning.
         went_back = answer.index < index and kind != "event"
         index = 0 if went_back else max(1, answer.index)  # 0 would not wait

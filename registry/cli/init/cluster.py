@@ -35,7 +35,7 @@ Files = dict[str, str]
 
 class Host(Struct, frozen=True):
     name: str  # of the node
-    address: str  # an IP address; "": a client agent takes its only private one
+    address: str  # an IP address; with "", a client agent uses its only private address
     is_server: bool
 
     @property
@@ -63,7 +63,7 @@ class Cluster(Struct, frozen=True):
 
 
 class Secrets(NamedTuple):
-    """The content of the files that only the administrator has together."""
+    """The secrets of a cluster, as file contents. Only the administrator has all of them."""
 
     authority: str
     authority_key: str
@@ -107,7 +107,8 @@ def cli_files(cluster: Cluster, secrets: Secrets) -> Files:
 def shared_files(secrets: Secrets) -> Files:
     """Return the first settings of all servers and of all clients. The operator edits them.
 
-    What protects an agent is in its `agent.json`, because a copy may leave out the link to these.
+    Security settings are in each `agent.json` instead, because copying a host's directory may leave
+    out the link to these files.
     """
     server = {
         "server": True,
@@ -123,7 +124,7 @@ def shared_files(secrets: Secrets) -> Files:
 def host_files(
     cluster: Cluster, secrets: Secrets, host: Host, token: str, config_dir: Path, data_dir: Path
 ) -> Files:
-    """Return the files that one agent has for itself. The two directories are those on its host."""
+    """Return one agent's own files. `config_dir` and `data_dir` are paths on its host."""
     config = _agent_config(cluster, host, token, config_dir, data_dir)
     if not host.is_server:
         return {"ca.pem": secrets.authority, "agent.json": _json(config)}

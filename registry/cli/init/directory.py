@@ -46,7 +46,7 @@ from registry.runtime.private_files import open_private, replace_private_file, s
 
 T = TypeVar("T")
 
-#: The name of the DNS token among those of the hosts. No host can have it.
+#: The name under which the DNS token is listed with the hosts' tokens. No host can have this name.
 DNS_TOKEN = "_dns"
 
 #: The file of each secret. `tls cert create` finds the authority by these names.
@@ -87,7 +87,7 @@ class ClusterDirectory:
 
     def add(self, hosts: Sequence[Host]) -> None:
         """Write further hosts. Raises `CommandError` if a name or a server's address is in use."""
-        self.cluster()  # its error is clearer than that of the lock
+        self.cluster()  # fails with a clearer error than the lock would
         with self.locked():
             self._add(hosts)
 
@@ -109,8 +109,9 @@ class ClusterDirectory:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Exclude other commands from the files, and complete an interrupted `replace`."""
-        with open(self.admin / SECRET_FILES.management_token) as lock:  # no command replaces it
+        """Lock the directory against other commands, and complete an interrupted `replace`."""
+        # Lock this file, because no command ever replaces it.
+        with open(self.admin / SECRET_FILES.management_token) as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if self._journal.exists():
                 self._apply_journal()
@@ -125,18 +126,18 @@ class ClusterDirectory:
 
     def _apply_journal(self) -> None:
         for name, text in read_json(self._journal, dict[str, str]).items():
-            if (path := self.path / name).parent.exists():  # else its host was removed
+            if (path := self.path / name).parent.exists():  # skip the files of removed hosts
                 replace_private_file(path, text.encode())
                 sync_directory(path.parent)
         self._journal.unlink()
         sync_directory(self.admin)
 
     def rotation_file(self, kind: str) -> Path:
-        """The progress of an unfinished `rotate`."""
+        """Return the file that holds the progress of an unfinished `rotate`."""
         return self.admin / f"rotation-{kind}.json"
 
     def described(self, cluster: Cluster) -> dict[Path, str]:
-        """The description as a file for `replace`."""
+        """Return the file that describes the cluster, in the form that `replace` takes."""
         return {self._description: msgspec.json.format(msgspec.json.encode(cluster)).decode()}
 
     def cluster(self) -> Cluster:
@@ -162,13 +163,14 @@ class ClusterDirectory:
             if not (name and secret and isinstance(secret, str)):
                 raise CommandError(f"{path} must be JSON with node_name and acl.tokens.agent")
             is_removed = path.with_name(SERVER_SETTINGS).exists() and name not in servers
-            # A folder with another name was moved aside when its host was replaced.
+            # Skip a folder that is not named after its node: it was moved aside when the host was
+            # replaced.
             if name == path.parent.name and not is_removed:
                 tokens[name] = agent_token(cluster, name, secret)
         return tokens
 
     def revocations(self) -> Revocations:
-        """Raises `CommandError`."""
+        """Read the record of deleted tokens. Raises `CommandError`."""
         if not self._revocations.exists():
             return Revocations()
         return read_json(self._revocations, Revocations)
@@ -231,7 +233,7 @@ def validate_hosts(hosts: Sequence[Host]) -> None:
 
 
 def read_json(path: Path, kind: type[T]) -> T:
-    """Raises `CommandError` if the content is invalid."""
+    """Decode a JSON file. Raises `CommandError` if the content is invalid."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)
     except msgspec.DecodeError as error:

@@ -36,7 +36,10 @@ def digest(token: Fields) -> str:
 def create_tokens(
     server: Client, wanted: Mapping[str, Fields], revived: Collection[str], known: Revocations
 ) -> tuple[list[str], Revocations]:
-    """Return the names that stay revoked, and the new `known`. Raises the errors of `Client`."""
+    """Create the missing tokens. Return the names that stay revoked, and the updated `known`.
+
+    Raises the errors of `Client`.
+    """
     record = set(find_policy(server, _RECORD).get("Rules", "").split()) - {"#"}
     existing, revoked = tokens_by_secret(server), []
     deleted = known.deleted - {digest(wanted[it]) for it in revived}

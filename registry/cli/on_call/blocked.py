@@ -22,7 +22,7 @@ _CAUSES = {
 
 
 class Blocked(Fact, frozen=True):
-    """`kind` is "agent", "node", "service" or "check". `service` is a name, or ""."""
+    """A record that an agent cannot sync. `kind` is "agent", "node", "service" or "check"."""
 
     node: str
     kind: str
@@ -41,7 +41,10 @@ class Blocked(Fact, frozen=True):
 
 
 def read_blocked(reader: Reader, service: str = "") -> list[Blocked]:
-    """Return those of one service, or all. The reader gets the agents that are not checked."""
+    """Return the records that agents cannot sync, of one service or of all.
+
+    Agents that could not be checked are noted in the reader.
+    """
     path, parameters = "/v1/internal/ui/blocked-records", {"service": service or None}
     found = reader.part("records that are not synced", path, parameters, needs_leader=True)
     records = msgspec.convert(found or [], list[Blocked])

@@ -85,7 +85,7 @@ def _check_key(check: Any) -> tuple[str, str]:
 
 
 def check_state(row: Any, histories: Histories) -> CheckState:
-    """`row` is a check in the format of the API."""
+    """Combine a check, in the format of the API, with its history."""
     history = histories.get(_check_key(row), {})
     # The two reads are not atomic: the history may be that of the next status.
     past = msgspec.convert(history if history.get("Status") == row["Status"] else {}, CheckPast)

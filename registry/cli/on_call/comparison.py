@@ -29,7 +29,7 @@ def compare(call: Invocation) -> int:
     call.validate_argument_count(0)
     with fails_as("Error comparing the servers"):
         report = _ask(call, None)
-        while running := report["Running"]:  # each request waits for two seconds
+        while running := report["Running"]:  # no pause: each request blocks for two seconds
             done = f"the slowest server has read {running['Rows']:,} rows"
             print(f"Comparing: {done if running['Rows'] else 'waiting'}...", file=sys.stderr)
             report = _ask(call, running["ID"])

@@ -11,7 +11,7 @@ TITLE = "External checks"
 
 
 class ExternalCheck(Fact, frozen=True):
-    """`problem` says why it is not run, or is "". `probers` has what each prober finds."""
+    """An external check, with each prober's result. `problem` is why it is not run, or ""."""
 
     node: str
     check_id: str = msgspec.field(name="CheckID")

@@ -14,12 +14,12 @@ from registry.values.failures import Diagnosis, FailureGroup, Harm
 from registry.values.leases import lease_check_id
 from registry.values.quote import first_few
 
-#: The nodes that a row names, and its services unless all are asked for.
+#: The most nodes that a row names. It also limits the services, unless all are asked for.
 _NAMES_MAX = 3
 
 
 def read_diagnosis(reader: Reader, service: str = "") -> Diagnosis | None:
-    """None if the agent cannot tell. With `service`, only the groups that harm it."""
+    """Read the groups of failures, or only those that harm `service`. None if unavailable."""
     found = reader.part("failures", "/v1/internal/ui/health/triage", {"service": service or None})
     return msgspec.convert(found, Diagnosis) if found and "Failures" in found else None
 
@@ -49,7 +49,8 @@ def _place(group: FailureGroup) -> str:
     if group.kind == "zone":
         names = ", ".join(group.nodes[:_NAMES_MAX]) + ", …" * (group.node_count > _NAMES_MAX)
         return f"{screen.counted(group.node_count, 'node')} ({names})"
-    if group.check.check_id == lease_check_id(group.instance):  # its node is no machine
+    # The node of a leased instance is not a real machine.
+    if group.check.check_id == lease_check_id(group.instance):
         return group.instance
     is_named = group.instance not in ("", group.name)
     return f"{group.instance} on {group.check.node}" if is_named else group.check.node

@@ -1,4 +1,4 @@
-"""What commands say about leases."""
+"""The error for a command that looks for a leased instance on an agent."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ def _in_maintenance(checks: Iterable[Any], histories: capacity.Histories) -> Ite
 
 
 def read_for_hint(call: Invocation, path: str, *, stale: bool) -> list[Any] | None:
-    """Return a list, or None. A hint must neither fail another command nor hold it up for long."""
+    """Read a list for a hint. Return None rather than fail or delay the command for long."""
     call.warns_of_filter = False
     with suppress(RegistryError):
         return list(call.client.get(path, {"stale": stale}, timeout=HINT_TIMEOUT_S).json())
@@ -85,7 +85,7 @@ def concerning(rows: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
 
 
 def _zone(*rows: Any) -> str:
-    """As in `registry.values.traffic.locality_of`."""
+    """Return the zone, by the same rules as `registry.values.traffic.locality_of`."""
     places = ("Locality", "Zone"), ("Meta", "zone")
     stated = ((row.get(field) or {}).get(key) for field, key in places for row in rows)
     return fold(next(filter(None, stated), ""))

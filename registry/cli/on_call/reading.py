@@ -1,4 +1,4 @@
-"""Reads from an agent with or without a leader, and collects what limits the answers."""
+"""Reads from an agent, with or without a leader, and notes what is stale or missing."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from registry.client import ApiError, Client, Response
 #: Exit statuses besides 0, and 1 for an error.
 OUTAGE, DEGRADED = 2, 3
 
-#: A frozen agent must not freeze the command. Longer than an agent waits for a leader or a server.
+#: The timeout for a frozen agent. It is longer than an agent's own wait for a leader or a server.
 TIMEOUT_S = 60
 
 
@@ -54,7 +54,7 @@ class Reader:
         self.notes: list[str] = []
         #: The parts of the report that are missing, by the reason.
         self.unchecked: dict[str, list[str]] = {}
-        #: Whether a read has failed that this token and these versions allow.
+        #: Whether a read has failed for another reason than a missing permission or an old version.
         self.has_failed = False
 
     def find_leader(self) -> None:
@@ -88,7 +88,7 @@ class Reader:
         *,
         needs_leader: bool = False,
     ) -> Any:
-        """Return the parsed answer, or None. Then the report says why `what` is not checked."""
+        """Read one part of the report. On failure, note why `what` is unchecked and return None."""
         try:
             if self.leader or not needs_leader:
                 return self.get(path, parameters).json()

@@ -13,7 +13,7 @@ from registry.values.capacity import Fact
 
 _RELEASES_MAX = 3
 
-#: The states that people know by another name than the API has.
+#: The words that users see for some states of the API.
 _STATE_NAMES = {
     "running": "rolling out",
     "promoted": "rolled out",
@@ -24,7 +24,7 @@ _STATE_NAMES = {
 
 
 class Application(Fact, frozen=True):
-    """`releases` are the last ones, the newest first. `reports` are by node and instance."""
+    """An application's last `releases`, newest first, and its `reports` by node and instance."""
 
     name: str
     releases: list[Any]
@@ -80,7 +80,7 @@ def print_releases(applications: Sequence[Application]) -> None:
 
 
 def _row(release: Any) -> tuple[str, list[str]]:
-    # A name that was not known then has simply read the release.
+    # The default is for a name that was not known yet, and so was served the release at once.
     state, time = "applied", release["Time"]
     for each in release["Applications"]:
         state, time = state_text(each), each["Time"]

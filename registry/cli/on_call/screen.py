@@ -21,7 +21,8 @@ BOLD, RED, GREEN, YELLOW, CYAN = "1", "31", "32", "33", "36"
 #: Longest check output in a line. `-format=json` has all of it.
 OUTPUT_CHARACTERS_MAX = 120
 
-#: A wrapped line continues below its last column if that is this wide, else at `_HANG`.
+#: A wrapped line continues below its last column if that column is at least `_COLUMN_WIDTH_MIN`
+#: wide. Otherwise it is indented by `_HANG`.
 _COLUMN_WIDTH_MIN, _HANG = 40, 6
 
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
@@ -41,7 +42,7 @@ def excerpt(output: str) -> str:
 
 
 def check_title(name: str, check_id: str) -> str:
-    """Return the name of a check, or its id if it has only the name that all of a service share."""
+    """Return the name of a check, or its id if the name is the default for its service."""
     return check_id if not name or re.fullmatch(r"Service '.*' check", name) else name
 
 

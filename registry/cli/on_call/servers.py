@@ -1,7 +1,8 @@
 """Finds out which servers a datacenter has and which are missing, also without a leader.
 
 The Raft configuration says which servers count, and gossip which are alive. A token without
-operator:read gets only the addresses of the first; one without node:read no names.
+operator:read sees only the addresses in the Raft configuration. A token without node:read sees no
+names.
 """
 
 from __future__ import annotations
@@ -20,8 +21,10 @@ ALIVE, UNHEALTHY, UNKNOWN = "alive", "unhealthy", "unknown"
 
 
 class ServerState(Fact, frozen=True):
-    """`status` is that of gossip, "unhealthy" if autopilot says so of a live server, "missing" if
-    gossip does not list it, or "unknown" if the token may not read it. `name` may be "".
+    """A server and its status. `name` may be "".
+
+    `status` is the gossip status, "unhealthy" if autopilot says so of a live server, "missing" if
+    gossip does not list the server, or "unknown" if the token may not read it.
     """
 
     name: str
@@ -52,7 +55,8 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
         key for key, each in (report or {}).get("Servers", {}).items() if not each["Healthy"]
     }
     healthy = (report or {}).get("Servers", {}).keys() - unhealthy
-    # If the agent's gossip misses a leader that answers, it is no evidence about any server.
+    # If gossip misses a leader that does answer, gossip is blocked and says nothing about any
+    # server.
     of_leader = by_address.get(reader.leader)
     is_gossip_blocked = reader.leader and (
         STATUS_NAMES[of_leader["Status"]] == "failed" if of_leader else not answer.incomplete
@@ -78,7 +82,10 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
 
 
 def _read_peers(reader: Reader, members: Sequence[Any]) -> list[Any]:
-    """Each has "Address", and for operators "ID" and "Node". Without a server, gossip is used."""
+    """Return the Raft peers, or the servers in gossip if no server answers.
+
+    Each has "Address". Operators also get "ID" and "Node".
+    """
     if reader.failure:
         addresses = [_address(each) for each in members if STATUS_NAMES[each["Status"]] != "left"]
     elif configuration := reader.optional("/v1/operator/raft/configuration"):

@@ -23,7 +23,7 @@ from registry.values.failures import Diagnosis
 from registry.values.findings import SERVERS, Finding
 from registry.values.goflags import switch
 
-#: Rows in each section, so that the worst day fits on a screen too.
+#: The most rows in each section, so that even a large outage fits on one screen.
 ROWS_MAX = 10
 
 _Row = tuple[str, Sequence[str]]
@@ -39,8 +39,10 @@ _NOT_RUN = Finding(
 
 
 class Report(Diagnosis, frozen=True):
-    """`leader` is a name or an address, and "" if there is none. `problems` are those of the
-    servers, with the next step. `services` is the number of all; None if they cannot be read.
+    """All that `status` has found.
+
+    `leader` is a name or an address, and "" if there is none. `problems` are the servers' problems,
+    each with the next step. `services` counts all services, and is None if they cannot be read.
     `comparison` is the response of `/v1/operator/compare`, or None with a `comparison_error`.
     """
 
@@ -56,7 +58,7 @@ class Report(Diagnosis, frozen=True):
     comparison_error: str
 
     def exit_status(self) -> int:
-        """Return the status if there is a leader. The last read may still have lost it."""
+        """Return the exit status for a cluster that had a leader, which may be lost by now."""
         severities = {each.severity for each in self.findings} - {"note"}
         if "critical" in severities:
             return OUTAGE
@@ -65,7 +67,7 @@ class Report(Diagnosis, frozen=True):
         return 1 if self.services is None or severities else 0
 
     def _needs_repair(self) -> bool:
-        """Whether a server or a running agent has a fault. A client that is gone has none.
+        """Whether a server or a running agent has a fault. A failed client does not count.
 
         A service or check that the servers refuse is its team's fault, not the agent's. And
         many agents run without a token that may write their node, because the leader registers it.
@@ -113,7 +115,7 @@ def _read_report(reader: Reader) -> Report:
     found = triage(services or (), nodes)
     if any(msgspec.structs.astuple(found)):
         found = read_diagnosis(reader) or found
-    if reader.leader:  # those reads may have waited for the election of another one
+    if reader.leader:  # ask again: a new leader may have been elected during the reads
         reader.find_leader()
     servers = read_servers(reader, histories)
     comparison, comparison_error = read_comparison(reader)
@@ -203,7 +205,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         screen.say(f"{text}, {flapping} flapping" if flapping else text)
     _print_findings(report.findings, rows_max)
     print_failures(report.failures, rows_max, names_all=rows_max is None)
-    if not report.failures:  # the agent cannot tell them
+    if not report.failures:  # the agent could not group the failures
         screen.say_section(
             "Failing services", list(map(service_row, report.failing_services)), rows_max
         )
@@ -217,7 +219,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
 
 
 def _print_findings(findings: Sequence[Finding], rows_max: int | None) -> None:
-    """Each check has a section, so that one with many findings hides no other."""
+    """Print one section per self-check, so that a check with many findings hides no other."""
     problems = sum(each.severity != "note" for each in findings)
     screen.say(f"Self-checks: {screen.counted(problems, 'finding') if problems else 'pass'}")
     by_check = defaultdict(list)

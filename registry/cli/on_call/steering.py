@@ -30,7 +30,8 @@ from registry.values.catalog import fold
 from registry.values.goflags import Flag, switch, unsigned
 from registry.values.steering import FORCE_HINT, Target
 
-#: The leader's clock sets an expiry. A repeated command must not seem to shorten it.
+#: The tolerance when expiries are compared. The leader's clock sets them, and repeating a command
+#: must not look like shortening the drain.
 CLOCK_SKEW_S = 60
 
 _TARGET = (
@@ -180,7 +181,10 @@ def weight(call: Invocation) -> int:
 
 
 def _asks_for_list(call: Invocation, flags: tuple[Flag, ...]) -> bool:
-    """With any flag of a change, a missing target is an error: a script's variable may be unset."""
+    """Whether to list instead of change.
+
+    With any flag of a change, a missing target is an error: a script's variable may be unset.
+    """
     is_change = call.arguments or any(each.name in call.flags.given for each in flags)
     if is_change and call.wants_json:
         raise UsageError("-format=json is for the list, without a target")

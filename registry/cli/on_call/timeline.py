@@ -40,7 +40,7 @@ _STYLES = {
     **dict.fromkeys(("passing", "promoted"), screen.GREEN),
 }
 
-#: What follows the name of a release. Any other action follows "was".
+#: The wording for some actions, after a release's name. Other actions are printed as "was ACTION".
 _OF_RELEASES = {
     "running": "began its rollout",
     "step": "is rolling out",
@@ -111,7 +111,7 @@ def timeline(call: Invocation) -> None:
 
 
 def for_api(text: str, now: datetime) -> str:
-    """Convert days and local times, as the commands print them. The agent judges other texts."""
+    """Convert days and local times to the API's format. Pass any other text on to the agent."""
     if days := re.fullmatch(r"([0-9]{1,4})d(.*)", text):
         return f"{int(days[1]) * 24}h{days[2]}"
     with suppress(ValueError, OverflowError, OSError):
@@ -177,7 +177,7 @@ def _follow(
 
 
 def fold_new_checks(entries: list[Any]) -> list[Any]:
-    """Make one entry of the two of a new check that passes at once."""
+    """Merge the two entries of a new check that passes at once."""
     folded, new = dict(enumerate(entries)), dict[object, int]()
     for at, entry in enumerate(entries):
         check = entry.get("Node"), entry.get("CheckID")

@@ -31,7 +31,7 @@ from registry.values.traffic import NOT_PREFERRED
 
 
 class Verdict(Fact, frozen=True):
-    """`reasons` say why an instance is left out, or what limits the answers that have it."""
+    """Whether answers have an instance. `reasons` say why not, or with which caveats."""
 
     included: bool
     reasons: list[str]
@@ -41,7 +41,7 @@ class Verdict(Fact, frozen=True):
 
 
 class Explanation(Fact, frozen=True):
-    """`dns` is None if the agent serves no DNS."""
+    """The verdicts on one instance. `dns` is None if the agent serves no DNS."""
 
     instance: InstanceState
     dns: Verdict | None = msgspec.field(name="DNS")
@@ -53,7 +53,7 @@ class Explanation(Fact, frozen=True):
 
     @property
     def is_lost(self) -> bool:
-        """Whether it is left out, and not on purpose."""
+        """Whether the instance is left out of answers unintentionally."""
         is_far = self.dns is not None and self.dns.reasons == [NOT_PREFERRED]
         return not (self.is_returned or is_far or self.instance.status == MAINTENANCE)
 

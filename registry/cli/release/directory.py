@@ -23,11 +23,11 @@ _GITIGNORE: Final = ".gitignore"
 _SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__")
 #: No release is larger, or has more files.
 _BYTES_MAX, _PATHS_MAX = 8 << 20, 10_000
-#: Links between folders can multiply the entries, also without any file.
+#: Limits the walk: links between folders can multiply the entries even without any file.
 _ENTRIES_MAX: Final = 100_000
 #: The limit for `read_all`, which also keeps files that no release needs.
 _ALL_BYTES_MAX: Final = 64 << 20
-#: What Bitbucket Server and Azure DevOps have in a repository's URL for one protocol only.
+#: The parts of a Bitbucket Server or Azure DevOps URL that differ between protocols.
 _OF_PROTOCOL: Final = re.compile(
     r"^ssh\.|(?<=azure\.com)/v3(?=/)|/_git(?=/)|(/bitbucket)?/scm(?=/[^/]+/[^/]+$)"
 )
@@ -48,7 +48,7 @@ class Directory:
         with file_fails_as("Error reading the directory", str(root)):
             above = (root.resolve(strict=True), *root.resolve().parents)
             self._is_in_git = any(os.path.lexists(each / ".git") for each in above)
-            #: Folders end with a slash.
+            #: The paths that git ignores. Folders end with a slash.
             self.ignored = set[str]()
             if self._is_in_git or any((each / _GITIGNORE).exists() for each in above):
                 self.ignored = self._ignored()
@@ -62,7 +62,7 @@ class Directory:
             raise CommandError(f"{root} has no files: name the directory with the configuration")
 
     def _ignored(self) -> set[str]:
-        """What git ignores. If that is the root itself, all its files are meant."""
+        """Return the paths that git ignores. If it ignores the root itself, nothing is left out."""
         with tempfile.TemporaryDirectory() as empty:
             options = []
             if not self._is_in_git:  # a copy of a work tree may have its ignored files too
@@ -100,7 +100,8 @@ class Directory:
 
     def _git(self, *arguments: str) -> str:
         """The output of a git command. Its exit status 1 only means that it has found nothing."""
-        # A commit can make a folder look like a bare repository, with a configuration of its own.
+        # Do not let the files configure git. A commit can make a folder look like a bare
+        # repository, whose configuration could run commands.
         safe = ["-c", "core.fsmonitor=", "-c", "safe.bareRepository=explicit"]
         command = ["git", *safe, "--no-optional-locks", *arguments]
         failure = f"Cannot tell which files of {self.root} git ignores, and they may be secret"
@@ -129,7 +130,10 @@ class Directory:
         return repository_name(url, self._git("rev-parse", "--show-prefix").strip())
 
     def _link_error(self, entry: Path) -> str | None:
-        """A plan prints values, so a link in a pull request could show `.git/config`."""
+        """Return why a link must not be followed, if so.
+
+        A plan prints values, so a link in a pull request could reveal `.git/config`.
+        """
         root, target = self.root.resolve(), Path(os.path.realpath(entry))
         if not entry.is_symlink():
             return None
@@ -192,7 +196,7 @@ def repository_name(url: str, folder: str) -> str:
 
 
 def remote_name(url: str) -> str:
-    """Such as "example.com/shop/config", whatever protocol, port and credentials the URL has."""
+    """Reduce a URL to "example.com/shop/config", without protocol, port and credentials."""
     _, has_scheme, rest = url.strip().lower().rpartition("://")
     # A password may have any character, so all is dropped up to the last "@".
     address = re.split(r"[?#&]", rest.rpartition("@")[2])[0]
@@ -210,6 +214,6 @@ def write_directory(root: Path, files: dict[str, bytes]) -> None:
             raise CommandError(f"{root} is not empty: export into a new directory")
         for name, data in files.items():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
-            # "x": where names ignore case, Prod.yaml must not replace prod.yaml.
+            # Mode "x": on a file system that ignores case, Prod.yaml must not replace prod.yaml.
             with (root / name).open("xb") as file:
                 file.write(data)

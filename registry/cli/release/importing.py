@@ -23,7 +23,8 @@ from registry.cli.release.directory import MANIFEST, write_directory
 from registry.client import key_path
 from registry.values.goflags import switch
 
-#: APP or APP,PROFILE. The files default.yaml and schema.yaml would not be those of a profile.
+#: Matches APP or APP,PROFILE. A profile cannot be "default" or "schema", whose files mean something
+#: else.
 _FOLDER: Final = re.compile(r"([^\W_][\w.-]*)(?:,(?!default$|schema$)([^\W_][\w.-]*))?", re.ASCII)
 _SPRING_FILE: Final = re.compile(r"[^\W_][\w.-]*\.(ya?ml|properties)", re.ASCII)
 _PROPERTY: Final = re.compile(r"^[ \t]*[\w.\[\]-]+[ \t]*=", re.MULTILINE)
@@ -166,7 +167,8 @@ def _format_of(text: str) -> str | None:
         nodes = yaml.compose_all(text, yaml.SafeLoader)
         mappings = [node for node in nodes if isinstance(node, yaml.MappingNode)]
         names = [str(name.value) for mapping in mappings for name, _ in mapping.value]
-        if mappings and not any("=" in name for name in names):  # as in `greeting=Note: hello`
+        # `greeting=Note: hello` is valid YAML, but is meant as a property.
+        if mappings and not any("=" in name for name in names):
             return "yaml"
     return "properties" if _PROPERTY.search(text) else None
 

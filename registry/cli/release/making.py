@@ -144,7 +144,8 @@ def apply(call: Invocation) -> int:
         raise UsageError("Missing -m with the reason for the release")
     body, found = _plan_directory(call, {"Message": call["m"]})
     _review(call, found)
-    if found["Changed"] and "base" in call.flags.given and not call["base"]:  # a script found none
+    # An empty -base is probably a script's unset variable.
+    if found["Changed"] and "base" in call.flags.given and not call["base"]:
         raise CommandError("Error! There are changes, but -base is empty: pass that of a new plan")
     outcome = _send(call, "apply", {**body, "Base": call["base"] or found["Base"]})
     return _report(call, outcome, waits=not call["detach"])
@@ -180,7 +181,7 @@ def rollback(call: Invocation) -> int:
             f"Error! Nothing was rolled back: {app} is on release {number}. To undo that release, "
             "leave out -to"
         )
-    # It has no base, because a release in between must not stop a rollback.
+    # Send no `Base`, because a concurrent release must not stop a rollback.
     return _report(call, _send(call, "apply", body), waits=False)
 
 
@@ -276,7 +277,7 @@ def _send(call: Invocation, action: str, body: dict[str, Any]) -> Any:
 def _send_directory(
     call: Invocation, action: str, directory: Directory, fields: dict[str, Any]
 ) -> tuple[dict[str, Any], Any]:
-    """Return the body of the request and its answer. It has only the files that the agent lacks."""
+    """Send the files that the agent lacks. Return the request's body and the answer."""
     for reason in sorted(directory.left_out):
         warn(f"a folder is left out: {reason}")
     sent = set[str]()
@@ -311,7 +312,7 @@ def _review(call: Invocation, found: Any) -> None:
 def _report(call: Invocation, outcome: Any, *, waits: bool) -> int:
     """Tell what became of each application, and return the exit status."""
     statuses = {TAKEN_BACK if it["Kind"] == "withdrawn" else REFUSED for it in outcome["Stopped"]}
-    # A repeated job of CI finds its rollouts running, under the numbers of earlier releases.
+    # Group by release: a repeated CI job finds the rollouts of earlier releases still running.
     by_release: dict[int, dict[str, Any]] = defaultdict(dict)
     for each in outcome["Applications"]:
         if each["Action"] != "ends":
@@ -335,7 +336,7 @@ def _report(call: Invocation, outcome: Any, *, waits: bool) -> int:
 
 
 def _print_without_rollouts(outcome: Any, *, is_success: bool) -> None:
-    """Print what no rollout tells."""
+    """Print the parts of the outcome that have no rollout to follow."""
     success, apps = "Success! " * is_success, outcome["Applications"]
     if ended := [each["Application"] for each in apps if each["Action"] == "ends"]:
         screen.say(f"{success}The unfinished release was taken back from {names_text(ended)}")

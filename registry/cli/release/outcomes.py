@@ -93,7 +93,7 @@ def progress_text(rollout: Any) -> str:
 
 
 class Follower:
-    """Reads one release. Its methods raise `CommandError`."""
+    """Follows the progress of one release. Its methods raise `CommandError`."""
 
     def __init__(self, call: Invocation, number: int, apps: Collection[str] = ()) -> None:
         """With `apps`, the release's other applications are ignored."""
@@ -137,7 +137,7 @@ class Follower:
             if self._is_live and rollout["Until"]:
                 left = datetime.fromisoformat(rollout["Until"]) - datetime.now(UTC)
                 text, wait_s = f"{text}, {screen.span(round(left.total_seconds()))} left", 1
-            # A log gets a line for each phase, not for each instance.
+            # Without a terminal, print a line for each phase and not for each instance.
             news = [rollout[each] for each in ("State", "Steps", "Phase", "Paused", "Held")]
             has_begun = rollout["Taken"] or state_of(rollout) != "running"
             if self._is_live or (has_begun and news != logged):
@@ -200,7 +200,7 @@ class Follower:
     def _read(
         self, path: str, index: int = 0, wait_s: int = _WAIT_S, **parameters: Any
     ) -> tuple[Any, int]:
-        """The answer once it differs from that at `index`. It outlasts an election or a restart."""
+        """Wait for the answer after `index`, retrying through an election or a restart."""
         if index:
             parameters |= {"index": index, "wait": f"{wait_s}s"}
         number, failures, failed_s = self._number, 0, 0.0
@@ -224,7 +224,7 @@ class Follower:
 
 
 def summary_text(standings: list[Any]) -> str:
-    """Such as "rolled out (mail, web); failed (jobs)"."""
+    """Return a summary such as "rolled out (mail, web); failed (jobs)"."""
     apps: dict[str, list[str]] = defaultdict(list)
     for each in standings:
         apps[state_text(each)].append(each["Application"])

@@ -93,7 +93,7 @@ def print_forecast(plan: Any) -> None:
 
 
 def print_gaps(rollouts: list[Any]) -> None:
-    """Print what these planned or finished rollouts cannot show."""
+    """Print why some instances of these rollouts cannot try the release."""
 
     def text(gap: Any) -> str:
         count = f" for {screen.counted(gap['Count'], 'instance')}" if gap["Count"] else ""
@@ -152,7 +152,7 @@ def print_difference(found: Any, *, lists_all_files: bool = False) -> None:
 
 
 def _print_changes(changes: list[Any]) -> None:
-    """Results with the same changes share one heading."""
+    """Print the changes. Configurations with the same changes share one heading."""
     lines_of: dict[str, list[tuple[str, str]]] = defaultdict(list)
     for each in changes:
         mark, style = _MARKS[each["Action"]]

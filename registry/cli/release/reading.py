@@ -118,7 +118,7 @@ def diff(call: Invocation) -> None:
 
 
 def _print_request(rollout: Any) -> None:
-    """An approver also agrees to the terms of the rollout, which flags may have changed."""
+    """Print the terms that an approver agrees to, since flags may have changed them."""
     screen.say(progress_text(rollout), screen.BOLD)
     if not (rollout["Steps"] and (terms := rollout["Terms"])):
         screen.say("  It then reaches all instances at once, with no rollout.", screen.YELLOW)
@@ -258,7 +258,7 @@ def _print_application(call: Invocation, app: str) -> None:
 
 
 def _overrides(call: Invocation, app: str) -> Any:
-    """None of them for a token that may read only some profiles."""
+    """Return the application's overrides, or none if the token may read only some profiles."""
     try:
         return call.client.get(key_path("/v1/release/overrides", app)).json()
     except ApiError as error:

@@ -22,7 +22,7 @@ def release_number(text: str) -> int:
 
 
 def application_argument(call: Invocation, advice: str) -> str:
-    """The only argument. A number is taken for a mistake, unless a known application has it."""
+    """Return the application's name. Refuse a number, unless an application is named so."""
     app = call.only_argument("APP")
     if app.isdigit():
         with fails_as("Error reading the applications"):

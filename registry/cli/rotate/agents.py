@@ -26,8 +26,8 @@ SECRETS_KEYS = "/v1/operator/secrets-keys"
 ABSENT = "is not running"
 SILENT = "does not answer"
 
-ANSWER_S = 70.0  # more than a query of both gossip pools takes
-#: No request can wait for a file on another host, so the command asks again after a growing pause.
+ANSWER_S = 70.0  # longer than a query of both gossip pools takes
+#: The bounds of the growing pause between polls. No request can wait for a file on another host.
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 5.0
 _QUIET_S = 3.0
 _NAMED_MAX = 10
@@ -65,7 +65,7 @@ class Agents:
                 )
             if waited_s > _QUIET_S and reason != told:
                 warn(f"Waiting: {(told := reason)}.")
-            self._entries.rotate(-1)  # this server may be the one that is cut off
+            self._entries.rotate(-1)  # try the next server: this server may be cut off
             time.sleep(min(max(waited_s / 4, _PAUSE_S_MIN), _PAUSE_S_MAX))
         print(f"Checked: {goal}.", flush=True)
 

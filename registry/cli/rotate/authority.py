@@ -70,10 +70,10 @@ def rotate_ca(call: Invocation) -> None:
 
 
 def _wrong_clocks(directory: ClusterDirectory) -> Behind:
-    """Certificates from a wrong clock would lock out the servers, and this command too."""
+    """Find clocks that disagree. Certificates from a wrong clock would lock everybody out."""
     behind = {}
     for server in directory.cluster().servers:
-        with suppress(AgentUnreachable):  # the next check names it
+        with suppress(AgentUnreachable):  # the next check reports an unreachable server
             date = Client(directory.client_settings(server)).get("/v1/agent/self").headers["date"]
             if (skew := abs(parsedate_to_datetime(date) - datetime.now(UTC))) > CLOCK_SKEW / 2:
                 minutes = skew / timedelta(minutes=1)
@@ -121,7 +121,7 @@ def _deploy(rotation: Rotation, goal: str) -> None:
 def _trusting(
     rotation: Rotation, change: Callable[[dict[str, str]], dict[str, str]]
 ) -> dict[Path, str]:
-    """All files of authorities after a change. Authorities that the operator has added stay."""
+    """Apply `change` to each file of trusted authorities. The operator's additions stay."""
     paths = [each / "ca.pem" for each in rotation.hosts().values()]
     paths.append(rotation.directory.admin / SECRET_FILES.authority)
     return {each: "".join(change(by_fingerprint(each.read_text())).values()) for each in paths}

@@ -98,7 +98,8 @@ def _rotate(rotation: Rotation, given: str, *, others_are_gone: bool) -> None:
     keyrings = _Keyrings(agents, key, rotation.hosts)
     if rotation.progress.step == 1:
         keyrings.install()
-    rotation.advance(2, files)  # first: an agent that returns blank has only the key of its files
+    # Write the files first: an agent that restarts without its data has only the key in its files.
+    rotation.advance(2, files)
     keyrings.use()
     rotation.deploy_until("all agents have it in their files", rotation.by_fingerprints(file_error))
     keyrings.remove_others()
@@ -119,7 +120,10 @@ def _key_in(path: Path) -> str:
 
 @dataclass
 class _Keyrings:
-    """The API counts only live members, so the checks also look for the others."""
+    """Changes the keyrings of all agents.
+
+    The keyring API counts only live members, so the checks look for absent members separately.
+    """
 
     agents: Agents
     key: str
@@ -130,7 +134,8 @@ class _Keyrings:
         self.agents.until("all agents accept the new key", self._install)
 
     def use(self) -> None:
-        # It waits for no absent host: one that has only the new key can join only afterwards.
+        # Do not wait for absent hosts. A host that has only the new key can join only after this
+        # step.
         self.agents.until("the running agents use it", self._use)
 
     def remove_others(self) -> None:

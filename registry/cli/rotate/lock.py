@@ -23,7 +23,10 @@ _RELEASE_S = 5.0
 
 @contextmanager
 def cluster_lock(agents: Agents, directory: Path) -> Iterator[None]:
-    """Raises `CommandError` if another directory has the lock. Lock the directory itself first."""
+    """Hold the cluster's lock for rotations. Lock the directory itself first.
+
+    Raises `CommandError` if another copy of the directory holds the lock.
+    """
     own, holder = f"{socket.gethostname()}:{directory.resolve()}", ""
 
     def acquire() -> Behind:
@@ -33,7 +36,7 @@ def cluster_lock(agents: Agents, directory: Path) -> Iterator[None]:
         except ApiError as error:
             if not error.is_transient:
                 raise
-            # A rotation may be what ends an outage.
+            # Go on without the lock, because the rotation may be needed to end an outage.
             warn(f"Warning! Make sure that no other rotation runs. The lock has failed: {error}")
             return {}
         holder = own if is_new else agents.ask("GET", _PATH, parameters={"raw": True})

@@ -51,8 +51,8 @@ FLAGS = (
 
 
 class Progress(msgspec.Struct, frozen=True):
-    step: int = 0  # the last one whose files are written
-    key: str = ""  # the new one
+    step: int = 0  # the last step whose files are written
+    key: str = ""  # the new key
     authority: str = ""
     old_authority: str = ""
 
@@ -69,13 +69,13 @@ class Rotation:
         self._is_continued = self.progress.step > 0
 
     def advance(self, step: int, files: Callable[[], dict[Path, str]] = dict, **new: str) -> None:
-        """Store the files of a step together with the progress, unless an earlier run has."""
+        """Store the files of a step together with the progress, unless an earlier run did so."""
         if self.progress.step < step:
             self.progress = msgspec.structs.replace(self.progress, step=step, **new)
             self.write(lambda: {self._file: msgspec.json.encode(self.progress).decode(), **files()})
 
     def write(self, files: Callable[[], dict[Path, str]]) -> None:
-        with self.directory.locked():  # `init -add` comes before or after
+        with self.directory.locked():  # keeps `init -add` from running at the same time
             self.directory.replace(files())
 
     def finish(self) -> None:
@@ -90,8 +90,8 @@ class Rotation:
         return {n: self.directory.hosts / n for n in names if n in servers or not only_servers}
 
     def by_fingerprints(self, error: Callable[[Any], str | None]) -> Callable[[], Behind]:
-        """Return a check that asks all hosts and members. `error` judges the answer of one."""
-        confirmed: set[str] = set()  # in a large pool, each query may lose some answers
+        """Return a check of the fingerprints of all agents. `error` judges one agent's answer."""
+        confirmed: set[str] = set()  # kept across queries, each of which may lose answers
 
         def check() -> Behind:
             behind = dict.fromkeys(self.hosts(), ABSENT)
@@ -115,7 +115,7 @@ class Rotation:
         validate_gossip_and_authority(self.agents, self.hosts().values())
 
     def deploy_until(self, goal: str, check: Callable[[], Behind]) -> None:
-        """Like `Agents.until`, and bring its files to each host that is behind."""
+        """Like `Agents.until`, but also deploy the files to each host that has not confirmed."""
         served: set[str] = set()
 
         def deploy_and_check() -> Behind:
@@ -160,7 +160,7 @@ class Rotation:
                 "/v1/agent/reload", timeout=ANSWER_S
             )
         except AgentUnreachable:
-            pass  # it reads the files when it starts
+            pass  # a stopped agent reads the files when it starts
         except ApiError as error:
             error.text = f"{folder.name} refuses to reload: {error.text}"
             raise
@@ -193,7 +193,8 @@ def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotat
         validate_lifetimes([directory.admin / "cli.pem", *(it / "server.pem" for it in servers)])
 
         def is_current() -> Behind:
-            rotation.validate_files(with_secrets=kind != "secrets")  # that one writes them anew
+            # `rotate secrets` rewrites the files of secrets keys, so they may be outdated.
+            rotation.validate_files(with_secrets=kind != "secrets")
             return {}
 
         with cluster_lock(rotation.agents, directory.path):

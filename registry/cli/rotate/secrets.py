@@ -71,7 +71,8 @@ def _reencrypt(agents: Agents) -> None:
         )
 
     def checked_attempt() -> Behind:
-        # Otherwise the leader would make all secrets unreadable for a server that lacks its key.
+        # All servers must first agree on the key. Otherwise the leader would make all secrets
+        # unreadable for a server that lacks its key.
         report = agents.ask("GET", SECRETS_KEYS)
         keys = {each["Encrypts"] for each in report["Servers"] if not each["Error"]}
         return _behind(report, lambda _: len(keys) == 1, "differs in its first key") or attempt()
@@ -116,13 +117,13 @@ class _Keys:
     def __init__(self, rotation: Rotation) -> None:
         self._rotation = rotation
         self._path = rotation.directory.admin / SECRET_FILES.secrets_keys
-        #: Also those that the operator has added only in `hosts/`.
+        #: All known keys, including keys that the operator has added only in `hosts/`.
         self._known = {
             fingerprint(key): b64encode(key).decode()
             for path in (self._path, *self._host_files())
             for key in read_keys(str(path)).values()
         }
-        #: Those that a server has or needs. The first one encrypts.
+        #: The keys that a server has or needs. The first key encrypts.
         self._used: list[str] = []
 
     def survey(self) -> None:
@@ -132,7 +133,8 @@ class _Keys:
             report = self._rotation.agents.ask("GET", SECRETS_KEYS)
             servers = report["Servers"]
             used = [each["Encrypts"] for each in servers if each["Encrypts"]]
-            used = sorted(used, key=used.count, reverse=True)  # one server may have old files
+            # The most common key comes first, since one server may have old files.
+            used = sorted(used, key=used.count, reverse=True)
             used += [key for each in servers for key in each["Loaded"]]
             used += [each["Fingerprint"] for each in report["Needed"]]
             if unknown := ", ".join(sorted(set(used) - self._known.keys())):
@@ -150,12 +152,13 @@ class _Keys:
         for key in wanted:
             if key not in self._known:
                 raise CommandError(f"{self._path} has no key {key}, only {', '.join(self._known)}")
-        in_files = keys_in_use(self._path.read_text())  # with that of an unfinished rotation
+        # This includes the key of an unfinished rotation.
+        in_files = keys_in_use(self._path.read_text())
         keys = [*self._used, *wanted, *(k for k, text in self._known.items() if text in in_files)]
         self._give(keys, "all servers have the key, until the next rotation")
 
     def rotate(self) -> None:
-        """A repetition encrypts again, because a restore may have brought old secrets back."""
+        """Run the steps. A rerun encrypts again, since a restore may bring old secrets back."""
         rotation = self._rotation
         rotation.advance(1, key=new_gossip_key())
         new = fingerprint(b64decode(rotation.progress.key))

@@ -30,8 +30,9 @@ def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
     used = {each["Encrypts"] for each in report["Servers"]}
     used |= {each["Fingerprint"] for each in report["Needed"]}
     if not any(each["Error"] for each in report["Servers"]):
-        used &= loaded  # the others are in no file that could be overwritten
-    used = {each for each in used if re.fullmatch("[0-9a-f]+", each)}  # not of a key service
+        used &= loaded  # a key that no server has loaded cannot be overwritten
+    # Leave out the keys of a key service, which are not in files.
+    used = {each for each in used if re.fullmatch("[0-9a-f]+", each)}
     for path in (each / "secrets.keys" for each in servers):
         keys = {each.hex() for each in read_keys(str(path))}
         if lacking := ", ".join(sorted(used - keys)):
@@ -47,11 +48,12 @@ def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None
         if issuers - by_fingerprint((folder / "ca.pem").read_text()).keys():
             raise _stale(folder / "ca.pem", "the authority")
         key, path = agent_config(folder).get("encrypt", ""), folder / "agent.json"
-        with suppress(ValueError, TypeError):  # then no keyring has it either
+        with suppress(ValueError, TypeError):  # an invalid key is reported below
             if in_files <= {fingerprint(b64decode(key))}:
                 continue
         changing[str(key)] = path
-    # A key that all hosts have may be in no keyring, after the rotation of another datacenter.
+    # Check only keys that a deployment would change. A key that all hosts already have may be in no
+    # keyring, after a rotation in another datacenter.
     if changing:
         pools = agents.ask("GET", PATH, parameters={"local-only": "true"})
         for key, path in changing.items():
