@@ -9,7 +9,7 @@ def main() -> int:
         if sys.argv[1:2] == ["agent"] and sys.platform != "win32":
             import signal
 
-            # They wait for `registry.agent.process.signals`.
+            # Block these signals until `registry.agent.process.signals` has installed its handlers.
             held = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
             signal.pthread_sigmask(signal.SIG_BLOCK, held)
             from registry.agent.process.collector import pause_collector

@@ -1,5 +1,6 @@
-"""What every agent has without installing anything: the features, and the core's own engines, check
-types and formats. All are registered through hooks, like plugins.
+"""The built-in plugins: the features, and the core's engines, check types and file formats.
+
+Every agent has them. They are registered through the same hooks as installed plugins.
 
 `registry.app` passes `load()` to `Plugins.load`. No lower layer imports this module.
 """
@@ -36,7 +37,7 @@ R = TypeVar("R")
 FEATURES: list[str] = [
     "acl",
     "kv",
-    "steering",  # it changes the catalog, which the next ones follow
+    "steering",  # changes the catalog, so it must precede the features that record changes
     "appconfig",
     "audit",
     "console",
@@ -67,7 +68,8 @@ def from_all_features(hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs
 
 def register_state() -> None:
     """Add the state of all features to the schema. Call it before any state is opened or read."""
-    from registry.state.machine import SCHEMA  # an agent opens its ports before it loads this
+    # Imported here, so that an agent opens its ports before it loads the state machine.
+    from registry.state.machine import SCHEMA
 
     SCHEMA.add(*(module for modules in from_all_features(state_hook) for module in modules))
 

@@ -206,7 +206,7 @@ class RateLimited(Overloaded):
 
 
 class LeaderRateLimited(RateLimited):
-    """The same on the leader, for a request that no other server can serve."""
+    """The leader's `request_limits` refused a request that no other server can serve."""
 
     def __init__(self) -> None:
         Overloaded.__init__(
@@ -219,7 +219,7 @@ class LeaderRateLimited(RateLimited):
 class ServerTooOld(Unavailable):
     """A server runs a version that does not support this request. Nothing was executed.
 
-    `name` is that of the command, query, call or field that needs the level.
+    `name` is the command, query, call or field that needs a higher feature level.
     """
 
     def __init__(self, server: str, level: int, name: str = "") -> None:
@@ -232,7 +232,7 @@ class ServerTooOld(Unavailable):
 
 
 class PrimaryChanged(Unavailable):
-    """The primary datacenter has other data than before, for example none."""
+    """The data of the primary datacenter has been replaced or lost."""
 
     def __init__(self, datacenter: str, known: str, found: str, accept_file: str) -> None:
         self.datacenter, self.known, self.found = datacenter, known, found
@@ -327,7 +327,7 @@ class DiskFull(StorageError):
 
 
 class DuplicateServer(StorageError):
-    """The data directory is a copy of that of a running server."""
+    """The data directory was copied from a server that is still running."""
 
 
 class Locked(StorageError):
@@ -338,13 +338,14 @@ class OtherFormat(StorageError):
     """An earlier build or a newer version wrote the data, and this version would misread it."""
 
 
-#: An error may quote a request, and escaping takes a microsecond for each character.
+#: Longer messages are cut. They may quote a request, and escaping takes a microsecond per
+#: character.
 _LINE_CHARACTERS_MAX = 8192
 
 
 def closest_name(name: str, known: Iterable[str]) -> str:
     """Return the known name that `name` probably misspells, or "". Case, _ and - do not count."""
-    import difflib  # late: only errors need it
+    import difflib  # imported here: only errors need it
 
     def folded(text: str) -> str:
         return text.casefold().replace("_", "").replace("-", "")

@@ -67,7 +67,7 @@ RequiredPermission = tuple[
     Literal["read", "list", "write"],
 ]
 
-#: The default, so that a plugin that knows nothing of access control opens nothing.
+#: The default permission, so that a plugin that ignores access control exposes nothing.
 MANAGEMENT_ONLY: RequiredPermission = ("acl", "", "write")
 
 hookspec = pluggy.HookspecMarker(PROJECT)
@@ -320,7 +320,7 @@ class SourcedCheck(msgspec.Struct, frozen=True, kw_only=True):
 
     http: str = ""
     method: str = ""
-    expect_status: tuple[int, ...] = ()  # with a code of a redirect, no redirect is followed
+    expect_status: tuple[int, ...] = ()  # listing a 3xx code turns off following redirects
     tcp: str = ""
     grpc: str = ""
     grpc_use_tls: bool = False
@@ -556,7 +556,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     token_header: str = ""
 
     def __post_init__(self) -> None:
-        from starlette import routing  # late: the command line does not need it
+        from starlette import routing  # imported here: the command line does not need it
 
         route: object = self.route
         if not isinstance(route, routing.Route | routing.Mount):
@@ -843,10 +843,11 @@ class RolloutStep(msgspec.Struct, frozen=True, kw_only=True):
     application: str
     step: int  # from 1
     steps: int
-    instances: tuple[RolloutInstance, ...]  # those of this step and of earlier ones; never empty
-    others: tuple[RolloutInstance, ...]  # healthy ones that get it later; none in the last step
-    began_ms: int  # until then, no instance had the release
-    since_ms: int  # since then, `instances` run it, except those that have joined during the bake
+    instances: tuple[RolloutInstance, ...]  # all that have the release so far; never empty
+    # Healthy instances that get it later; none in the last step.
+    others: tuple[RolloutInstance, ...]
+    began_ms: int  # before this time, no instance had the release
+    since_ms: int  # since when `instances` run the release, unless they joined during the bake
     is_baked: bool  # whether the bake is over, so that a pass counts
 
 

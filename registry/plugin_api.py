@@ -130,9 +130,10 @@ class Read(Generic[T]):
         failures = 0
         while True:
             try:
-                # After an outage the state may be another one, whose indexes are lower.
+                # After an outage, start without an index: the state may have been replaced by an
+                # older one.
                 index = last.index if last and not failures else 0
-                # At random, so that watches that began together do not repeat together.
+                # Vary the wait, so that watches that began together do not all repeat together.
                 result = await self.fetch(index=index, wait_s=WAIT_S * random.uniform(0.9, 1))
             except Unavailable:
                 failures += 1
@@ -188,8 +189,8 @@ class AgentCertificate(msgspec.Struct, frozen=True, kw_only=True):
     """The certificate of a client agent, and what the agent needs to verify the servers; in PEM."""
 
     certificate: str
-    authority: str  # the one that has signed it
-    server_authorities: tuple[str, ...]  # those of `ca_file` and `ca_path`
+    authority: str  # the authority that has signed the certificate
+    server_authorities: tuple[str, ...]  # the authorities in `ca_file` and `ca_path`
     verify_server_hostname: bool  # whether the servers' certificates have the name of servers
 
 
@@ -198,9 +199,9 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
 
     body: bytes
     release: int
-    digest: str  # of the values, so equal in all formats; or of the file
-    has_secrets: bool = False  # whether the body reveals any
-    repository: str = ""  # the name of the one from which its files come
+    digest: str  # of the file, or of the values, which is the same in all formats
+    has_secrets: bool = False  # whether the body reveals a secret
+    repository: str = ""  # the repository from which the files come
 
 
 class InstanceReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -213,7 +214,7 @@ class InstanceReport(msgspec.Struct, frozen=True, kw_only=True):
     profiles: tuple[str, ...]
     release: int
     digest: str  # "" if unknown or hidden
-    served_release: int  # the one that its next read gets
+    served_release: int  # the release that the instance's next read gets
     is_canary: bool  # whether that release is a canary
 
 
@@ -282,7 +283,7 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
     reason: str = ""
     output: str = ""
     previous: str = ""  # the former status of a check; "" if the check is new
-    author: str = ""  # it needs "read" on "acl"
+    author: str = ""  # shown only with "read" on "acl"
     count: int = 1
     release: int = 0
     application: str = ""
@@ -433,7 +434,7 @@ class Drains(Protocol):
 
     def get(self, target: Target) -> Read[Drain | None]: ...
     def list(self, service: str = "") -> Read[Sequence[Drain]]:
-        """All drains, or all but those of other services."""
+        """List the drains. With `service`, leave out the drains of other services."""
         ...
 
     async def put(self, drain: Drain, *, force: bool = False) -> None:

@@ -3,8 +3,8 @@
 The user information is hidden as a whole, because many services take a token as the user's name. So
 are the values of parameters whose names sound secret. A secret in a path cannot be recognized.
 
-The catalog stores results of these functions (`registry.state.catalog.credentials`), so there a
-change of the rules needs a feature level.
+The catalog stores results of these functions (`registry.state.catalog.credentials`), so changing
+the rules that it uses needs a new feature level.
 """
 
 from __future__ import annotations
@@ -23,12 +23,13 @@ _SECRET_NAME = re.compile(
     r"(^|[_.-])(secret|token|password|passwd|passphrase|credential|authorization|cookie|"
     r"(api|private|signing|encryption|access)[_.-]?key)s?($|[_.-])"
 )
-#: Names of parameters are shorter than those of settings, and often have no separators.
+#: Matches parameters that sound secret. They need their own pattern, because their names are
+#: shorter than the names of settings, and often have no separators.
 _SECRET_PARAMETER = re.compile(
     r"token|secret|passw|signature|(key|pwd)$|(^|[_.\[-])(auth|code|jwt|pass|pw|sig)($|[_.\]-])"
 )
 
-#: Each URL and parameter takes time to judge, so the text after this many is hidden as a whole.
+#: The most URLs and parameters that are examined in one text. The rest of the text is hidden.
 _JUDGED_MAX = 1024
 
 _PARAMETER = re.compile(r"[?&;#]([\w.%\[\]-]{1,64}+)=")

@@ -1,4 +1,4 @@
-"""A lifespan for Starlette and FastAPI. It needs neither of them."""
+"""A lifespan for Starlette and FastAPI applications. It imports neither library."""
 
 from __future__ import annotations
 
@@ -73,7 +73,8 @@ class Lifespan(Generic[T]):
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
         name, options = self.service.name, self._options.copy()
-        # A server opens its port after the lifespan has started. A test client opens none.
+        # Under a server, wait for the port, which opens after the lifespan has started. A test
+        # client never opens it.
         options.setdefault("wait_for_port", bool(self.service.port) and is_under_server())
         try:
             async with self._client() as self._registry:

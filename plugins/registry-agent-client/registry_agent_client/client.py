@@ -64,8 +64,8 @@ class Registry:
         self._instances: dict[str, str] = {}  # the id of our own instance, by service name
         self._expected: set[str] = set()  # ids that this process has not registered yet
         self._followers: dict[tuple[Wanted, type[Any], bool], Follower[Any]] = {}
-        self._checked: set[Registration] = set()  # those with a check of the application
-        self._follows = True  # false if it closes right after a read
+        self._checked: set[Registration] = set()  # registrations with a `check` function
+        self._follows = True  # False for a client that closes right after one read
         self.kv = Keys(self._connection)
 
     async def __aenter__(self) -> Self:
@@ -85,7 +85,8 @@ class Registry:
         for part in (self._connection, self._tasks, self._catalog):
             part.after_fork()
         self._turns, self._checked = Turns(), set()
-        self._expected.update(self._instances.values())  # the parent checks them, and reports
+        # The parent process checks these instances and reports for them.
+        self._expected.update(self._instances.values())
         if reads := [each.after_fork(self._expected) for each in self._followers.values()]:
             await asyncio.wait(reads, timeout=CATCH_UP_S)
 
@@ -121,7 +122,11 @@ class Registry:
                 self._checked.discard(registration)
 
     async def _report_crash(self, service: Service, error: Exception) -> None:
-        """A rollout would take the deregistration for scaling down, and try another instance."""
+        """Report a crash as the rejection of a release that is being rolled out.
+
+        Otherwise the rollout would take the deregistration for a scale-down, and try another
+        instance.
+        """
         kind = error.args[0] if isinstance(error, BlockFailed) else type(error)
         if issubclass(kind, Exception) and not self._connection.is_inherited:
             for follower in list(self._followers.values()):
@@ -131,7 +136,7 @@ class Registry:
         return [each.check_now() for each in self._checked]
 
     def _expect(self, service: Service) -> None:
-        """Report nothing as this instance before it is registered: its check comes first."""
+        """Hold back this instance's reports until it is registered, and its check has run."""
         self._expected.add(service.id)
 
     def _on_registered(self, service: Service) -> None:

@@ -22,10 +22,10 @@ T = TypeVar("T")
 #: The status for a configuration that cannot be merged, or written as JSON.
 _BROKEN = 422
 
-#: A restore, or the removal of the node, drops a report without notice. So it is repeated.
+#: How often a report is repeated, since a restore or the removal of the node silently drops it.
 REPEAT_S = 60.0
 
-#: How long a failed program tries to report that.
+#: How long a failing program keeps trying to report its failure.
 LAST_REPORT_S = 5.0
 
 #: Starts the application's checks. Each event is set once the agent was sent the result.
@@ -41,7 +41,7 @@ class Wanted(NamedTuple):
 
 
 class Status(NamedTuple):
-    """The release in use, and why the newest configuration is not; "" if it is."""
+    """The release in use. `error` says why the newest configuration is not in use, or is ""."""
 
     release: int | None
     error: str = ""
@@ -112,7 +112,8 @@ class Source(Generic[T]):
 
     def watch(self, instance: str) -> Watch:
         parameters = {"profile": ",".join(self.wanted.profiles) or None}
-        parameters |= {"instance": instance or None, "report": "false"}  # `report` says more
+        # The read must not count as a report, because `report` sends a more exact report.
+        parameters |= {"instance": instance or None, "report": "false"}
         return Watch(self.connection, self.path, parameters, [_BROKEN], self.freshness)
 
     def accept(self, document: Document) -> T:
@@ -128,7 +129,8 @@ class Source(Generic[T]):
 
     def save(self, document: Document) -> None:
         """Save a document that fits. Blocks."""
-        if self._last_good and not document.is_canary:  # it may be rolled back while we are down
+        # Never save a canary release: it may be rolled back while we are down.
+        if self._last_good and not document.is_canary:
             self._last_good.save(document)
 
     def stored(self) -> tuple[Document, T] | None:
@@ -166,7 +168,7 @@ def _release_of(response: httpx.Response) -> int | None:
 
 
 def _document_of(response: httpx.Response) -> Document:
-    """Raises `ConfigRejected` if the agent has found the configuration broken."""
+    """Return the document in a response. Raises `ConfigRejected` if the agent calls it broken."""
     if response.status_code == _BROKEN:
         raise ConfigRejected(str(status_error(response)))
     number = _release_of(response)
@@ -177,10 +179,10 @@ def _document_of(response: httpx.Response) -> Document:
 async def start_following(
     source: Source[T], tasks: Tasks, start_checks: StartChecks, *, reports: bool
 ) -> Follower[T]:
-    """Read the first configuration: the agent's, or else the one on disk.
+    """Read the first configuration from the agent, or else from disk.
 
-    A refusal is raised even if there is one on disk: a token may have been revoked. Without
-    `reports`, the first report waits for `Follower.follow_as`.
+    A refusal is raised even if the disk has a copy, because the token may have been revoked.
+    Without `reports`, the first report waits for `Follower.follow_as`.
     """
     instance = source.wanted.instance
     watch, stored = source.watch(instance), await asyncio.to_thread(source.stored)
@@ -214,14 +216,15 @@ class Follower(Generic[T]):
         reports: bool,
     ) -> None:
         self._source, self._tasks, self._start_checks = source, tasks, start_checks
-        self._checks: list[asyncio.Event] = []  # those of the newest value
+        self._checks: list[asyncio.Event] = []  # the checks that were started for the newest value
         self._document, self._instance = document, source.wanted.instance
         self._value = Latest(value)
         self._sending = asyncio.Lock()  # no earlier report may overtake a rejection
         self._status = Latest(
             Status(document.release, digest=document.digest).with_problem(problem)
         )
-        #: What the agent should know; None while it does not answer, to report again afterwards.
+        #: The status to report. It is None during an outage, so that it is reported again
+        #: afterwards.
         self._reportable = Latest[Status | None](
             None if isinstance(problem, Unavailable) else self._status.value
         )
@@ -306,7 +309,8 @@ class Follower(Generic[T]):
         """Report the newest status, with retries, and return it."""
         attempt = 0
         while True:
-            # No heartbeat after the report may come from a check of the former configuration.
+            # Wait for the new checks, so that no heartbeat after the report is about the old
+            # configuration.
             while running := [each for each in self._checks if not each.is_set()]:
                 await running[0].wait()
             status, attempt = self._reportable.value, attempt + 1

@@ -27,9 +27,10 @@ Parameters = Mapping[str, str | int | tuple[str, ...] | None]
 ANSWER_S = 10.0
 #: The wait of a blocking read. It also limits how long an outage goes unnoticed.
 WAIT_S = 30.0
-#: The time for the cleanup at the end of a block. After it, the TTL does the work.
+#: The time limit for the cleanup at the end of a block. If it fails, the TTL cleans up later.
 CLEANUP_S = 5.0
-#: Further calls of `request` wait. Each needs a connection, and an agent allows 200 per address.
+#: The most concurrent calls of `request`. Each needs a connection, and an agent allows 200 per
+#: address.
 REQUESTS_MAX = 16
 
 #: The API gives these permanent errors the status 500.
@@ -49,7 +50,7 @@ class Connection:
         self._scope = environment.scope()
         self._extensions = {"sni_hostname": environment.variable("TLS_SERVER_NAME") or None}
         self._tls = environment.tls_context(self._url)
-        self._pid = 0  # of the process that uses the pool; 0 = none yet
+        self._pid = 0  # the process that uses the pool; 0 before the first use
         self.is_closed = False
         self._create_pool()
 
@@ -73,7 +74,7 @@ class Connection:
             raise Forked
 
     def after_fork(self) -> None:
-        """Take a new pool, with the loaded TLS files: a worker may have given up its privileges."""
+        """Create a new pool. Reuse the TLS settings, since a worker may not read their files."""
         forks.inherited.append(self._transport)
         self._create_pool()
         self._pid = os.getpid()
@@ -122,7 +123,8 @@ class Connection:
         try:
             async with asyncio.timeout(timeout_s):
                 response = await exchange_with(token := self.credentials.token())
-                # A blocking read can outlast its token. A refused request has changed nothing.
+                # Retry if the token was replaced during a blocking read. A denied request has
+                # changed nothing.
                 if response.status_code == _FORBIDDEN and self.credentials.token() != token:
                     response = await exchange_with(self.credentials.token())
         except httpx.ConnectError as error:
@@ -197,7 +199,7 @@ class Freshness:
 
     @property
     def error(self) -> str:
-        """Why it may be out of date, or "". The clock also shows a task that no longer runs."""
+        """Why the answer may be outdated, or "". It also notices a watch that has stopped."""
         self._connection.validate_process()
         if self._connection.is_closed:
             return "the client is closed"
@@ -207,7 +209,7 @@ class Freshness:
         return self._error
 
     def answered(self, response: httpx.Response) -> None:
-        """Raises `Unavailable` for an answer without a leader that is older than the last one."""
+        """Note an answer. Raises `Unavailable` if it has no leader and is older than the last."""
         has_leader = response.headers.get("x-consul-knownleader") != "false"
         if not has_leader and index_of(response) < self._index:
             raise Unavailable(_NO_LEADER)
@@ -233,7 +235,8 @@ class Watch:
         self._connection, self._path = connection, path
         self._parameters, self._accept = parameters, accept
         self._index = 0
-        self._etag, self._body = "", b""  # of the last answer; other writes then end no wait
+        # The last answer. With its ETag, unrelated writes do not end the wait.
+        self._etag, self._body = "", b""
         self._failures = 0  # reads since the last blocking one that succeeded
         self._has_failed, self._asked_s = False, 0.0
         self._outage = Outage(f"follow {path}")
@@ -304,7 +307,7 @@ async def blocking_read(
     if not index:
         return await connection.send("GET", path, parameters, accept=accept)
     waiting = {**parameters, "index": index, "wait": api_duration(wait_s)}
-    timeout_s = wait_s + wait_s / 16 + ANSWER_S  # the agent adds up to a sixteenth
+    timeout_s = wait_s + wait_s / 16 + ANSWER_S  # the agent adds up to 1/16 as jitter
     return await connection.send(
         "GET", path, waiting, accept=accept, timeout_s=timeout_s, etag=etag
     )

@@ -64,6 +64,6 @@ def _classify(error: Exception) -> tuple[str, str]:
 
 def _describe(error: Exception) -> str:
     if isinstance(error, ValueError) and callable(errors := getattr(error, "errors", None)):
-        # pydantic's own text contains the input.
+        # Build our own text, because pydantic's quotes the input, which may be a secret.
         return "; ".join(f"{'.'.join(map(str, e['loc']))}: {e['msg']}" for e in errors())
     return str(error) or type(error).__name__

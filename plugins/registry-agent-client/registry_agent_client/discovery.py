@@ -17,9 +17,10 @@ from .errors import NoInstance, RegistryError, Unavailable
 from .tasks import Latest, Tasks
 from .timing import Duration, seconds
 
-#: Each followed service needs a connection, and an agent allows 200 for each address.
+#: The most services that are followed. Each needs a connection, and an agent allows 200 per
+#: address.
 FOLLOWED_MAX = 64
-#: A short wait shows an outage early. These reads end at the agent.
+#: The wait of a blocking read. It is short to show an outage early, and costs the servers nothing.
 WAIT_S = 10.0
 
 
@@ -92,7 +93,7 @@ class _Row(msgspec.Struct, rename="pascal"):
 
 
 def _instances_of(response: httpx.Response) -> tuple[Instance, ...]:
-    """An agent of Consul ignores `?prefer`, so it also lists instances that get no traffic."""
+    """Return the instances that get traffic. Filter here too, since Consul ignores `?prefer`."""
     return tuple(
         each
         for each in (row.instance() for row in decode(response, list[_Row]))
@@ -113,7 +114,7 @@ class _Followed(NamedTuple):
 
 
 class Catalog:
-    """Follows the services that were used last."""
+    """Keeps the instances of the most recently used services up to date."""
 
     def __init__(self, connection: Connection, tasks: Tasks) -> None:
         self._connection, self._tasks = connection, tasks
@@ -137,8 +138,8 @@ class Catalog:
         return followed.freshness.error if followed else "the service is not followed yet"
 
     async def _follow(self, query: Query) -> None:
-        # With `prefer` and in lower case, it shares the agent's view with DNS. So the first
-        # read also succeeds without servers.
+        # With `prefer` and a name in lower case, the read shares the agent's cached view with DNS.
+        # So even the first read can succeed without servers.
         wanted = {"cached": "", "stale": "", "dc": query.datacenter or None}
         wanted |= {"prefer": "_agent", "tag": query.tag or None}
         path = path_of("/v1/health/service", query.name.lower())
@@ -159,7 +160,8 @@ class Catalog:
         if len(self._followed) > FOLLOWED_MAX:
             _, oldest = self._followed.popitem(last=False)
             oldest.task.cancel()
-            oldest.instances.set(oldest.instances.value)  # a waiting `pick` follows it anew
+            # Wake any waiting `pick`, which then follows the service again.
+            oldest.instances.set(oldest.instances.value)
 
 
 async def _update(instances: Latest[tuple[Instance, ...]], watch: Watch) -> None:

@@ -86,8 +86,9 @@ def tls_context(url: str) -> ssl.SSLContext:
     ca_file, ca_path = variable("CACERT") or None, variable("CAPATH") or None
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # it may be an intermediate
-        # OpenSSL finds only files that are named by the hash of their subject.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
+        # Load each file ourselves: OpenSSL finds only files that are named by the hash of their
+        # subject.
         for path in filter(Path.is_file, Path(ca_path).rglob("*")) if ca_path else ():
             with suppress(ssl.SSLError):  # not a certificate
                 context.load_verify_locations(path)

@@ -28,9 +28,10 @@ _forking = threading.local()
 
 
 def _pause_loops() -> None:
-    """Hold each loop between two callbacks.
+    """Pause each event loop between two callbacks, for a fork.
 
-    Inside one it may have a mutex, such as that of an import, which the child would never get.
+    Inside a callback it may hold a mutex, such as the import lock, which would stay locked forever
+    in the child.
     """
     forked = _forking.ended = threading.Event()
 

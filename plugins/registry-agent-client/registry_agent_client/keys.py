@@ -36,7 +36,8 @@ class Entry(msgspec.Struct, frozen=True, rename="pascal"):
         return self.value.decode()
 
     def __repr__(self) -> str:
-        return f"Entry(key={self.key!r}, modify_index={self.modify_index})"  # it may be a secret
+        # Leave out the value, which may be a secret.
+        return f"Entry(key={self.key!r}, modify_index={self.modify_index})"
 
 
 def entries_of(response: httpx.Response) -> list[Entry]:
@@ -92,7 +93,7 @@ class Keys:
 
 
 class KeyWatch(AsyncGenerator[Entry | None, None]):
-    """The versions of a key. It reads only while the application waits for the next one."""
+    """Iterates over the changes of a key. It reads only while the application waits."""
 
     def __init__(self, watch: Watch) -> None:
         self._freshness, self._entries = watch.freshness, _versions(watch)

@@ -42,7 +42,7 @@ LOCK_FLAGS = 3304740253564472344
 DEFAULT_TTL = "15s"
 #: The longest lock delay that servers apply.
 TTL_MAX_S = 60
-#: The part of the TTL for which a renewal counts. The rest is the time for the block to stop.
+#: The fraction of the TTL for which we rely on a renewal. The rest lets the block stop in time.
 SAFE_PART = 11 / 15
 #: A holder renews often, so that most of the TTL is left for an election.
 RENEWALS_PER_TTL = 15
@@ -121,8 +121,8 @@ class Contender:
     async def held(self, tasks: Tasks, wait: Duration | None) -> AsyncIterator[Lock]:
         """Hold the lock during the block. Raises `LockLost` after a block that has lost it."""
         deadline = math.inf if wait is None else now() + seconds(wait)
-        # One contender of a client at a time: each needs a session and a connection, and the
-        # agent would refuse the holder's renewals once the waiters have all connections.
+        # Let only one contender per client wait for this lock. Each needs a session and a
+        # connection, and waiters that use up all connections would block the holder's renewals.
         try:
             async with asyncio.timeout(None if wait is None else seconds(wait)):
                 await self._turn.acquire()
@@ -181,7 +181,7 @@ class Contender:
             raise self._timeout()
         if entry and entry.session:
             await self._read(index, min(session.ttl_s / 3, left_s))
-        else:  # the end of a lock delay wakes no read
+        else:  # poll, since the end of a lock delay wakes no read
             await asyncio.sleep(min(session.ttl_s / RENEWALS_PER_TTL, left_s))
         return False
 
@@ -218,7 +218,7 @@ class Contender:
                 self._lose(self._why_lost() or "the client was closed")
 
     async def _renew(self) -> None:
-        with suppress(RegistryError):  # the deadline decides
+        with suppress(RegistryError):  # a failed renewal matters only at the deadline
             if not await self._session.renew():
                 self._lose("its session has ended")
 
@@ -228,7 +228,7 @@ class Contender:
             try:
                 entry = entry_of(await watch.next())
             except Unavailable:
-                continue  # the deadline decides
+                continue  # the lock counts as held until its deadline
             except Refused as error:
                 self._lose(f"its key cannot be read: {error}")
             else:
@@ -236,7 +236,7 @@ class Contender:
                     self._lose("its session no longer holds the key")
 
     async def _release(self) -> None:
-        """Free the key before the session ends, which would start the lock delay."""
+        """Release the key before ending the session. Otherwise the lock delay would apply."""
         session = self._session
         # Retry through an election, but not if the agent has been away for most of a TTL.
         is_alive = now() < session.safe_until
@@ -265,4 +265,4 @@ async def cancelled_when_lost(
                 yield lock
         except TimeoutError:
             if not block.expired():
-                raise  # the application's own
+                raise  # the application's own timeout, not the loss of the lock

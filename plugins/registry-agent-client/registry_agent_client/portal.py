@@ -55,7 +55,7 @@ class Portal:
 
     @property
     def _mutex(self) -> threading.Lock:
-        """That of this process: another thread may have held the parent's during the fork."""
+        """Return this process's mutex. The parent's may have been locked during the fork."""
         return self._mutexes.setdefault(os.getpid(), threading.Lock())
 
     @property
@@ -144,4 +144,4 @@ class Portal:
 
 
 class BlockFailed(Exception):
-    """Stands for the exception of a synchronous block. Its argument is the type of that."""
+    """Stands for the exception of a synchronous block. Its argument is that exception's type."""

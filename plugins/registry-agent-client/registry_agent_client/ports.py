@@ -1,6 +1,7 @@
 """Tells on which ports this process listens. Only Linux shows that.
 
-A trial connection could not: it may reach the predecessor, or miss a port that is mapped.
+Connecting to the port would not be reliable: it may reach the previous process, or miss a port that
+is mapped.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from contextlib import suppress
 from .tasks import logger
 from .timing import now
 
-#: Behind a proxy or a port mapping, a process listens on another port than the one it registers.
+#: After this time, any open port counts. Behind a proxy or a port mapping, a process listens on
+#: another port than it registers.
 OTHER_PORT_S = 5.0
-#: A server does not tell its application when it listens.
+#: The ports are polled, because a web server does not tell its application when it listens.
 POLL_S = 0.1
 
 
@@ -25,7 +27,7 @@ def listening() -> set[int] | None:
     if sys.platform != "linux" or not os.path.isdir("/proc/self/fd"):
         return None
     ports = set()
-    with suppress(OSError):  # it is out of descriptors
+    with suppress(OSError):  # the process may be out of file descriptors
         for name in os.listdir("/proc/self/fd"):
             # With SOCK_NONBLOCK, Python leaves the mode of the descriptor alone.
             with suppress(OSError):

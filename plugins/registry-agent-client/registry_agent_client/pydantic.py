@@ -43,7 +43,8 @@ class RegistrySource(InitSettingsSource):
         settings = self.settings_cls
         own = InitSettingsSource(settings, document)()
         merged = _merged(_merged(DefaultSettingsSource(settings)(), own), self.current_state)
-        BaseModel.__init__(settings.__new__(settings), **merged)  # its own would call the sources
+        # Skip the `__init__` of the settings class, which would call the sources again.
+        BaseModel.__init__(settings.__new__(settings), **merged)
         return own
 
 

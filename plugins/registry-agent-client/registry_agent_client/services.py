@@ -29,7 +29,7 @@ HealthCheck = Callable[[], bool | Awaitable[bool]]
 #: Two heartbeats in a row may fail before the TTL expires.
 HEARTBEATS_PER_TTL = 3
 
-#: A rollout waits for a heartbeat, however long the TTL is.
+#: The longest interval, even with a long TTL, because a rollout waits for a heartbeat.
 HEARTBEAT_S_MAX = 30.0
 
 #: Without servers, an agent of Consul applies a write at once, but may answer only after the TTL.
@@ -68,8 +68,8 @@ class Service:
     meta: Mapping[str, str] = field(default_factory=dict)
     #: Without a heartbeat for this long, the instance is critical.
     ttl: Duration = "10s"
-    #: Runs before each heartbeat and after each new configuration, a plain function in a thread.
-    #: It must return True to pass.
+    #: Runs before each heartbeat and after each new configuration, and must return True to pass. A
+    #: function that is not async runs in a thread.
     check: HealthCheck | None = None
     #: The agent removes an instance that is critical for this long, such as a killed one.
     deregister_after: Duration = "10m"
@@ -115,7 +115,8 @@ class Registration:
         self._deregister_path = path_of("/v1/agent/service/deregister", service.id)
         self._outage = Outage(f"keep the service {service.id} registered")
         self._is_registered = False
-        #: The agent writes the instance to the catalog with the token of its registration.
+        #: The token of the last registration, with which the agent writes the instance to the
+        #: catalog.
         self._registered_with = ""
         self._output = ""
         self._is_due, self._next_beat = asyncio.Event(), asyncio.Event()
@@ -126,7 +127,7 @@ class Registration:
         return self._next_beat
 
     def leaving_first(self) -> AbstractContextManager[None]:
-        """Around `kept`, in the application's thread: leave before a signal stops the program."""
+        """Deregister before a signal stops the program. Enter it in the application's thread."""
         if self.service.drain is None:
             return nullcontext()
         return leaving_first(Leaver(self._start_draining, CLEANUP_S + seconds(self.service.drain)))
@@ -161,7 +162,8 @@ class Registration:
             if not self.service.wait_for_port:
                 await self._worker.join(CLEANUP_S)
                 await self._beat()
-            elif await self._registered_notes() is None:  # else another process may be serving
+            # If the check exists, leave it alone: another process may be serving.
+            elif await self._registered_notes() is None:
                 await self._register("critical")
         except Unavailable as error:
             self._outage.begin(error)  # an application can start while its agent is away
@@ -195,13 +197,13 @@ class Registration:
             return
         self._is_registered, self._registered_with = False, token
         await self._register(update["Status"])
-        if self.service.wait_for_port:  # a check that exists keeps its status
+        if self.service.wait_for_port:  # registering does not change an existing check's status
             await self._update(update)
         self._is_registered = self._has_registered = True
         self._on_registered(self.service)
 
     async def _update(self, update: dict[str, str]) -> bool:
-        """False if the agent may have lost the check. Its status for that differs by version."""
+        """Send a heartbeat. Returns False if the agent may have lost the check."""
         try:
             await self._connection.send(
                 "PUT", self._update_path, body=update, timeout_s=self._write_s
@@ -221,7 +223,8 @@ class Registration:
             if self.service.check and not await _call(self.service.check):
                 output = "the application's check did not return True"
         except Exception as error:
-            # Many may read the output, and the text of an exception can contain a password.
+            # Name only the exception's type. Its text may contain a password, and many can read the
+            # output.
             output, failure = f"the application's check raised {type(error).__name__}", error
         if output and output != self._output:
             logger.warning("%s: service=%s", output, self.service.id, exc_info=failure)
@@ -257,7 +260,7 @@ class Registration:
 
     @property
     def _notes(self) -> str:
-        """Tells this registration from that of a successor with the same id."""
+        """Return the check's notes, which tell our registration from a successor's."""
         return _NOTES_PREFIX + self._worker.group
 
     async def _registered_notes(self) -> str | None:
@@ -286,7 +289,10 @@ class Registration:
             logger.warning("cannot deregister the service %s: %s", self.service.id, reason)
 
     async def _is_own(self) -> bool:
-        """False if another process has registered the id. A missing check is no sign of that."""
+        """False if another process has taken over the id.
+
+        A missing check does not count as that.
+        """
         notes = await self._registered_notes() or ""
         return notes == self._notes if notes.startswith(_NOTES_PREFIX) else self._has_registered
 

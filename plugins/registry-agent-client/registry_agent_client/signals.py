@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 
 class Leaver(NamedTuple):
-    """`start` makes an instance leave, from any thread. The signal waits at most `limit_s`."""
+    """Deregisters an instance. Any thread may call `start`; a signal waits at most `limit_s`."""
 
     start: Callable[[], Future[None] | None]
     limit_s: float
@@ -51,14 +51,15 @@ def leaving_first(leaver: Leaver) -> Iterator[None]:
 
 
 class _Handler:
-    """The installed handler of all instances of this process."""
+    """The one signal handler that all instances of this process share."""
 
     def __init__(self) -> None:
         self.leavers: list[Leaver] = []
         self.pid, self.former = os.getpid(), signal.getsignal(signal.SIGTERM)
         self._held: int | None = None
         self._has_begun = False
-        # Other programs may go on after Ctrl-C, so it only counts if it means the same as SIGTERM.
+        # Handle SIGINT only if it has the same handler as SIGTERM. Some programs go on after
+        # Ctrl-C.
         is_same = signal.getsignal(signal.SIGINT) == self.former
         self._numbers = [signal.SIGTERM, signal.SIGINT] if is_same else [signal.SIGTERM]
         for number in self._numbers:
@@ -76,11 +77,12 @@ class _Handler:
         if is_own and not self._has_begun:
             self._has_begun, can_hold = True, not _is_event_loop(self.former)
             self._held = number if can_hold else None
-            _thread.start_new_thread(self._leave, ())  # `threading` takes locks, and waits
+            # `threading` takes locks and waits, which a signal handler must not do.
+            _thread.start_new_thread(self._leave, ())
             if can_hold:
                 return
         elif is_own and self._held and number == signal.SIGTERM:
-            return  # a worker gets it from its parent, after the signal for the whole group
+            return  # a worker gets SIGTERM twice: with its group, and from its parent
         self._held = None
         self._pass_on(number, frame)
 
@@ -108,7 +110,7 @@ class _Handler:
 
 
 def _is_event_loop(handler: object) -> bool:
-    """After `add_signal_handler`, the loop learns of a signal through a pipe: it cannot be held."""
+    """Whether an event loop handles the signal. It reads a pipe, so we cannot delay the signal."""
     is_uvloop = isinstance(getattr(handler, "__self__", None), asyncio.AbstractEventLoop)
     return is_uvloop or getattr(handler, "__module__", "") == "asyncio.unix_events"
 
@@ -118,7 +120,7 @@ def _is_main_thread() -> bool:
 
 
 def _after_fork() -> None:
-    """The instances stay the parent's, so a child gets the former handlers back."""
+    """Restore the former signal handlers in a child, since the instances belong to the parent."""
     if isinstance(handler := signal.getsignal(signal.SIGTERM), _Handler):
         handler.uninstall()
 

@@ -77,7 +77,7 @@ def _becomes_ready(process: subprocess.Popen[bytes]) -> bool:
 
 
 def _program() -> str:
-    # The environment of the tests need not be on the path.
+    # Also search the tests' virtual environment, which may not be on the PATH.
     path = os.pathsep.join([sysconfig.get_path("scripts"), os.environ.get("PATH", "")])
     name = os.environ.get(PROGRAM_VARIABLE) or "registry"
     if program := shutil.which(name, path=path):

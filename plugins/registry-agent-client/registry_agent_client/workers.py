@@ -23,7 +23,7 @@ if sys.platform != "win32":
 
 
 class Worker:
-    """This process as one of those of an instance. Without the file, it counts as the only one."""
+    """This process as a worker of an instance. Without the lock file, it counts as the only one."""
 
     def __init__(self, directory: Path | None, address: str, instance: str) -> None:
         self._name = directory, instance, address
@@ -47,7 +47,7 @@ class Worker:
         try:
             with suppress(BlockingIOError):
                 fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                if (found := os.fstat(descriptor)).st_nlink:  # else it was just deleted
+                if (found := os.fstat(descriptor)).st_nlink:  # no links: the file was just deleted
                     self._file = path, descriptor
                     self.group = f"{found.st_ino:x}-{found.st_mtime_ns:x}"
         finally:
@@ -63,7 +63,7 @@ class Worker:
             return
         (path, descriptor), is_last = self._file, True
         try:
-            # Unlock first: of two that leave together, one then gets the exclusive lock.
+            # Unlock first, so that one of two workers that leave together gets the exclusive lock.
             fcntl.flock(descriptor, fcntl.LOCK_UN)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:

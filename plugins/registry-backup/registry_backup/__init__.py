@@ -61,7 +61,7 @@ REPORT = CallHandler(
 )
 INSPECT = msgspec.structs.replace(REPORT, name="inspect", answer=_inspect)
 
-#: Only for management tokens: both read the whole state.
+#: These calls need a management token, because they read the whole state.
 BACK_UP = CallHandler(name="back-up", request=None, response=int, answer=_request_backup)
 VERIFY = CallHandler(name="verify", request=bool, response=Verdict | None, answer=_verify)
 
@@ -76,7 +76,8 @@ async def _findings(context: PluginContext) -> list[Finding]:
 
 
 async def _panel(request: PanelRequest) -> str:
-    report = await request.context.call(INSPECT, None)  # the client has the panel's permission
+    # No token is passed: the agent has already checked the client's permission for the panel.
+    report = await request.context.call(INSPECT, None)
     cells = (map(escape, row) for row in rows(report))
     return "<table>" + "".join(f"<tr><th>{a}</th><td>{b}</td></tr>" for a, b in cells) + "</table>"
 
@@ -88,7 +89,7 @@ def registry_settings() -> type[Settings]:
 
 @hookimpl
 def registry_permissions() -> list[Rule]:
-    return [Rule("acl", "write")]  # a snapshot has all tokens
+    return [Rule("acl", "write")]  # needed because a snapshot contains all tokens
 
 
 @hookimpl
@@ -118,7 +119,7 @@ def registry_self_checks() -> list[SelfCheck]:
 
 @hookimpl
 def registry_http_routes() -> list[HttpRoute]:
-    from starlette.responses import Response  # late: the command line does not need Starlette
+    from starlette.responses import Response  # the command line skips this import
     from starlette.routing import Route
 
     async def status(request: Request) -> Response:
@@ -134,7 +135,7 @@ def registry_http_routes() -> list[HttpRoute]:
     async def verify(request: Request) -> Response:
         """Make the leader restore the last backup in a temporary directory."""
         verdict = await _ask_leader(VERIFY, request, True)
-        while verdict is None:  # each call waits for some seconds
+        while verdict is None:  # no pause: each call blocks for some seconds
             verdict = await _ask_leader(VERIFY, request, False)
         return Response(msgspec.json.encode(verdict), media_type="application/json")
 

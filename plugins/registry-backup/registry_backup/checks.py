@@ -12,7 +12,7 @@ from registry.plugin_api import SnapshotInfo
 
 from .status import Status, Verdict
 
-#: A call has 10 seconds, so the caller of a longer restore asks again.
+#: How long one call waits for a trial restore. Calls time out after 10 s, so the caller asks again.
 WAIT_S = 3.0
 #: A backup is overdue after two intervals and this time.
 GRACE_S = 60.0
@@ -53,7 +53,7 @@ class Checker:
         self._known = await _version_of(file), info
 
     async def findings(self, file: str) -> list[Finding]:
-        """Reads the file only if it has changed."""
+        """Return the problems of a snapshot file. It is read only if it has changed."""
         if not (error := await self._error(file)):
             return []
         return [
@@ -81,7 +81,7 @@ class Checker:
         while await _version_of(file) != self._known[0]:
             if self._reading is None or self._reading.done():
                 self._reading = self._context.tasks.create_task(self._read(file), name="read")
-            done, _ = await asyncio.wait([self._reading])  # a timeout does not cancel it
+            done, _ = await asyncio.wait([self._reading])  # a timeout leaves the task running
             done.pop().result()
         if isinstance(found := self._known[1], str):
             return found

@@ -1,7 +1,8 @@
 """The files in the backup directory. All methods wait for the disk: call them in a thread.
 
-A snapshot is named `DATACENTER-TIME-INDEX-SERIES.snap`, and pushes out only those of its series.
-The series is the cluster's id, then the origin of restored data, then "extra" if it was not due.
+A snapshot is named `DATACENTER-TIME-INDEX-SERIES.snap`. Old snapshots are deleted only within a
+series, so the backups of an empty new cluster cannot push out older data. The series consists of
+the cluster's id, the origin of restored data, and "extra" for an unscheduled backup.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from registry.plugin_api import SnapshotInfo
 
 _NAME_END = r"(?P<index>\d+)-(?P<series>[0-9a-f]{8}(-[0-9a-f]{8})?(-extra)?)\.snap"
 
-#: In place of the id, which a cluster lacks in its first moments.
+#: Stands in for the cluster's id, which a cluster lacks in its first moments.
 _NO_ID = "0" * 8
 
 
@@ -35,9 +36,9 @@ class Directory:
         return self._path / f".{self._datacenter}.term-{term}.partial"
 
     def create_partial(self, term: int) -> BinaryIO:
-        """Open a new, private `partial_path`, and delete those that earlier attempts have left.
+        """Open a new, private `partial_path`, and delete the leftovers of earlier attempts.
 
-        Those of later terms stay: a deposed leader must not disturb its successor.
+        Files of later terms stay: a deposed leader must not disturb its successor.
         """
         self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
         for path in self._path.iterdir():

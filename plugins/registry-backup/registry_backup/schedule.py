@@ -43,7 +43,8 @@ class Schedule:
         self._is_requested = self._is_saving = False
         #: Whether the cause of a failure may be gone: the settings or the leader are new.
         self._may_retry = False
-        #: A failure that the store did not take, by the modify index of the status before it.
+        #: A failure that could not be stored, keyed by the modify index of the status that it
+        #: follows.
         self._unstored: dict[int, Failure] = {}
 
     def request_backup(self) -> int:
@@ -62,7 +63,7 @@ class Schedule:
         return Report(last=status.last, failure=status.failure, next_time_ms=due_ms)
 
     async def inspect(self) -> Report:
-        """The report, after a look at the files."""
+        """Check the files, and return the report."""
         report = await self.report()
         if report.last is None or report.failure:
             return report
@@ -102,7 +103,7 @@ class Schedule:
             self._set_gauges(None)
 
     async def _follow_status(self) -> None:
-        """A restore replaces the status, and so may a deposed leader."""
+        """Watch the stored status, which a restore or a deposed leader may replace."""
         async for _ in self.context.store.get(KEY).watch():
             self._changed.set()
 
@@ -115,7 +116,7 @@ class Schedule:
         now_ms = _now_ms()
         left_ms = status.due_ms(settings.interval_s, now_ms) - now_ms
         is_urgent = self._is_requested or (self._may_retry and status.failure is not None)
-        # A clock that jumps, or a restore, makes a backup due although no time has passed.
+        # Count an early backup as extra: a clock jump or a restore can make it due too soon.
         is_early = time.monotonic() - self._regular_s < settings.interval_s / 2
         is_extra = is_early or (left_ms > 0 and status.failure is None)
         self._is_requested = self._may_retry = False
@@ -137,7 +138,8 @@ class Schedule:
     async def _is_outdated(self, status: Status, directory: Directory) -> bool:
         """Whether the last backup is not the newest file, which an operator would restore.
 
-        It may be on a server that is gone. After a restore, the newest may be of blank servers.
+        The last backup may be on a server that is gone. And after a restore, the newest file may
+        have the empty state from before it.
         """
         if status.last is None or status.failure or status.last.file == self._own_file:
             return False
@@ -166,7 +168,7 @@ class Schedule:
                 directory.publish, partial, time_ms, info, is_extra=is_extra
             )
         finally:
-            with suppress(OSError):  # it has its final name, or was never created
+            with suppress(OSError):  # the partial file may be renamed already, or never created
                 await asyncio.to_thread(partial.unlink)
         self._own_file, self._regular_s = str(path), self._regular_s if is_extra else began_s
         await self._checker.remember(str(path), info)
@@ -196,7 +198,7 @@ class Schedule:
         entry = await self.context.store.get(KEY)
         status, index = Status(), entry.modify_index if entry else 0
         if entry:
-            with suppress(msgspec.DecodeError):  # the next backup replaces it
+            with suppress(msgspec.DecodeError):  # the next backup replaces an unreadable status
                 status = msgspec.json.decode(entry.value, type=Status)
         return replace(status, failure=self._unstored.get(index, status.failure)), index
 

@@ -24,7 +24,8 @@ ARGUMENTS = (
     *("tag_key", "tag_value", "region", "addr_type", "service", "ecs_cluster", "ecs_family"),
     *("access_key_id", "secret_access_key", "session_token", "endpoint"),
 )
-#: The first value is the default. As in Consul, it also replaces an unknown one.
+#: The valid values of some arguments. The first is the default, and replaces an unknown value, as
+#: in Consul.
 CHOICES = {"service": ("ec2", "ecs"), "addr_type": ("private_v4", "public_v4", "public_v6")}
 
 
@@ -73,7 +74,7 @@ def _client(service: str, arguments: Arguments) -> Any:
     )
     if not region:
         raise DiscoveryFailed("the metadata of this machine names no region; give region")
-    # The agent retries by itself.
+    # Turn off the library's retries, since the agent retries the join itself.
     config = Config(
         connect_timeout=TIMEOUT_S, read_timeout=TIMEOUT_S, retries={"total_max_attempts": 1}
     )

@@ -32,7 +32,7 @@ ARGUMENTS = (*sorted(BY_TAG), *sorted(BY_SCALE_SET), *VARIABLES, "endpoint")
 ENDPOINT = "https://management.azure.com"
 #: The newest version that lists the interfaces of scale sets.
 API_VERSION = "2018-10-01"
-#: The agent retries by itself.
+#: Short timeouts and no retries, since the agent retries the join itself.
 LIMITS = {"connection_timeout": TIMEOUT_S, "read_timeout": TIMEOUT_S, "retry_total": 0}
 
 # The library would print each failure again, on several lines and outside of the agent's log.
@@ -101,7 +101,7 @@ def _path(arguments: Arguments) -> str:
 
 
 def _credential(arguments: Arguments) -> Any:
-    """The given client, else the one in Azure's own variables, else the managed identity."""
+    """Use the client in the arguments, else in Azure's variables, else the managed identity."""
     from azure.identity import ClientSecretCredential, ManagedIdentityCredential
 
     given = [arguments[key] for key in ("tenant_id", "client_id", "secret_access_key")]

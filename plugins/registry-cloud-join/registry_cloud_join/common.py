@@ -14,7 +14,7 @@ Arguments = Mapping[str, str]
 
 #: Time limit for one request to a cloud's API.
 TIMEOUT_S = 10
-#: The metadata service is on the machine itself, or does not exist.
+#: A short timeout is enough: the metadata service is on the machine itself, if it exists.
 METADATA_TIMEOUT_S = 2
 #: An API that never ends its list must not keep a thread for ever.
 PAGES_MAX = 200

@@ -26,7 +26,7 @@ ARGUMENTS = (
 )
 ENDPOINT = "https://compute.googleapis.com"
 SCOPES = ["https://www.googleapis.com/auth/compute.readonly"]
-#: Whole instances are large, because they include their start scripts.
+#: Request only these fields. Whole instances are large, because they include their start scripts.
 FIELDS = "nextPageToken,items/*/instances(status,tags/items,labels,networkInterfaces/networkIP)"
 
 

@@ -64,13 +64,16 @@ def _load_file(path: str, configuration: Any) -> None:
 
     try:
         config.load_kube_config(path, client_configuration=configuration, persist_config=False)
-    except YAMLError:  # its text may quote a line with a token
+    except YAMLError:  # hide the error's text, which may quote a token
         raise DiscoveryFailed(f"the kubeconfig {path} is not valid YAML; correct it") from None
 
 
 def _selected_pods(configuration: Any, arguments: Arguments) -> list[Any]:
-    """Without a namespace, Consul's manual says "all", but set-ups rely on "default". So that one
-    comes first, and the others count only if it has no such pod, ready or not."""
+    """Return the pods that match the selectors.
+
+    Without a namespace, Consul's manual says that all are searched, but existing set-ups rely on
+    "default". So other namespaces count only if "default" has no matching pod, ready or not.
+    """
     namespace = quote(arguments.get("namespace", "default"), safe="")
     try:
         pods = _list(configuration, f"/api/v1/namespaces/{namespace}/pods", arguments)

@@ -29,7 +29,7 @@ def registry_settings() -> type[Settings]:
 
 @hookimpl
 def registry_cli_commands() -> list[CliCommand]:
-    # Late: an agent needs none of them.
+    # Imported here, because an agent does not need the commands.
     from .from_consul import commands as over
     from .to_consul import commands as back
     from .to_consul.client_back import client
@@ -39,12 +39,12 @@ def registry_cli_commands() -> list[CliCommand]:
 
 @hookimpl
 def registry_permissions() -> list[Rule]:
-    return [Rule("node", "write")]  # for certificates, and only together with the caller's token
+    return [Rule("node", "write")]  # to issue certificates; the caller's token must allow it too
 
 
 @hookimpl
 def registry_server_protocols() -> list[ServerProtocol]:
-    from .bridge.port import Kind, serve  # late: only a server that has the settings needs it
+    from .bridge.port import Kind, serve  # imported here: only a server with a bridge needs it
 
     return [ServerProtocol(first_byte=kind.value, serve=partial(serve, kind)) for kind in Kind]
 

@@ -42,7 +42,7 @@ CommandFunction = Callable[[Invocation], int | None]
 
 
 def command(name: str, summary: str, *flags: Flag) -> Callable[[CommandFunction], CliCommand]:
-    """The function returns the exit status, or None for 0. Its docstring is the help text."""
+    """Make a function a command. It returns the exit status, and its docstring is the help."""
 
     def define(function: CommandFunction) -> CliCommand:
         def configure(parser: ArgumentParser) -> None:

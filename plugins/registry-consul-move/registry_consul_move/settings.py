@@ -8,7 +8,8 @@ import msgspec
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    #: Whether Consul's clients are served. Without a default, installing the package opens nothing.
+    #: Whether Consul's clients are served. It has no default, so installing the package opens
+    #: nothing.
     bridge: bool
     #: Further authorities of client certificates: the roots of the old servers' `auto_encrypt`.
     client_ca_file: str = ""
@@ -20,7 +21,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 def read_authorities(file: str) -> str:
     """Return the certificates in a file as PEM text. Raises `ValueError`."""
-    from cryptography import x509  # late: it loads slowly
+    from cryptography import x509  # imported here, because it loads slowly
     from cryptography.hazmat.primitives.serialization import Encoding
 
     try:

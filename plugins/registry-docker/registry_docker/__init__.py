@@ -21,7 +21,7 @@ def registry_settings() -> type[Settings]:
 
 @hookimpl
 async def registry_start(context: PluginContext) -> object:
-    from .engine import Follower  # late: only an agent with settings loads httpx
+    from .engine import Follower  # imported here: only an agent with settings loads httpx
 
     follower = Follower(context)
     follower.start()

@@ -57,7 +57,7 @@ class Follower:
         self._task: asyncio.Task[Any] | None = None
         self._entries: dict[str, list[Entry]] = {}  # by the id of the container
         self._changed = asyncio.Event()
-        self._has_listed = asyncio.Event()  # before, a list would lack running containers
+        self._has_listed = asyncio.Event()  # until then, lists would be incomplete
         self._last_error = ""
 
     def start(self) -> None:
@@ -79,7 +79,7 @@ class Follower:
             await self._changed.wait()
 
     async def _run(self) -> None:
-        """Reconnect here, because the supervisor would wait for up to a minute."""
+        """Follow Docker, and reconnect sooner than the supervisor, which may wait a minute."""
         settings: Settings = self._context.settings
         async with _client(settings.host) as docker:
             for retries in count():
@@ -102,7 +102,7 @@ class Follower:
 
     async def _follow(self, docker: httpx.AsyncClient) -> None:
         """Read all containers, then each one that an event names, until the stream ends."""
-        # Docker answers before it subscribes, so `since` closes the gap.
+        # Docker responds before it has subscribed us, so ask for events `since` a moment ago.
         query = {"filters": json.dumps(_FILTERS), "since": str(int(time.time()) - 1)}
         endless = httpx.Timeout(TIMEOUT_S, read=None)
         readers: dict[str, asyncio.Task[None]] = {}
@@ -119,7 +119,7 @@ class Follower:
 
         def start_reading(container_id: str) -> None:
             if earlier := readers.get(container_id):
-                earlier.cancel()  # its answer may be from before the event
+                earlier.cancel()  # the earlier read may return the state from before the event
             readers[container_id] = group.create_task(read(container_id))
 
         async with (
@@ -136,7 +136,7 @@ class Follower:
             async for event in _json_lines(events):
                 actor = event["Actor"]
                 if event["Type"] == "container":
-                    if event["Action"] == "die":  # while Docker shuts down, it cannot be asked
+                    if event["Action"] == "die":  # do not ask Docker, which may be shutting down
                         self._put(actor["ID"], [])
                     start_reading(actor["ID"])
                 elif container_id := actor["Attributes"].get("container"):
@@ -185,7 +185,7 @@ def _client(host: str) -> httpx.AsyncClient:
 
 
 async def _json_lines(response: httpx.Response) -> AsyncIterator[Any]:
-    """`aiter_lines` would also split at characters that a label may contain, such as U+0085."""
+    """Split a stream at newlines only. `aiter_lines` would also split at U+0085 in a label."""
     rest = b""
     async for chunk in response.aiter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")

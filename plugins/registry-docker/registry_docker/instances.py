@@ -20,7 +20,7 @@ from registry.values.durations import parse_duration
 from .container import Container
 from .settings import Settings
 
-#: So that a container with a range of ports leaves room in the list for the others.
+#: The most instances of one container, so that a range of ports leaves room for other containers.
 INSTANCES_MAX = 64
 
 #: A redirect passes and is not followed, or a container could make the agent read any URL.
@@ -31,7 +31,7 @@ _NO_METADATA = re.compile(r"^(id|name|tags|ignore)$|^check_|token|secret|passw|c
 
 Status = Literal["passing", "warning", "critical"]
 
-#: By a name such as "check_http".
+#: The values of a container's labels, by a name such as "check_http".
 Options = dict[str, str]
 
 
@@ -40,7 +40,7 @@ class Endpoint(NamedTuple):
 
     exposed: int
     protocol: str
-    address: str  # "": the node's
+    address: str  # "" for the node's address
     port: int
 
 
@@ -122,7 +122,8 @@ def _split_port(text: str) -> tuple[int, str]:
 def _instance(
     container: Container, node: str, endpoint: Endpoint, options: Options
 ) -> SourcedService:
-    if fold(options["name"]) == SERVERS_SERVICE_ID:  # clients would send it their tokens
+    # Refuse the name of the servers' service: clients would send their tokens to this container.
+    if fold(options["name"]) == SERVERS_SERVICE_ID:
         raise ValueError(f'the name "{SERVERS_SERVICE_ID}" is reserved for the servers')
     status, output = _health(container)
     try:

@@ -46,7 +46,7 @@ class EtcdClient:
             return await member.call(method, request)
         except EtcdRefused:
             raise
-        except (EtcdError, asyncio.CancelledError):  # a paused member only causes a timeout
+        except (EtcdError, asyncio.CancelledError):  # a hung member shows only as a timeout
             if not member.is_logging_in:
                 await self.leave(member)
             raise

@@ -13,7 +13,8 @@ import msgspec
 
 from . import wire
 
-#: Positions that one request reads or deletes. etcd visits all keys of a range, despite a limit.
+#: The most positions that one request reads or deletes, since etcd visits all keys of a range even
+#: with a limit.
 SPAN = 4096
 
 _SMALL_BYTES = 32 << 10
@@ -77,7 +78,7 @@ class LogKeys:
         ]
 
     def watch_batches(self) -> bytes:
-        return wire.watch(self._batches + b"/", self._batches + b"0")  # "0" follows "/"
+        return wire.watch(self._batches + b"/", self._batches + b"0")  # in ASCII, "0" follows "/"
 
     def _key(self, kind: bytes, last: int) -> bytes:
         return b"%b/%b/%020d" % (self._batches, kind, last)

@@ -128,7 +128,7 @@ class EtcdLog:
         return {self._keys.item_key(pair): pair.revision for pair in found}
 
     async def describe(self) -> EngineDescription:
-        """There is no generation: etcd's own consensus keeps a former leader from answering."""
+        """Describe the engine. It has no generation, since etcd itself silences a former leader."""
         warnings = await self._space.warnings()
         member = await self._client.member()
         return EngineDescription(host=urlsplit(member.endpoint).netloc, warnings=warnings)

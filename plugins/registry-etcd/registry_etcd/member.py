@@ -38,10 +38,11 @@ _NEEDS_LEADER = ("hasleader", "true")
 #: etcd gives these answers without executing the request, so a second attempt is safe.
 _NEEDS_LOGIN = ("invalid auth token", "revision of auth store is old", "user name is empty")
 
-#: Each check of a password costs etcd about 0.1 s of CPU time, also that of a wrong one.
+#: The pause between logins. Checking a password, even a wrong one, costs etcd about 0.1 s of CPU.
 _LOGIN_PAUSE_S = 3.0
 
-#: A login outlasts its caller: on a busy etcd, each new attempt would slow down the next one.
+#: The time limit of a login, which continues if its caller gives up. On a busy etcd, each new
+#: attempt would slow down the next.
 _LOGIN_LIMIT_S = 10.0
 
 _REMEDIES = {
@@ -120,7 +121,7 @@ class EtcdMember:
             self._channel = grpc.aio.secure_channel(target, credentials, _OPTIONS)
         self._token: str | None = None  # "" if etcd's authentication is off
         self._logging_in = asyncio.Lock()
-        self._login: grpc.aio.UnaryUnaryCall | None = None  # until a caller has its result
+        self._login: grpc.aio.UnaryUnaryCall | None = None  # kept until its result is taken
         self._refusal, self._next_login_s = "", 0.0
         self._watchers: set[asyncio.Task[object]] = set()
         self._calls = 0
@@ -158,7 +159,7 @@ class EtcdMember:
         assert task is not None
         self._watchers.add(task)
         try:
-            with suppress(asyncio.InvalidStateError):  # `read` raises the reason
+            with suppress(asyncio.InvalidStateError):  # the `read` below raises the real error
                 await stream.write(request)
             while (message := await stream.read()) is not grpc.aio.EOF:
                 reply = wire.watch_reply(message)
@@ -179,7 +180,9 @@ class EtcdMember:
         """
         self._is_closed = True
         for task in self._watchers:
-            task.cancel()  # not its stream: `write` hangs if that is cancelled before it starts
+            # Cancel the task and not its stream: `write` hangs on a stream that is cancelled before
+            # it starts.
+            task.cancel()
         if not self._calls:
             await self._channel.close()
 
@@ -201,7 +204,8 @@ class EtcdMember:
         if self._login is None:
             request = wire.login(self._settings.user, self._settings.password)
             self._login = self._start("Auth/Authenticate", request, limit_s=_LOGIN_LIMIT_S)
-        await self._login.code()  # unlike a wait for the reply, a cancellation leaves it running
+        # Wait for the status, not the reply, so that cancelling us leaves the login running.
+        await self._login.code()
         login, self._login = self._login, None
         try:
             return wire.token(await self._reply(login))
@@ -210,7 +214,7 @@ class EtcdMember:
             raise
         except EtcdError as error:
             if "authentication is not enabled" in str(error):
-                return ""  # so an operator can enable it while the servers run
+                return ""  # go on without a token, so that authentication can be enabled later
             raise
 
     async def _send(self, method: str, request: bytes, token: str | None = None) -> bytes:

@@ -20,11 +20,13 @@ from .settings import Settings
 
 _DEFAULT_QUOTA_BYTES = 2 << 30
 
-#: The history reaches twice this share of the free quota. The rest is for bursts and fragmentation.
+#: Compact when etcd has grown by this share of its free quota. The history then reaches twice this
+#: share, and the rest is left for bursts and fragmentation.
 _GROWTH_SHARE = 1 / 8
 _WARNING_SHARE = 0.8
 
-#: A revision adds about 1 MiB at most. An idle cluster needs some seconds for this many.
+#: The size is checked once in this many revisions. A revision adds about 1 MiB at most, and an idle
+#: cluster needs some seconds for this many.
 _REVISIONS_PER_CHECK = 16
 _CHECK_TIMEOUT_S = 10.0
 
@@ -33,19 +35,17 @@ _SEE_README = 'see "Space" in the README of registry-etcd'
 
 class _Mark(msgspec.Struct, frozen=True):
     revision: int
-    used_bytes: int  # the lowest size since then
+    used_bytes: int  # etcd's smallest size since that revision
 
 
 class Space:
-    """Owns one task while it checks."""
+    """Checks the size of etcd and compacts it, in one background task."""
 
     def __init__(self, client: EtcdClient, settings: Settings) -> None:
         self._client, self._settings = client, settings
         self._key = settings.prefix.encode() + b"compaction"
-        self._quota: tuple[object, int] = (
-            None,
-            _DEFAULT_QUOTA_BYTES,
-        )  # a connection, and its member's quota
+        # A connection, and the quota of its member.
+        self._quota: tuple[object, int] = (None, _DEFAULT_QUOTA_BYTES)
         self._checked_revision = 0
         self._refusal = ""
         self._task: asyncio.Task[None] | None = None

@@ -20,7 +20,7 @@ _CACHE_BYTES_MAX, _CACHE_BATCHES_MAX = 4 << 20, 1024
 
 
 class LogTail:
-    """Owns one task, from its creation until `close` or the end of the watch."""
+    """Watches the end of a log in one task, until `close` or the end of the watch."""
 
     def __init__(self, client: EtcdClient, keys: LogKeys) -> None:
         self._client, self._keys = client, keys
@@ -38,7 +38,10 @@ class LogTail:
         return self._task.done()
 
     async def wait(self, after: int) -> None:
-        """Return early if the watch breaks. Raises if it cannot start, or the caller would spin."""
+        """Wait for an entry after this position. Returns early if the watch breaks.
+
+        Raises if the watch cannot start, since the caller would otherwise spin.
+        """
         self.waiters += 1
         try:
             while self._end <= after and not self.has_ended:

@@ -96,7 +96,7 @@ class LocalEtcd:
         process = self._processes[member]
         process.send_signal(signal.SIGSTOP)
         if member not in self._paused:
-            os.waitpid(process.pid, os.WUNTRACED)  # its threads do not stop at once
+            os.waitpid(process.pid, os.WUNTRACED)  # wait until all its threads have stopped
         self._paused.add(member)
 
     def resume(self, member: int) -> None:

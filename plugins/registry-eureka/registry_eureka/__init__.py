@@ -46,7 +46,7 @@ def registry_permissions() -> list[Rule]:
 @hookimpl
 async def registry_start(context: PluginContext) -> reads.Listings:
     listings = reads.Listings(context)
-    if not listings.has_tokens:  # a view belongs to a token
+    if not listings.has_tokens:  # with ACLs, each token has its own view
         context.tasks.supervise(listings.follow, name="follow")
     return listings
 

@@ -105,7 +105,7 @@ def _weight(row: InstanceHealth) -> int:
 
 
 def _steering(row: InstanceHealth, instance: Instance) -> dict[str, str]:
-    """Spring's load balancer reads the weight and the zone from the metadata."""
+    """Put the weight and the zone into the metadata, where Spring's load balancer reads them."""
     pairs = {} if _weight(row) == 1 else {"weight": str(_weight(row))}
     zone = locality_of(row.node, row.service).zone
     if zone and zone != instance.data_center_info.metadata.get("availability-zone"):
@@ -124,7 +124,7 @@ def _port(port: Port) -> Document:
 
 
 def _data_center(given: DataCenter) -> Document:
-    """A Java client rejects the whole list for a name or class that it does not know."""
+    """Return only a name and class that Java clients know, or they reject the whole list."""
     if given.name == "Amazon":
         return {"@class": _AMAZON, "name": "Amazon", "metadata": _pairs(given.metadata)}
     name = "Netflix" if given.name == "Netflix" else "MyOwn"

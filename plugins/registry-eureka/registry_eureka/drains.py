@@ -6,7 +6,7 @@ from registry.plugin_api import Api
 from registry.values.steering import Drain, Target
 
 _LABELS = {status: f"eureka:{status}" for status in ("DOWN", "STARTING", "OUT_OF_SERVICE")}
-#: By the label of a drain that was set through Eureka's API.
+#: Eureka's status for each label of a drain that was set through Eureka's API.
 STATUSES = {label: status for status, label in _LABELS.items()}
 
 
@@ -17,7 +17,7 @@ async def set_status(api: Api, target: Target, status: str) -> None:
         return
     old = await api.drains.get(target)
     if old is None or old.label in STATUSES:
-        # Eureka's clients cannot be asked whether the last instance may go.
+        # Force the drain, because Eureka's clients cannot confirm draining the last instance.
         await api.drains.put(Drain(target=target, label=_LABELS[status]), force=True)
 
 

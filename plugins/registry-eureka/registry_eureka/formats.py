@@ -43,7 +43,7 @@ def _data(element: ElementTree.Element) -> Any:
 
 
 def part(name: str, content: Any, *, is_json: bool) -> bytes:
-    """Encode an element. In JSON, the enclosing object has its name."""
+    """Encode an element. In JSON, its name is left to the enclosing object."""
     if is_json:
         return msgspec.json.encode(content)
     return ElementTree.tostring(_element(name, content), encoding="unicode").encode()
@@ -61,7 +61,8 @@ def applications(instances: Mapping[str, Sequence[bytes]], code: str, *, is_json
     """Join the encoded instances of each application. `code` is the hash code."""
     parts = [application(name, instances[name], is_json=is_json) for name in sorted(instances)]
     body = (b"," if is_json else b"").join(parts)
-    # Clients skip a delta whose version they have seen, so agents cannot just count.
+    # Derive the version from the content. Clients skip a delta whose version they have seen, so
+    # counters of different agents would collide.
     values = (zlib.crc32(body) >> 2) + 1, code.encode(), body
     if is_json:
         return b'{"versions__delta":"%d","apps__hashcode":"%b","application":[%b]}' % values

@@ -24,9 +24,10 @@ from registry.values.catalog import (
 Status = Literal["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"]
 
 PREFIX = "eureka-"
-#: The catalog requires write on the names in these two, so they are never taken from the notes.
+#: The metadata keys for the virtual addresses. The catalog requires write on the names in them, so
+#: these names are never taken from the unchecked notes.
 _VIP, _SECURE_VIP = PREFIX + "vipAddress", PREFIX + "secureVipAddress"
-#: The remaining pairs are for those two, and for the weight that an operator may set.
+#: Three pairs are reserved: for the two virtual addresses, and for a weight that an operator sets.
 _META_PAIRS_MAX = META_PAIRS_MAX - 3
 
 #: Eureka's defaults.
@@ -119,7 +120,7 @@ class Registration(_Record, frozen=True):
     def followed_by(self, new: Instance) -> Registration:
         """The result of registering again. An edit lasts until the client changes that key."""
         old = self.instance
-        # A program at another address has another clock.
+        # Compare timestamps only from the same address, since another host has another clock.
         is_same = (new.ip_addr, new.usual_port) == (old.ip_addr, old.usual_port)
         if is_same and 0 < new.last_dirty_timestamp < old.last_dirty_timestamp:
             return self  # a later request has overtaken this one
@@ -145,7 +146,7 @@ def read_instance(given: object) -> Instance:
 
 
 def _plain(given: object) -> dict[str, Any]:
-    """Clients send null or an empty text for a field that they lack."""
+    """Drop null and empty text, which clients send for a field that they lack."""
     fields = msgspec.convert(given or {}, dict[str, Any])
     return {name: value for name, value in fields.items() if value not in (None, "")}
 
@@ -188,13 +189,13 @@ def to_catalog(app: str, registration: Registration) -> tuple[Service, str]:
 
 
 def weights_of(text: str) -> Weights | None:
-    """Return None if a registration cannot have this weight."""
+    """Parse a weight. Returns None if a registration cannot have it."""
     is_valid = text.isdecimal() and len(text) < 10 and 0 < int(text) <= WEIGHT_MAX
     return Weights(int(text)) if is_valid else None
 
 
 def _by_importance(pair: tuple[str, str]) -> tuple[bool, str]:
-    """The keys that steer traffic come first."""
+    """A sort key that puts the metadata keys that steer traffic first."""
     return not pair[0].startswith(("zone", "region", "weight", "registry-")), pair[0]
 
 

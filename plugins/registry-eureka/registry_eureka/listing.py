@@ -1,8 +1,9 @@
 """The instances that one token sees, and their recent changes. It has no clock and no network.
 
-A client does not say what it has. It applies a delta, and fetches the whole list if it then counts
-other statuses than the hash code. So it notices a missed removal, but not a missed replacement.
-Therefore a delta must have each instance that is new to the client. It has:
+A Eureka client asks for a delta without saying what it already has. It applies the delta, counts
+its instances by status, and fetches the whole list if the counts differ from the hash code. So it
+notices a missed removal, but not a missed replacement. A delta must therefore have each instance
+that is new to the client. It has:
 
 * the changes that this agent has seen within the retention time, as in Eureka. In a new listing
   these are all instances, which covers a restart of the agent;
@@ -24,7 +25,8 @@ from registry.values.catalog import InstanceHealth
 from . import formats
 from .documents import Document, document
 
-#: Beyond these, the oldest are dropped. That costs some clients a whole list.
+#: The most client addresses and removed instances that are remembered. Dropping the oldest only
+#: makes some clients fetch the whole list.
 _ADDRESSES_MAX, _REMOVED_MAX = 16_384, 512
 _ROWS_PER_STEP = 64
 
@@ -53,7 +55,7 @@ class Listing:
         self._covers, self._retention_s = covers, retention_s
         self.rows: Sequence[InstanceHealth] = ()
         self._shown: dict[tuple[str, str], tuple[InstanceHealth, Document | None]] = {}
-        #: Both are in the order of their changes.
+        #: The present and the removed instances are each ordered by their last change.
         self.entries: dict[Key, Entry] = {}
         self._removed = dict[Key, Entry]()
         self._fetched_s = BoundedDict[str, float](_ADDRESSES_MAX)
@@ -61,11 +63,11 @@ class Listing:
 
     @property
     def size(self) -> int:
-        """About the bytes that it takes."""
+        """Estimate the listing's memory in bytes."""
         return 4096 * (1 + len(self.rows) + len(self._removed)) + 256 * len(self._fetched_s)
 
     def update(self, rows: Sequence[InstanceHealth], now_s: float) -> Iterator[None]:
-        """Take the present rows. The caller may pause at each step; the last one changes all."""
+        """Update from the present rows, in steps. Only the last step changes the listing."""
         shown = {}
         for at, row in enumerate(rows, 1):
             if at % _ROWS_PER_STEP == 0:

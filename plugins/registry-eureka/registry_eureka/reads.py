@@ -25,15 +25,16 @@ from .documents import document, registration_of
 from .listing import Entry, Listing, hash_code
 from .settings import SERVERS, Settings
 
-#: For the listings of all tokens. One that is dropped begins anew, as after a restart.
+#: The memory limit for the listings of all tokens. A dropped listing is rebuilt, as after a
+#: restart.
 _BYTES_MAX = 256 << 20
-#: A server reads all rows after any change. So a listing with many rests after an update.
+#: A large listing pauses between updates, because a server reads all rows after any change.
 _ROWS_WITHOUT_REST, _REST_S_PER_ROW = 1000, 0.0005
 #: The pause between two updates for which no client has asked.
 _FOLLOW_PAUSE_S = 5
 #: How long the read of one instance waits for the leader, before the view answers.
 _LEADER_WAIT_S = 1
-#: How long a listing answers by itself after an update has failed.
+#: After a failed update, how long a listing answers from memory before it tries again.
 _OUTAGE_REST_S = 5
 
 
@@ -64,16 +65,18 @@ class Listings:
     async def current(
         self, api: Api, token: str = "", source: str = "", age_max_s: float = inf
     ) -> tuple[Listing, float | None]:
-        """Return the listing after an update, or else with its age: a large one has no view.
+        """Update and return the token's listing. If it is not updated, also return its age.
 
-        `source` is the datacenter if the request is not for a view.
+        A large catalog has no view, so the listing itself has to answer in an outage. `source` is
+        the datacenter if the request is not for a view.
         """
         settings = self._context.settings
         key = settings, token if self.has_tokens else "", source
         if (kept := self._kept.use(key)) is None:
             kept = _Kept(Listing(settings.covers, settings.delta_retention_s))
             self._kept.put(key, kept, kept.listing.size)
-        # A change of the token's rights, and a down policy, give another object.
+        # The permissions are a new object after a change of the token's rights, or under a down
+        # policy.
         listing, permissions = kept.listing, await api.permissions() if self.has_tokens else ""
         may_answer = not source and kept.permissions is permissions and kept.age_s < age_max_s
         if may_answer and time.monotonic() < kept.rests_until_s:
@@ -92,7 +95,7 @@ class Listings:
         async with kept.lock:
             if result.value is not listing.rows:
                 for _ in listing.update(result.value, time.monotonic()):
-                    await asyncio.sleep(0)  # heartbeats go on
+                    await asyncio.sleep(0)  # lets heartbeats be served meanwhile
                 if len(listing.rows) > _ROWS_WITHOUT_REST and not source:
                     kept.rests_until_s = time.monotonic() + len(listing.rows) * _REST_S_PER_ROW
             kept.current_s = time.monotonic() - result.last_contact_ms / 1000
@@ -111,7 +114,7 @@ class Listings:
 
 
 async def _all_instances(api: Api, *, is_patient: bool) -> Result[Sequence[InstanceHealth]]:
-    """A large read is slow anyway. So it only ends early if a small one gets no answer either."""
+    """Read all instances. That may be slow, so give up only if a small probe times out."""
 
     async def probe() -> None:
         while not is_patient:
@@ -137,7 +140,7 @@ async def delta(request: Request) -> Response:
     entries = [
         each
         for each in listing.delta(_address(request), time.monotonic())
-        # An instance is also removed when the token loses the right to it.
+        # Hide removals from a token that has lost the right to read the service.
         if each.action != "DELETED"
         or request.auth.allows("service", each.document["app"].lower(), "read")
     ]
@@ -145,7 +148,7 @@ async def delta(request: Request) -> Response:
 
 
 async def by_virtual_address(request: Request) -> Response:
-    """The path's parameter has the name of the field."""
+    """List the instances with a virtual address. The path's parameter names the field to match."""
     ((name, wanted),) = request.path_params.items()
     entries = [
         each
@@ -165,7 +168,7 @@ async def application(request: Request) -> Response:
 
 
 async def instance_of_application(request: Request) -> Response:
-    """It asks the leader first, because tools read a status that they have just written."""
+    """Return one instance. Ask the leader first, since tools read back what they just wrote."""
     app, wanted = _readable_app(request), request.path_params["id"]
     with suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(0 if request.state.context.state.is_outage else _LEADER_WAIT_S):
@@ -237,6 +240,7 @@ def _response(request: Request, name: str, part: bytes) -> Response:
     else:
         body, kind = part, "application/xml"
     headers = {"Vary": "Accept"}
-    if (age_s := getattr(request.state, "age_s", None)) is not None:  # else the agent adds it
+    # Without an age of our own, the agent adds the header.
+    if (age_s := getattr(request.state, "age_s", None)) is not None:
         headers["Age"] = str(int(age_s))
     return Response(body, media_type=kind, headers=headers)

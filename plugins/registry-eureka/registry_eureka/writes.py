@@ -44,7 +44,7 @@ async def register(request: Request) -> Response:
     instance = replace(instance, instance_id=instance.id)
     old = await _leased(api, app, instance.id)
     new = old.followed_by(instance) if old else Registration(instance)
-    if old is None:  # in Eureka, the end of a lease is a cancellation
+    if old is None:  # in Eureka, a status override ends with the lease
         await drains.end_own(api, Target(service=app, service_id=instance.id))
     await _store(api, app, new, old)
     _warn_of_weight(request, app, new, old)
@@ -54,7 +54,7 @@ async def register(request: Request) -> Response:
 
 
 async def renew(request: Request) -> Response:
-    """A 404 makes the client register again, and a 503 makes it try its next agent."""
+    """Renew a lease. A 404 makes the client register again, and a 503 try its next agent."""
     app, instance_id = _app(request), request.path_params["id"]
     changed_ms = _parameter(request, "lastDirtyTimestamp", int, "0")
     if (found := await _renewed(request, app, instance_id)) is None:
@@ -81,7 +81,7 @@ async def _renewed(request: Request, app: str, instance_id: str) -> Registration
 async def cancel(request: Request) -> Response:
     api, app, instance_id = _api(request), _app(request), request.path_params["id"]
     was_known = await api.leases.deregister(app, instance_id)
-    # Scripts for Eureka take an instance out of service, restart it, and expect it back.
+    # End the drain too: Eureka's scripts take an instance out, restart it, and expect it back.
     await drains.end_own(api, Target(service=app, service_id=instance_id))
     if not was_known:
         raise HTTPException(404, _UNKNOWN)
@@ -98,7 +98,8 @@ async def change_status(request: Request) -> Response:
     if old is None:
         return Response()
     instance = old.instance
-    if value == "UP" and instance.status != "DOWN":  # some programs wait as STARTING for this
+    # Some programs stay STARTING until a tool sets them UP.
+    if value == "UP" and instance.status != "DOWN":
         instance = replace(instance, status="UP")
     if instance != old.instance:
         await _store(api, app, replace(old, instance=instance), old)
@@ -128,7 +129,7 @@ async def update_metadata(request: Request) -> Response:
 def _warn_of_weight(
     request: Request, app: str, new: Registration, old: Registration | None
 ) -> None:
-    """Eureka takes any metadata, and a client's own balancer may understand it."""
+    """Warn of an invalid weight. It is not refused, since Eureka accepts any metadata."""
     weight, former = (it.instance.metadata.get("weight") if it else None for it in (new, old))
     if weight and weight != former and not weights_of(weight):
         text = (
@@ -139,7 +140,7 @@ def _warn_of_weight(
 
 def _app(request: Request) -> str:
     app: str = request.path_params["app"].lower()
-    if ":" in app:  # it separates the parts of a service's id
+    if ":" in app:  # ":" separates the parts of a service's id
         raise HTTPException(400, "The name of an application cannot contain a colon")
     if app.upper().lower() != app:  # "ß" would be listed as "SS"
         raise HTTPException(400, f"The name {app!r} would be a different name in upper case")
@@ -152,14 +153,15 @@ def _app(request: Request) -> str:
 
 
 async def _leased(api: Api, app: str, instance_id: str) -> Registration | None:
-    """Return None also if the lease has lapsed: a write would revive it."""
+    """Return the registration, or None. A lapsed lease gives None, as a write would revive it."""
     if (lease := await api.leases.get(app, instance_id)) and not lease.has_lapsed:
         return from_catalog(lease.service, lease.notes)
     return None
 
 
 async def _store(api: Api, app: str, new: Registration, old: Registration | None) -> None:
-    if old is None or to_catalog(app, new) != to_catalog(app, old):  # else it is only a renewal
+    # An unchanged registration is only a renewal.
+    if old is None or to_catalog(app, new) != to_catalog(app, old):
         now_ms = time.time_ns() // 1_000_000
         up_since_ms = new.up_since_ms or (now_ms if new.instance.status == "UP" else 0)
         new = replace(new, updated_ms=now_ms, up_since_ms=up_since_ms)

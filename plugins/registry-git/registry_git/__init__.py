@@ -44,12 +44,13 @@ def registry_settings() -> type[Settings]:
 
 @hookimpl
 def registry_permissions() -> list[Rule]:
-    return [Rule("key", "write", prefix="config/")]  # only the files name the applications
+    # All of `config/`, because the applications are known only from the files.
+    return [Rule("key", "write", prefix="config/")]
 
 
 @hookimpl
 async def registry_start(context: PluginContext) -> Followers:
-    from .following import Followers  # late: an agent without these settings does not need it
+    from .following import Followers  # imported here: only an agent with settings needs it
 
     return Followers(context)
 

@@ -22,11 +22,11 @@ from registry.plugin_api import ReleaseResult
 from . import git
 from .settings import Repository
 
-#: The shortest time between two looks, however many webhooks arrive.
+#: The shortest time between two checks of a branch, however many webhooks arrive.
 PAUSE_S = 1.0
 #: The further pause while the servers cannot take a release, as after an election.
 RETRY_S = 3.0
-#: A shared file can stop a thousand applications, and each finding is logged.
+#: Limited because one shared file can stop a thousand applications, and each finding is logged.
 FINDINGS_MAX = 10
 
 _CORRECT = "Push a correction. For -retry, -prune or -take-over, run `registry release apply`."
@@ -37,7 +37,7 @@ class Applied(msgspec.Struct, frozen=True):
 
     commit: str = ""
     path: str = ""
-    has_stopped: bool = False  # whether an application has not got its files
+    has_stopped: bool = False  # whether the release was stopped for some application
 
 
 class Follower:
@@ -47,7 +47,7 @@ class Follower:
         self._context, self._repository, self._clones = context, repository, clones
         self._name = repository.release_name
         self.is_due = asyncio.Event()
-        #: The problems of the last look.
+        #: The problems that the last check of the branch has found.
         self.findings: list[Finding] = []
 
     async def run(self) -> None:
@@ -78,7 +78,8 @@ class Follower:
         is_new = (wanted.commit, self._repository.path) != (last.commit, last.path)
         commit = f"Commit {wanted.commit[:8]} of {self._name}"
         try:
-            # The plan of an old head tells whether a person has released it meanwhile.
+            # Only plan a head that was applied before, to see whether a person has released it
+            # meanwhile.
             result = await (releases.apply if is_new else releases.plan)(wanted)
         except Unavailable:
             raise
@@ -108,7 +109,10 @@ def _stopped(commit: str, result: ReleaseResult) -> list[Finding]:
 
 
 def _still_behind(commit: str, plan: ReleaseResult) -> list[Finding]:
-    """An override can end a stop. A second `apply` could undo what a person has released since."""
+    """Warn of applications that are no longer stopped, but still lack this commit.
+
+    The commit is not applied again, because that could undo what a person has released since.
+    """
     if not (plan.has_changes and plan.applications):
         return []
     names = ", ".join(each.name for each in plan.applications[:FINDINGS_MAX])
@@ -117,7 +121,7 @@ def _still_behind(commit: str, plan: ReleaseResult) -> list[Finding]:
 
 
 def _warning(text: str, remedy: str) -> Finding:
-    # The repository chooses the names of its files, and the git host its messages.
+    # File names and the git host's messages are untrusted, so remove control characters.
     printable = "".join(each if each.isprintable() else " " for each in text)
     return Finding(severity="warning", text=f"{printable.rstrip('.')}.", remedy=remedy)
 

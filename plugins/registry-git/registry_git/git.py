@@ -30,17 +30,17 @@ from .settings import Repository
 COMMIT_BYTES_MAX = 256 << 20
 #: The limit for git's output. It is enough to list about 100,000 files.
 OUTPUT_BYTES_MAX = 12 << 20
-#: Python's functions for directories are recursive.
+#: The deepest nesting of folders, since Python's functions for directories are recursive.
 DEPTH_MAX = 100
 TIMEOUT_S = 120.0
 
-#: A release stores no longer message and author.
+#: The longest message and author that a release stores.
 _MESSAGE_MAX, _AUTHOR_MAX = 1024, 256
 _ERROR_MAX = 500
 
 #: git cannot limit the size of a download, but the shell can limit each file that git writes.
 _LIMITED_GIT = f'trap "" XFSZ; ulimit -f {COMMIT_BYTES_MAX // 512}; exec git "$@"'
-#: Other users of the host can read the arguments of a process, but not its environment.
+#: Passes the password in the environment, because other users can read a process's arguments.
 _CREDENTIAL_HELPER = '!f() { printf "username=%s\\npassword=%s\\n" "$USERNAME" "$PASSWORD"; }; f'
 
 
@@ -85,7 +85,7 @@ async def fetch(repository: Repository, parent: Path) -> ReleaseFiles:
 
 
 def _validate_size(listing: str) -> None:
-    """A small download can unpack to any size, because git compresses and shares content."""
+    """Refuse a commit that is too large. A small download can unpack to any size."""
     total_bytes = 0
     for entry in filter(None, listing.split("\0")):
         facts, _, path = entry.partition("\t")
@@ -132,7 +132,7 @@ async def _git(repository: Repository, directory: Path, *arguments: str) -> str:
         if process.returncode == 0:
             return await asyncio.to_thread(_text_of, output)
         said = await asyncio.to_thread(_text_of, errors)
-    if repository.password:  # the host may repeat it
+    if repository.password:  # the git host may quote the password in an error
         said = said.replace(repository.password, "hidden")
     raise GitError(f"git {arguments[0]} failed: {' '.join(said[-_ERROR_MAX:].split())}")
 

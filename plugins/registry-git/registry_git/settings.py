@@ -62,7 +62,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     @property
     def release_name(self) -> str:
         """The name in releases. By default it is the one that `release apply` gives a clone."""
-        from registry.cli.release.directory import repository_name  # late: only if configured
+        # Imported here, because only an agent with settings needs it.
+        from registry.cli.release.directory import repository_name
 
         return self.name or repository_name(self.url, "/".join(self.folder.parts))
 

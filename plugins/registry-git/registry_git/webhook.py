@@ -49,7 +49,8 @@ def _signed_names(settings: Settings, headers: Mapping[str, str], body: bytes) -
 
 
 def route() -> HttpRoute:
-    from starlette.responses import PlainTextResponse, Response  # late: not for the command line
+    # Imported here, because the command line does not need Starlette.
+    from starlette.responses import PlainTextResponse, Response
     from starlette.routing import Route
 
     async def pushed(request: Request) -> Response:

@@ -18,7 +18,7 @@ __version__ = "0.9.0"
 
 
 async def _lead(context: PluginContext, term: int) -> None:
-    from .mirror import Mirror  # late: it loads the client library
+    from .mirror import Mirror  # imported here: it loads the client library
 
     reloaded: asyncio.Event = context.state
     while True:
@@ -42,7 +42,7 @@ def registry_permissions() -> list[Rule]:
 
 @hookimpl
 async def registry_start() -> asyncio.Event:
-    return asyncio.Event()  # a reload sets it
+    return asyncio.Event()  # set when the settings change
 
 
 @hookimpl

@@ -116,7 +116,7 @@ def _instances(template: Template, source: _Slice) -> Iterator[Instance]:
         return
     ports = _named_ports(source.ports, port)
     for endpoint in source.endpoints:
-        address = endpoint.addresses[0]  # Kubernetes gives further ones no meaning
+        address = endpoint.addresses[0]  # Kubernetes gives further addresses no meaning
         host = f"[{address}]" if ":" in address else address
         pod = {
             "external-k8s-ref-name": endpoint.targetRef and endpoint.targetRef.name,
@@ -136,7 +136,7 @@ def _instances(template: Template, source: _Slice) -> Iterator[Instance]:
 
 
 def _named_ports(ports: dict[str, int], default_port: int) -> tuple[ServicePort, ...] | None:
-    """Return None for a single port, and if none is the default, which the catalog demands."""
+    """Return the named ports; None for a single port, or without the required default port."""
     named = {name: port for name, port in sorted(ports.items()) if name}
     default = next((name for name, port in named.items() if port == default_port), None)
     if len(named) < 2 or default is None:

@@ -83,7 +83,7 @@ class Mirror:
                 self._request_comparison()
 
     def _is_listed(self, namespace: str) -> bool:
-        """Whether both kinds are known completely. Until then, a missing object may exist."""
+        """Whether Services and slices are fully listed. Until then, a missing object may exist."""
         return not any(
             (kind, each) in self._unlisted
             for kind in (core_v1.Service, EndpointSlice)
@@ -95,7 +95,10 @@ class Mirror:
         self._has_work.set()
 
     async def _watch_catalog(self) -> None:
-        """A change that affects no check is found when the blocking read times out."""
+        """Watch for foreign writes.
+
+        A change that affects no check shows when the read times out.
+        """
         checks, index = self._api.health.node(self._node.node), 0
         while True:
             try:
@@ -146,7 +149,7 @@ class Mirror:
             self._context.logger.warning(
                 "an endpoint is not mirrored: id=%s error=%s", instance_id, error
             )
-            if registered:  # its health would no longer follow the endpoint
+            if registered:  # remove the old version, whose health would no longer be updated
                 await self._deregister(instance_id)
 
     async def _deregister(self, instance_id: str) -> None:
@@ -205,7 +208,8 @@ class Mirror:
                 continue
             services = await catalog.node_services(node.node)
             own = [each.id for each in services if _is_own(each)]
-            # Not together with the node: thousands in one command would stall the servers.
+            # Remove the instances before the node: thousands in one command would stall the
+            # servers.
             for start in range(0, len(own), WRITES_MAX):
                 async with task_group() as group:
                     for each in own[start : start + WRITES_MAX]:
@@ -223,6 +227,6 @@ def _check_id(service: Service) -> str:
 
 
 def _as_instance(service: Service, check: Check) -> Instance:
-    """Leave out the fields that the catalog has added."""
+    """Convert a catalog record to an `Instance`, without the fields that the catalog adds."""
     bare = replace(service, node="", create_index=0, modify_index=0)
     return Instance(bare, check.status, check.output)

@@ -58,7 +58,7 @@ def read_template(service: Service, settings: Settings) -> tuple[Template | None
 
 
 class _Annotations:
-    """For a missing or invalid annotation, each method returns the default."""
+    """Reads a Service's annotations. A missing or invalid annotation gives the default."""
 
     def __init__(self, annotations: dict[str, str]) -> None:
         self._given = {

@@ -28,7 +28,7 @@ SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 WATCH_S = 30.0
 #: Objects per page. The agent's other threads wait while a page is decoded.
 PAGE_SIZE = 50
-#: A server that starts refuses everybody until it has read its RBAC rules.
+#: The first retries are quick: a starting API server denies all until it has read its RBAC rules.
 _QUICK_RETRIES = 10
 _FAILURES = (httpx2.HTTPError, httpx2.InvalidURL, OSError, ConfigError, msgspec.DecodeError)
 
@@ -103,7 +103,10 @@ class Watcher:
         self._apply(key, None)
 
     def _note_success(self) -> None:
-        """Only a watch counts: an account may be allowed to list, but not to watch."""
+        """Reset the failures after a successful watch.
+
+        A list would not prove the right to watch.
+        """
         if self._error:
             self._context.logger.info("resumed watching Kubernetes: %s", self._subject)
         self._error, self._failures = "", 0
@@ -111,7 +114,7 @@ class Watcher:
     def _note_failure(self, error: Exception) -> float:
         """Report the error unless it repeats. Returns the pause before the next attempt."""
         status = _status(error)
-        if status == HTTPStatus.GONE:  # the version is too old, which a new list mends
+        if status == HTTPStatus.GONE:  # the resource version is too old: list again
             return retry_pause_s(0, random.Random())
         self._context.metrics.count("api_errors")
         if (text := _describe(error, status)) != self._error:

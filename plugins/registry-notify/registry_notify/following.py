@@ -47,7 +47,7 @@ async def follow_timeline(context: PluginContext, term: int) -> None:
 
 
 class Follower:
-    """The work of one leader. The waits are in its memory, so the next leader begins them anew."""
+    """Follows the timeline on one leader. Its timers are in memory, and restart on the next."""
 
     def __init__(self, context: PluginContext, state: State, stored_index: int) -> None:
         self._context = context
@@ -68,7 +68,8 @@ class Follower:
             work_s = time.monotonic() - began_s
             if self._state.last_number != last_number:
                 await self._save()
-            # A busy timeline must not keep the leader busy too.
+            # Pause in proportion to the work, so that a busy timeline does not keep the leader
+            # busy.
             await asyncio.sleep(min(9 * work_s, PAUSE_S_MAX))
 
     @property
@@ -130,7 +131,7 @@ class Follower:
                 state.add(state.alarms[subject])
             else:
                 await self._end(subject)
-                waits_s.append(0)  # an alarm may have waited for its place
+                waits_s.append(0)  # check again now: an alarm may have waited for a free slot
         return min(waits_s, default=None)
 
     async def _end(self, subject: str) -> None:

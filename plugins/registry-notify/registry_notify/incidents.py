@@ -48,7 +48,8 @@ class Incidents:
             incident.outages = []
         reported = {name: subject for subject, alarm in alarms.items() for name in alarm.services}
         for outage in outages:
-            if outage.service in reported:  # it stays with its alarm, whatever fails by now
+            # Keep the service with its alarm, even if the cause changes.
+            if outage.service in reported:
                 subject = reported[outage.service]
             elif outage.failed_node and f"node {outage.failed_node}" not in alarms:
                 subject = f"node {outage.failed_node}"

@@ -51,7 +51,7 @@ class State(msgspec.Struct, kw_only=True):
     """What the next leader needs. It is one value, so a message and its cause are saved at once."""
 
     cursor: str
-    alarms: dict[str, Message] = {}  # those without a recovery, by subject
+    alarms: dict[str, Message] = {}  # the alarms without a recovery yet, by subject
     outbox: dict[int, Message] = {}  # by rising numbers; those up to `SENT_KEY` are delivered
     last_number: int = 0
 
@@ -71,7 +71,7 @@ def alarm(context: PluginContext, outages: Sequence[Outage]) -> Message:
 
 
 def recovery(context: PluginContext, ended: Message, missing: Sequence[str]) -> Message:
-    """`missing` are the services of the alarm that still have no healthy instance."""
+    """Return the message that ends an alarm. `missing` has the services that are still down."""
     if missing:
         text = f"the alarm is closed, but {_names_are(missing)} not in service"
         message = _message(context, "closed", text)

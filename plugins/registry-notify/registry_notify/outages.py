@@ -15,7 +15,7 @@ class Outage:
 
     service: str
     reason: str
-    failed_node: str = ""  # set if all failing instances are on failed nodes: the last to fail
+    failed_node: str = ""  # if all failing instances are on failed nodes, the node that failed last
     is_starting: bool = False
 
 
@@ -28,7 +28,7 @@ def _is_failure(check: Check) -> bool:
 
 
 async def find_outages(api: Api, starting: Collection[tuple[str, str]]) -> list[Outage]:
-    """`starting` has the node and id of each instance that has not passed its checks yet."""
+    """Find the services that are down. `starting` has the instances that have never passed."""
     failures = list(filter(_is_failure, await api.health.checks("critical")))
     names = {check.service_name for check in failures if check.service_name}
     for node in {check.node for check in failures if not check.service_id}:
@@ -55,7 +55,7 @@ def _outage(
     cause = min(causes, key=lambda check: (not check.service_id, -check.modify_index))
     return Outage(
         service=name,
-        # The output of a check may contain credentials, so it stays in the cluster.
+        # Leave out the check's output, which may contain credentials.
         reason=f'"{cause.name or cause.check_id}" fails on {cause.node}',
         failed_node="" if cause.service_id else cause.node,
         is_starting=any((each.node.node, each.service.id) in starting for each in in_service),

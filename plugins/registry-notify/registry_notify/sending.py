@@ -54,7 +54,7 @@ async def _send_with_apprise(context: PluginContext, message: Message) -> None:
 
 
 async def _send_signed(context: PluginContext, message: Message) -> None:
-    import httpx  # late: only agents with settings load it
+    import httpx  # imported here: only agents with settings need it
 
     settings, body, now = context.settings, msgspec.json.encode(message), int(time.time())
     signature = hmac.new(settings.secret.encode(), b"%d.%b" % (now, body), hashlib.sha256)

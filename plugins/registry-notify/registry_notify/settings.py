@@ -38,7 +38,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _is_http_url(text: str) -> bool:
-    import httpx  # late: only agents with settings load it
+    import httpx  # imported here: only agents with settings need it
 
     try:
         url = httpx.URL(text)
@@ -49,7 +49,7 @@ def _is_http_url(text: str) -> bool:
 
 def apprise_for(url: str) -> Apprise:
     """Return a sender for the URL. It is empty if Apprise does not understand the URL."""
-    from apprise import Apprise  # late: only agents with settings load it
+    from apprise import Apprise  # imported here: only agents with settings need it
 
-    logging.getLogger("apprise").disabled = True  # its lines can quote the URL
+    logging.getLogger("apprise").disabled = True  # its log can quote the secret URL
     return Apprise(url)

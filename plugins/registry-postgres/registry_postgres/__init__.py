@@ -11,7 +11,7 @@ __version__ = "0.9.0"
 
 def open_log(settings: Settings, name: str) -> ExternalLog:
     try:
-        from .log import PostgresLog  # late: only servers on this engine load asyncpg
+        from .log import PostgresLog  # imported here: only servers on this engine load asyncpg
     except ModuleNotFoundError as missing:
         raise ValueError(f"the plugin needs a package: pip install {missing.name}") from missing
     return PostgresLog(settings, name)

@@ -1,7 +1,7 @@
 """Connections to the primary, which is chosen among the hosts by its timeline and its log.
 
 The pool of asyncpg resets a connection after each use, and waits for the database after a cancelled
-call. This one only closes the socket. It sends no cancel request either: that would make a commit
+call. Our pool only closes the socket. It sends no cancel request either: that would make a commit
 visible before a synchronous standby has it.
 """
 
@@ -31,19 +31,22 @@ REVIEW_S = 10.0
 
 
 class _Rank(NamedTuple):
-    """The greatest wins. The timeline comes before the end, because a former primary may have
-    entries that it never acknowledged."""
+    """Orders the hosts that accept writes. The greatest is used.
+
+    The timeline counts before the end of the log, because a former primary may have entries that it
+    never acknowledged.
+    """
 
     has_log: bool
     timeline: int
     epoch: int
     is_in_use: bool
     end: int
-    earliness: int  # in `url`, so that all servers break a tie alike
+    earliness: int  # by position in `url`, so that all servers break a tie alike
 
 
 class PrimaryPool:
-    """Each running call has its own connection, so none waits for another."""
+    """A pool of connections to the primary. Each running call has its own connection."""
 
     def __init__(self, settings: Settings, name: str) -> None:
         self._settings, self._name, self._tls = settings, name, _tls(settings)
@@ -51,10 +54,10 @@ class PrimaryPool:
         #: The host in use, and the other ones that accepted writes when it was chosen.
         self.primary: Primary | None = None
         self.rivals: list[Address] = []
-        self._is_in_doubt = False  # a call has failed since the choice
+        self._is_in_doubt = False  # a call has failed since the primary was chosen
         self._review_at_s = 0.0
-        self._newest: dict[int, Primary] = {}  # of those that were in use, by `system_id`
-        self._sessions: list[Session] = []  # also those that callers have taken
+        self._newest: dict[int, Primary] = {}  # the newest primary used so far, by `system_id`
+        self._sessions: list[Session] = []  # includes the sessions that callers have taken
         self._idle: list[Session] = []
         self._is_closed = False
 
@@ -85,21 +88,23 @@ class PrimaryPool:
             yield
         except BaseException as error:
             session.close()
-            self._drop_idle()  # otherwise each dead one would cost another call
+            self._drop_idle()  # they may be dead too, and each would fail another call
             self._is_in_doubt = True
             if isinstance(error, (*FAILURES, RegistryError)):
                 raise RegistryError(f"{session.primary.address}: {reason(error)}") from None
             raise
 
     async def review(self) -> None:
-        """Move to a better host, if there is one now. No call fails on a former primary, so
-        nothing else would end its use."""
+        """Switch to a better host, if there is one now.
+
+        Calls to a former primary still succeed, so nothing else would end its use.
+        """
         if len(self._hosts) == 1 or self.primary is None or time.monotonic() < self._review_at_s:
             return
         self._review_at_s = time.monotonic() + REVIEW_S
         with suppress(RegistryError):  # the calls report what is wrong with the host in use
             best = await self._choose()
-            if self.primary.address in self.rivals:  # it has answered, and lost
+            if self.primary.address in self.rivals:  # the host in use has answered, and ranks lower
                 self.give_back(await self._adopt(best))
             else:
                 best.close()
@@ -116,7 +121,7 @@ class PrimaryPool:
         """Another session to the host in use; None if the hosts must be compared first."""
         if self.primary is None or self._is_in_doubt:
             return None
-        self._is_in_doubt = True  # it stays so if this call fails or is cancelled
+        self._is_in_doubt = True  # stays True if this call fails or is cancelled
         with suppress(*FAILURES, RegistryError):
             session = await Session.open(self.primary.address, self._settings, self._tls)
             if session.primary == self.primary:
@@ -159,7 +164,7 @@ class PrimaryPool:
                 async with limit, task_group() as group:
                     for address in self._hosts:
                         group.create_task(ask(address))
-            # Only now: another call may have found a newer primary meanwhile.
+            # Judge the hosts only now, since another call may have found a newer primary meanwhile.
             errors = {each: self._former_error(each.primary) for each in ranks}
             best = max(
                 (each for each in ranks if not errors[each]), key=ranks.__getitem__, default=None

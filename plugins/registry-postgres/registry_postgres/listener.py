@@ -31,7 +31,7 @@ class EndListener:
         self._changed, self._asking = asyncio.Event(), asyncio.Lock()
 
     async def wait(self, after: int) -> None:
-        """Returns early if the connection is lost. Raises if a new one fails."""
+        """Wait for an entry. Returns early if the connection is lost; raises if a new one fails."""
         while True:
             async with self._asking:
                 if self._session is None:
@@ -78,7 +78,7 @@ class EndListener:
 
     async def _ask(self, session: Session) -> None:
         """Listen first and then ask for the end, so that no append falls between the two."""
-        self._end = 0  # a restored database has an earlier end
+        self._end = 0  # forget the old end: a restored database has an earlier end
         try:
             with self._pool.using(session):
                 async with asyncio.timeout(SILENCE_S):
@@ -98,7 +98,7 @@ class EndListener:
         self._heard(int(payload))
 
     def _heard(self, end: int) -> None:
-        if end >= self._end:  # otherwise a later question corrects our end
+        if end >= self._end:  # if the log has really shrunk, the next `_ask` finds out
             self._end = end
             self._trusted_until_s = asyncio.get_running_loop().time() + SILENCE_S
             self._wake()

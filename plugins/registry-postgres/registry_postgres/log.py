@@ -100,5 +100,5 @@ class PostgresLog:
         self._pool.close()
 
     async def _on_items(self, statement: str, *arguments: object) -> list[Any]:
-        await self._pool.review()  # appends and renewals must not wait for that
+        await self._pool.review()  # only here, so that appends and renewals never wait for it
         return await self._pool.fetch(statement, self._name, *arguments)

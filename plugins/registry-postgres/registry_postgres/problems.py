@@ -29,7 +29,7 @@ _REMEDIES: Mapping[type[BaseException], str] = {
 
 
 def reason(error: BaseException) -> str:
-    """Only the first line: the details of a database error may quote stored values."""
+    """Return the first line of an error. Its details may quote stored values."""
     if isinstance(error, asyncpg.DivisionByZeroError):  # see `statements.POOLED_GUARD`
         return "the pooler now leads to another server, or the database has restarted"
     text = str(error).partition("\n")[0] or "no answer"
@@ -40,7 +40,7 @@ def reason(error: BaseException) -> str:
 def warnings(
     host: Address, setup: Mapping[str, object], rivals: Sequence[Address]
 ) -> Iterator[str]:
-    """`setup` is the row of `statements.SETUP`; `rivals` are other hosts that accept writes."""
+    """Describe unsafe settings in `statements.SETUP`'s row, and `rivals` that accept writes."""
     for rival in sorted(set(rivals) - {host}):
         yield f"{rival} accepts writes beside the primary {host}: stop it, or make it a standby"
     if not setup["synchronous_standby_names"]:

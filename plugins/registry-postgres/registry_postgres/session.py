@@ -29,7 +29,7 @@ _CREATED_MEANWHILE = (
     asyncpg.DuplicateObjectError,
 )
 
-#: Some hosted databases hide their WAL.
+#: The errors of hosted databases that do not show their WAL.
 _HIDDEN = (
     asyncpg.InsufficientPrivilegeError,
     asyncpg.FeatureNotSupportedError,
@@ -50,7 +50,7 @@ class Primary(msgspec.Struct, frozen=True):
 
 
 class Session:
-    """Its methods raise `problems.FAILURES` and `RegistryError`, which do not name the host."""
+    """One connection. It raises `problems.FAILURES` and `RegistryError`, without the host."""
 
     def __init__(
         self, connection: asyncpg.Connection, primary: Primary, schema: str, guard: str
@@ -62,7 +62,7 @@ class Session:
 
     @classmethod
     async def open(cls, address: Address, settings: Settings, tls: ssl.SSLContext | str) -> Self:
-        """Refuses a standby, and writes nothing."""
+        """Connect to a host, without writing anything. Refuses a standby."""
         url = parse_url(settings.url)
         connection = await asyncpg.connect(
             host=address.host,
@@ -77,7 +77,7 @@ class Session:
             is_read_only, pid, started_us = await connection.fetchrow(statements.BACKEND)
             if is_read_only:
                 raise RegistryError("it is a standby or read-only (url must name the primary)")
-            # A pooler greets its clients with a process id of its own invention.
+            # Detect a pooler: it reports an invented process id to its clients.
             if pid != connection.get_server_pid():
                 guard = statements.POOLED_GUARD.format(started_us=started_us)
             else:
@@ -99,7 +99,8 @@ class Session:
             name = "" if self.is_pooled else f"registry_{len(self._prepared)}"
             self._prepared[statement] = await self.connection.prepare(text, name=name)
         while True:
-            # Behind a pooler the role's isolation level applies. Such a failure has no effect.
+            # Retry a serialization failure, which has had no effect. It can occur behind a pooler,
+            # where the role's isolation level applies.
             with suppress(asyncpg.SerializationError):
                 rows: list[Any] = await self._prepared[statement].fetch(*arguments)
                 return rows
@@ -108,7 +109,7 @@ class Session:
         has_key = dict(
             await self.fetch(statements.TABLES_FOUND, self._schema, " ".join(statements.TABLES))
         )
-        if not all(has_key.values()):  # `pg_dump` adds the keys after the rows
+        if not all(has_key.values()):  # an unfinished restore: `pg_dump` adds the keys last
             raise RegistryError("its tables lack primary keys (finish or repeat the restore)")
         return [name for name in statements.TABLES if name not in has_key]
 
@@ -120,7 +121,7 @@ class Session:
         if not await self.fetch(statements.SCHEMA_FOUND, self._schema):
             script += f'CREATE SCHEMA "{self._schema}";'
         script += "".join(statements.TABLES[name] for name in missing)
-        with suppress(*_CREATED_MEANWHILE):  # by another server, also in one transaction
+        with suppress(*_CREATED_MEANWHILE):  # another server may have just created all of them
             await self.connection.execute(script)
 
     def close(self) -> None:

@@ -13,7 +13,7 @@ from registry.hooks import Secret
 VERIFYING_MODES = ("verify-ca", "verify-full")
 _SSL_MODES = ("disable", "prefer", "require", *VERIFYING_MODES)
 
-# The parsers of urllib and asyncpg quote parts of a bad URL, which may be parts of the password.
+# We parse URLs ourselves, because the errors of urllib and asyncpg may quote the password.
 _URL = r"postgres(?:ql)?://(?:([^:@/]*)(?::([^@]*))?@)?([^@/?]+)(?:/([^@/?]*))?(?:\?([^@]*))?"
 _HOST = r"(?:\[([\w:.%]+)\]|([\w.%-]+))(?::([0-9]{1,5}))?"
 _BAD_URL = "url must be postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for any other @"
@@ -38,7 +38,7 @@ class DatabaseUrl(msgspec.Struct, frozen=True):
 
 
 def parse_url(url: str) -> DatabaseUrl:
-    """Raises `ValueError` with a text that has no part of the password."""
+    """Parse a URL. Raises `ValueError` with a text that has no part of the password."""
     if not (found := re.fullmatch(_URL, url)):
         raise ValueError(_BAD_URL)
     user, password, hosts, database, query = found.groups("")

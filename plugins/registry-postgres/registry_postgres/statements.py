@@ -24,7 +24,7 @@ CREATE TABLE registry_batches (
 ) WITH (toast_tuple_target = 8160);
 ALTER TABLE registry_batches ALTER entries SET STORAGE EXTERNAL;  -- no compression
 """,
-    # Versions come from a sequence, so that a deleted item never gets a former one again.
+    # Versions come from a sequence, so that a deleted and recreated item never repeats a version.
     "registry_items": """
 CREATE TABLE registry_items (
     log text COLLATE "C",
@@ -43,7 +43,7 @@ CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_appl
 
 _STARTED_US = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
 
-#: For a direct connection.
+#: The settings for a direct connection, without a pooler.
 SESSION = f"""
 SELECT set_config('synchronous_commit', {_SYNCHRONOUS}, false);
 SET application_name = registry;
@@ -75,7 +75,7 @@ BACKEND = f"""
 SELECT current_setting('transaction_read_only')::boolean, pg_backend_pid(), {_STARTED_US}
 """
 
-#: The name of a WAL file begins with the timeline. That of the last checkpoint would be late.
+#: Reads the timeline from the name of the current WAL file. The last checkpoint's may be outdated.
 LINEAGE = """
 SELECT system_identifier, ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint
 FROM pg_control_system() WHERE {guard}
@@ -91,14 +91,14 @@ WHERE {guard}
 
 SCHEMA_FOUND = "SELECT true FROM pg_namespace WHERE nspname = $1 AND {guard}"
 
-#: Those of the tables $2 that the schema $1 has, and whether each has its primary key.
+#: Lists which of the tables $2 exist in the schema $1, and whether each has its primary key.
 TABLES_FOUND = """
 SELECT relname::text, EXISTS (SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisprimary)
 FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
 WHERE nspname = $1 AND relname = ANY (string_to_array($2, ' ')::name[]) AND {guard}
 """
 
-#: $4 is a count of renewals that the caller has seen expire, or 0.
+#: Takes or renews the claim. $4 is the renewal count of a claim that the caller saw expire, or 0.
 CLAIM = """
 INSERT INTO {schema}.registry_logs AS log (name, holder, ttl_s)
 SELECT $1::text, $2::text, $3::double precision WHERE {guard}

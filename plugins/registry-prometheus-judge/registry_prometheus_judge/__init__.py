@@ -12,7 +12,7 @@ INTERVAL_S = 10.0
 
 
 async def _judge(context: PluginContext, step: RolloutStep) -> StepVerdict | None:
-    from .judging import judge  # late: only a leader with a rollout loads httpx
+    from .judging import judge  # imported here: only a leader with a rollout loads httpx
 
     return await judge(context.settings, step)
 

@@ -19,7 +19,7 @@ from .settings import Metric, Settings
 
 TIMEOUT_S = 10.0
 ANSWER_BYTES_MAX = 1 << 20
-#: A step that is held for long is judged by this much of its end.
+#: The longest time span that is queried. A longer step is judged by its most recent part.
 WINDOW_MS_MAX = 3_600_000
 
 
@@ -51,7 +51,7 @@ async def judge(settings: Settings, step: RolloutStep) -> StepVerdict | None:
 
 
 def _by_profiles(step: RolloutStep) -> list[RolloutStep]:
-    """A large healthy profile must not hide a small one that fails."""
+    """Split a step by profiles, so that a large healthy profile hides no small failing one."""
     parts: dict[tuple[str, ...], tuple[list[RolloutInstance], list[RolloutInstance]]] = {}
     for side, instances in enumerate((step.instances, step.others)):
         for each in instances:
@@ -75,7 +75,7 @@ async def _objection(
         return await _query(client, query, at_ms)
 
     own = _labels(metric, step.instances)
-    others = _labels(metric, step.others) - own  # else it would be compared with itself
+    others = _labels(metric, step.others) - own  # never compare an instance with itself
     if math.isnan(value := await value_of(own, now_ms)):
         return StepVerdict("wait", f"no data for {name} with the release")
     baseline = await (value_of(others, now_ms) if others else value_of(own, step.began_ms))
@@ -104,7 +104,7 @@ def escaped(value: str) -> str:
 
 
 async def _query(client: httpx.AsyncClient, query: str, at_ms: int) -> float:
-    """Return NaN if there is no data."""
+    """Return the value of a query at a time, or NaN if there is no data."""
     form, body = {"query": query, "time": f"{at_ms / 1000:.3f}"}, bytearray()
     async with client.stream("POST", "api/v1/query", data=form) as response:
         async for part in response.aiter_bytes():

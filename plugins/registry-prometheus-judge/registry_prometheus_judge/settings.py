@@ -20,7 +20,8 @@ class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     #: The value by which Prometheus knows an instance.
     instance: str = "$address:$port"
     worse: Literal["higher", "lower"] = "higher"
-    #: It may be worse by `margin`, in its own unit, plus `margin_percent` of the other value.
+    #: The release may make the metric worse by `margin`, in the metric's unit, plus
+    #: `margin_percent` of the value that it is compared with.
     margin: Annotated[float, msgspec.Meta(ge=0)]
     margin_percent: Annotated[float, msgspec.Meta(ge=0)] = 0
 
@@ -38,13 +39,13 @@ class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             raise ValueError(f"instance must use some of ${', $'.join(_LABEL_FIELDS)}")
 
     def _selectors(self) -> list[tuple[str, str]]:
-        """Those with `$instances`, each with the label that it compares."""
+        """Return the query's selectors that use `$instances`, each with the label it compares."""
         found = ((each, _LABEL.search(each)) for each in _SELECTOR.findall(self.query))
         return [(each.strip(), label[1]) for each, label in found if label]
 
     @property
     def count_query(self) -> str:
-        """The number of instances of which `query` reads a sample."""
+        """Return a query that counts the instances for which `query` has a sample."""
         selectors = self._selectors()
         parts = (
             f"count by ({label}) (count_over_time({each}[$window]))"
@@ -60,7 +61,7 @@ class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     url: Annotated[str, msgspec.Meta(pattern="^https?://[^/]")]
-    #: By application, or "*" for all others, and by a name for messages.
+    #: The metrics of each application ("*" for all others), by the name that messages use.
     applications: dict[str, dict[Annotated[str, msgspec.Meta(max_length=60)], Metric]]
     headers: dict[str, Annotated[str, Secret]] = {}
     ca_file: str = ""

@@ -34,7 +34,8 @@ def registry_http_routes() -> list[HttpRoute]:
     mounts = [Mount(f"/spring-config{it}", routes=paths) for it in ("/instance={instance}", "")]
     return [
         HttpRoute(
-            # No mount: its lifespan would start a thread in each agent, also if it is never used.
+            # A route and not a mount, whose lifespan would start a thread even in agents that never
+            # use it.
             Route("/spring-config/{path:path}", _Paths(mounts), methods=["GET"]),
             needs=("key", "{each}", "read"),  # every read has the token of the request
             operations=(operation,),

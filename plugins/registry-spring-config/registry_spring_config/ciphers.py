@@ -23,21 +23,22 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
 MARK: Final = "{cipher}"
-#: RSA takes milliseconds for each value, and all instances of an application read the same.
+#: The most decrypted values that are cached. RSA takes milliseconds per value, and all instances of
+#: an application read the same values.
 _KEPT_MAX: Final = 1024
-#: It bounds the memory of the kept values.
+#: The longest encrypted value. It bounds the memory of the cache.
 _TEXT_CHARACTERS_MAX: Final = 32 << 10
 _BLOCK_BYTES: Final = 16
-#: Such as `{key:alias}`, which chooses among the keys of a key store.
+#: Matches options such as `{key:alias}`, which chooses among the keys of a key store.
 _OPTIONS: Final = re.compile(r"(?:\{[^{}]*\})*")
 _JAVA_KEY_STORES: Final = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")
 _PKCS12: Final = (b"\x30\x80", b"\x30\x82", b"\x30\x83")
 
 
 class Key(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, dict=True):
-    #: It has the text of `encrypt.key`, which may be an RSA key as PEM, or is a PKCS12 key store.
+    #: A PKCS12 key store, or a file with the text of `encrypt.key`, which may be an RSA key as PEM.
     file: str
-    #: It has the password of the key store.
+    #: A file with the password of the key store.
     password_file: str = ""
     #: As `encrypt.salt`, or `encrypt.rsa.salt`.
     salt: str = "deadbeef"
@@ -49,7 +50,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
     def __post_init__(self) -> None:
         if not re.fullmatch(r"([0-9a-fA-F]{2})+", self.salt):
             raise ValueError("salt must be pairs of hexadecimal digits")
-        _ = self._decrypt  # so a bad file stops the start
+        _ = self._decrypt  # load the key now, so that a bad file stops the start
 
     def decrypt(self, value: str) -> str | None:
         """The plain text of a value that starts with `MARK`, or None if this key does not fit."""

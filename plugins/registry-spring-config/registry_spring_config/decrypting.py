@@ -12,14 +12,14 @@ from starlette.requests import Request
 from .ciphers import MARK
 from .settings import Settings
 
-#: In one answer. It bounds the time that a request can spend on RSA.
+#: The most encrypted values in one answer. It bounds the time that a request can spend on RSA.
 VALUES_MAX: Final = 1000
 #: Spring's server gives this value to `invalid.NAME` if it cannot decrypt `NAME`.
 UNAVAILABLE: Final = "<n/a>"
 
 
 class Decrypter:
-    """For the values of one application. Its methods take CPU time: call them in a thread."""
+    """Decrypts the values of one application. Its methods take CPU time: call them in a thread."""
 
     def __init__(
         self, settings: Settings, repository: str, *, may_read: bool, warn: Callable[[str], None]
@@ -32,7 +32,7 @@ class Decrypter:
     async def of(
         cls, request: Request, app: str, profiles: Sequence[str], repository: str
     ) -> Decrypter:
-        """The token needs the secrets of the application for each profile that it names."""
+        """Create a decrypter. The token must be allowed the secrets of each profile it names."""
         context, permissions = request.state.context, await request.state.api.permissions()
         parts = ["default", *(f"profile/{it}" for it in profiles if it and it != "default")]
         prefixes = (f"config/{app}/{part}/".encode() for part in parts)
@@ -48,7 +48,7 @@ class Decrypter:
         )
 
     def decrypted(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """A value that cannot be decrypted is left out, and `invalid.NAME` takes its place."""
+        """Decrypt the values. If that fails for NAME, `invalid.NAME` takes its place."""
         found = {}
         for name, value in values.items():
             if self._is_off or not (isinstance(value, str) and value.startswith(MARK)):

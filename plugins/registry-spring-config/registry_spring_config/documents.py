@@ -14,7 +14,7 @@ from .placeholders import Placeholders, text_of
 
 
 def rewritten(body: bytes, format: str, decrypter: Decrypter, *, fills: bool) -> bytes:
-    """`body` is JSON: flat names for the format "properties", and otherwise a tree."""
+    """Decrypt and fill in a JSON `body`: flat names for "properties", and otherwise a tree."""
     tree = msgspec.json.decode(body)
     encrypted = dict(_leaves(tree, ""))
     values = decrypter.decrypted(encrypted)
@@ -58,6 +58,6 @@ def _mapped(node: Any, name: str, final: Callable[[str], Any], left_out: set[str
 
 
 def _line(item: tuple[str, Any]) -> str:
-    # Java reads the escapes of JSON in a file of properties.
+    # JSON's escapes are also valid in Java's properties files.
     name, value = (json.dumps(text_of(each))[1:-1] for each in item)
     return re.sub(r"([ :=#!])", r"\\\1", name) + "=" + re.sub(r"^ ", r"\\ ", value) + "\n"

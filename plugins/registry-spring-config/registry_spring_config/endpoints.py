@@ -31,7 +31,7 @@ T = TypeVar("T")
 LATE_S: Final = 5.0
 #: Beyond this number of waiting reports, a read reports at once.
 LATE_MAX: Final = 1024
-#: The applications in one request.
+#: The most applications in one request.
 NAMES_MAX: Final = 8
 
 _JSON, _TEXT, _BYTES = "application/json", "text/plain", "application/octet-stream"
@@ -44,7 +44,7 @@ _HEADERS: Final = {
     "Content-Security-Policy": "sandbox",
 }
 
-#: One answer can take seconds. So readers must not fill the threads that the agent itself needs.
+#: Separate threads, because one answer can take seconds, and the agent needs its own threads.
 _workers = ThreadPoolExecutor(2, thread_name_prefix="spring-config")
 
 
@@ -75,7 +75,7 @@ async def document(format: str, request: Request) -> Response:
 
 
 async def labeled(reports: LateReports, request: Request) -> Response:
-    """The rest of the path is a label, a label and a file, or with `useDefaultLabel` a file."""
+    """Serve a path that continues with LABEL, LABEL/FILE, or with `useDefaultLabel` FILE."""
     rest = request.path_params["rest"]
     label, _, file = ("/" * ("useDefaultLabel" in request.query_params) + rest).partition("/")
     _validate_label(request, label)
@@ -101,7 +101,8 @@ async def environment(reports: LateReports, request: Request, label: str | None 
     names = request.path_params["app"]
     if len(apps := names.split(",")) > NAMES_MAX:
         raise HTTPException(400, f"Too many applications: name at most {NAMES_MAX}")
-    apps = [each for each in apps if each != "application"] or apps  # each contains those files
+    # Skip "application": every other application already includes its files.
+    apps = [each for each in apps if each != "application"] or apps
     found = {app: await reports.read(request, app) for app in apps}
     sources = await _sources(request, found)
     body = {
@@ -141,9 +142,10 @@ def _wants_placeholders_filled(request: Request) -> bool:
 
 
 class LateReports:
-    """At each start and refresh, Spring first reads the profile `default`, and then its own.
+    """Delays the report of a read of the profile `default`.
 
-    So such a read is a report only if no other follows. Otherwise the report would flap.
+    At each start and refresh, Spring first reads `default`, and then its own profiles. Reporting
+    both reads would make the report flap, so the first counts only if no other follows.
     """
 
     def __init__(self) -> None:

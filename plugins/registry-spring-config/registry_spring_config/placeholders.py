@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from registry.errors import InvalidInput
 
-#: A few lines that refer to each other can stand for gigabytes.
+#: Limits the expanded text, since a few lines that refer to each other can expand to gigabytes.
 CHARACTERS_MAX: Final = 16 << 20
 DEPTH_MAX: Final = 64
 #: What one brace counts towards `CHARACTERS_MAX`. So that limit also bounds the time.
@@ -23,7 +23,7 @@ _MASKED: Final = "$_{"
 
 
 class Placeholders:
-    """For one answer."""
+    """Fills in the placeholders of one answer."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self._values, self._characters = values, 0

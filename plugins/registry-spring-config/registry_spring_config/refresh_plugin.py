@@ -1,4 +1,4 @@
-"""The plugin `spring-refresh`. It is a second one, so that it runs only where it has settings."""
+"""The plugin `spring-refresh`. It is separate, so that it runs only where it has settings."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def _refresh(context: PluginContext, term: int) -> None:
-    from .refreshing import Refresher  # late: only a leader with settings loads httpx
+    from .refreshing import Refresher  # imported here: only a leader with settings loads httpx
 
     await Refresher(context).run()
 

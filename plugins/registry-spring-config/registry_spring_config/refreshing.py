@@ -1,8 +1,9 @@
-"""The leader asks an instance to refresh if it reports another configuration than it is served.
+"""The leader asks Spring instances to refresh when they run an outdated configuration.
 
-That follows from the replicated state alone, so a new leader continues the work. A registration
-chooses little of the request: it has no body and no token, goes to the instance's own address
-within `networks`, has a path that ends in `/refresh`, and follows no redirect.
+The replicated state alone shows which instances these are, so a new leader continues the work. A
+registration must not be able to abuse the request. So the request has no body and no token, goes to
+the instance's own address within `networks`, has a path that ends in `/refresh`, and follows no
+redirect.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from .settings import REFRESH_META
 
 T = TypeVar("T")
 
-#: Each takes one of the blocking reads that all plugins share.
+#: The most services that are followed. Each takes one of the blocking reads that all plugins share.
 SERVICES_MAX: Final = 4096
 #: Requests at once, for one service and in all.
 AT_ONCE, ALL_AT_ONCE = 4, 256
@@ -58,7 +59,7 @@ class Refresher:
         names: list[str] = []
         async for listed in self._api.catalog.services().watch():
             names = [each for each in dict.fromkeys([*names, *listed]) if each in listed]
-            if len(names) > SERVICES_MAX:  # new ones do not displace the others
+            if len(names) > SERVICES_MAX:  # keep the services that are already followed
                 self._context.logger.warning("Only %d services are refreshed", SERVICES_MAX)
             yield set(names[:SERVICES_MAX])
 
@@ -83,7 +84,8 @@ class Refresher:
             }
 
     async def _instances(self, app: str) -> Sequence[InstanceHealth]:
-        async with aclosing(self._api.health.service(app).watch()) as lists:  # a watch retries
+        # Use a watch for this single read, because it retries through an outage.
+        async with aclosing(self._api.health.service(app).watch()) as lists:
             return await anext(lists)
 
     async def _refresh(self, app: str, slots: asyncio.Semaphore, outdated: _Outdated) -> None:
@@ -103,7 +105,7 @@ class Refresher:
                     return
 
     async def _needs_refresh(self, app: str, report: InstanceReport) -> bool:
-        """A rollout waits for the report of its release, also if the values are the same."""
+        """Whether an instance must refresh. A rollout needs that even if the values are equal."""
         served = await self._api.configurations.get(
             app,
             report.profiles,
@@ -115,7 +117,7 @@ class Refresher:
         return report.is_canary or served.digest != report.digest
 
     async def _post(self, scheme: str, host: str, port: int, place: str) -> None:
-        """Raises `ValueError` for a place that is not allowed."""
+        """Send the request to refresh. Raises `ValueError` for a target that is not allowed."""
         parts = _PLACE.fullmatch(place)
         if not (parts and 0 < (port := int(parts[1] or port)) < 1 << 16):
             raise ValueError(f"set {REFRESH_META} to /actuator/refresh, or to :PORT/PATH/refresh")
@@ -125,7 +127,7 @@ class Refresher:
         url = httpx.URL(scheme=scheme, host=host, port=port, path=parts[2])
         request = httpx.Request(
             "POST",
-            url.copy_with(host=address),  # a second look-up could give another address
+            url.copy_with(host=address),  # the checked address: a second look-up could differ
             headers={"Host": url.netloc.decode(), "Content-Type": "application/json"},
             extensions={"sni_hostname": host},
         )
@@ -137,7 +139,7 @@ class Refresher:
 
 
 async def _addresses(host: str) -> list[str]:
-    with suppress(ValueError):  # an address must not wait for the look-ups of others
+    with suppress(ValueError):  # an IP address need not queue behind DNS look-ups
         return [str(ip_address(host))]
     found = await asyncio.to_thread(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
     return [str(each[4][0]) for each in found]

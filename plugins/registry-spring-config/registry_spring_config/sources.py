@@ -42,20 +42,20 @@ def property_sources(by_app: Mapping[str, Sequence[Source]]) -> dict[str, dict[s
         ranked = (each for app, sources in by_app.items() for each in _ranked(app, sources))
         ordered = [source for _, source in sorted(ranked, key=lambda each: each[0])]
     found: dict[str, dict[str, Any]] = {}
-    for source in ordered:  # applications share files, and each override is a source
+    for source in ordered:  # merge sources with one name: shared files, and the overrides
         found[source.name] = values = found.pop(source.name, {})
         values.update(source.values)
     return dict(reversed(found.items()))
 
 
 def _ranked(app: str, sources: Sequence[Source]) -> Iterator[tuple[tuple[int, ...], Source]]:
-    """Spring orders files by profile, then by folder, then `application` before the other names.
+    """Rank sources as Spring does: by profile, then by folder, then `application` before others.
 
     An imported file stays beside the file that imports it. If that file has no profile, the
     variants of the imported file for profiles are above all other files.
     """
     is_in_folder, is_own = False, False
-    variants: tuple[str, ...] = ()  # how their paths start
+    variants: tuple[str, ...] = ()  # the prefixes of the paths of profile variants
     for source in sources:
         folder, file = posixpath.split(source.path)
         is_common = file.startswith(("application.", "application-"))

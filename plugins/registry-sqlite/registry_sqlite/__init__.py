@@ -14,7 +14,7 @@ __version__ = "0.9.0"
 
 
 def open_store(directory: Path) -> SqliteStore:
-    from .store import SqliteStore  # late: only servers on this engine load SQLite
+    from .store import SqliteStore  # imported here: only servers on this engine load SQLite
 
     return SqliteStore.open(directory)
 

@@ -12,7 +12,7 @@ __version__ = "0.9.0"
 
 
 def load_yaml(path: Path, text: str) -> Mapping[str, Any]:
-    from . import readers  # late: only agents with such files load the parsers
+    from . import readers  # imported here: only agents with such files load the parsers
 
     return readers.load_yaml(path, text)
 

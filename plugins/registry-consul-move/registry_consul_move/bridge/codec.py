@@ -47,12 +47,15 @@ def decode(data: bytes) -> Any:
         max_array_len=room,
         max_map_len=room,
         ext_hook=_refuse_extension,
-        max_ext_len=0,  # for timestamps, which do not reach the hook
+        max_ext_len=0,  # rejects timestamps, which bypass `ext_hook`
     )
 
 
 def _validate_whole(data: bytes) -> None:
-    """The decoder allocates each list at its declared length: half a MiB for three bytes."""
+    """Check that the value is complete before decoding it.
+
+    The decoder allocates each list at its declared length, so three bytes could claim half a MiB.
+    """
     scanner = msgpack.Unpacker(max_buffer_size=len(data))
     scanner.feed(data)
     try:
@@ -62,13 +65,13 @@ def _validate_whole(data: bytes) -> None:
 
 
 def _refuse_extension(code: int, data: bytes) -> NoReturn:
-    """The old MessagePack has none. They decode slowly, and many fit in before a list ends."""
+    """Reject extension types. The old MessagePack has none, and they are slow to decode."""
     raise ValueError("an extension type")
 
 
 def decode_with_kind(data: bytes) -> Any:
     """Like `decode`, for a text and then a struct. The text becomes the struct's `Kind`."""
-    values = decode(b"\x92" + data)  # as an array of two
+    values = decode(b"\x92" + data)  # 0x92 wraps both values in an array
     return {**values[1], "Kind": values[0]} if isinstance(values[1], dict) else values
 
 
@@ -115,7 +118,7 @@ _BYTES = _Form(lambda raw: base64.b64encode(as_bytes(raw)).decode(), base64.b64d
 _GO_TIME = _Form(decode_time, encode_time)
 _DURATION = _Form(lambda ns: f"{ns}ns", parse_duration)
 
-#: Fields whose values differ, in any struct.
+#: Fields whose values differ between MessagePack and JSON, in any struct.
 _FORMS: Final[Mapping[str, _Form]] = {
     **dict.fromkeys(("Value", "Hash", "Payload"), _BYTES),
     **dict.fromkeys(("CreateTime", "ExpirationTime"), _GO_TIME),

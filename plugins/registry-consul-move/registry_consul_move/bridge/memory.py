@@ -17,12 +17,12 @@ CONVERSIONS_MAX: Final = 4
 
 
 class Memory:
-    """`report` is `ServerConnection.hold`."""
+    """Tracks the memory of one connection, and passes it to `report` (`ServerConnection.hold`)."""
 
     def __init__(self, report: Callable[..., None]) -> None:
         self._report = report
         self._unfinished_bytes = self._unsent_bytes = self._response_bytes = 0
-        #: By the id of a part. Equal queries share a cached response, which counts once.
+        #: How many calls use each part of a response, by its `id`. A shared part counts only once.
         self._users = Counter[int]()
         self._turns = asyncio.Semaphore(CONVERSIONS_MAX)
         self._converting: set[asyncio.Task[Any]] = set()
@@ -34,9 +34,10 @@ class Memory:
         self._report_all()
 
     async def receive(self, sending: Awaitable[RelayedResponse]) -> RelayedResponse:
-        """Return a response of the HTTP API when it is its turn to be converted.
+        """Await a response of the HTTP API, and for a large response also a turn to convert it.
 
-        It counts until the current task ends. The turn also ends with the task's next request.
+        Its memory counts until the current task ends. The turn ends then, or with the task's next
+        request.
         """
         task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
@@ -56,7 +57,7 @@ class Memory:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Release the responses of the current task after the block: for a task that goes on."""
+        """Release the current task's responses after the block. For tasks that run for long."""
         task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
         try:

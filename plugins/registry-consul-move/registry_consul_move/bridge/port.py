@@ -71,7 +71,8 @@ async def serve(kind: int, context: PluginContext, connection: ServerConnection)
             await serve_snapshot(context, caller, connection, received)
             return
         if kind == Kind.GRPC:
-            # Late: its libraries take some MiB, and clients before 1.10 do not need them.
+            # Imported only now: gRPC's libraries take some MiB, and clients before 1.10 do not need
+            # them.
             services = await asyncio.to_thread(import_module, ".grpc.services", __package__)
             await services.serve_grpc(context, caller, connection, received)
             return

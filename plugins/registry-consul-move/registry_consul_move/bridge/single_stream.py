@@ -8,7 +8,7 @@ _STREAM = 1
 
 
 class SingleStream:
-    """Has the methods of `Yamux`. TCP does the flow control, and there are no pings."""
+    """Offers the interface of `Yamux` for a plain connection, without windows and pings."""
 
     held_bytes = unanswered_pings = 0
 

@@ -32,7 +32,7 @@ _WAIT_S: Final = 30.0
 async def serve_snapshot(
     context: PluginContext, caller: Caller, connection: ServerConnection, received: bytes
 ) -> None:
-    """`received` are the bytes that have arrived after the first byte of the protocol.
+    """Serve a snapshot connection. `received` has the bytes that arrived after its first byte.
 
     Raises `RemoteProtocolError`, `TimeoutError` and the errors of the connection.
     """
@@ -85,6 +85,6 @@ async def _save(call: Call, connection: ServerConnection) -> None:
 
 async def _file(connection: ServerConnection, start: bytes) -> AsyncIterator[bytes]:
     yield start
-    with suppress(ConnectionError, RemoteProtocolError):  # the API rejects a part of a file
+    with suppress(ConnectionError, RemoteProtocolError):  # the API rejects a truncated file
         while part := await connection.read():
             yield part

@@ -18,7 +18,8 @@ from .messages import NO_LEADER, RATE_LIMITED, Request, Requests
 from .single_stream import SingleStream
 from .yamux import End, Event, Yamux
 
-#: A client pings only every 30 s, which is when the server gives up a silent connection.
+#: We ping too, because a client pings only every 30 s, just when the server drops a silent
+#: connection.
 PING_INTERVAL_S = 10.0
 UNANSWERED_PINGS_MAX: Final = 3
 
@@ -28,7 +29,8 @@ REQUEST_S_MAX = 30.0
 #: One read can hold thousands of calls. After this many events, other connections get a turn.
 EVENTS_PER_STEP: Final = 16
 
-#: Old clients do not repeat a call whose connection just ends, but they do after this.
+#: The error for calls on a connection that is about to end. Old clients retry after this text, but
+#: not after a closed connection.
 ENDING: Final = f"{NO_LEADER} on this connection, which the server is ending"
 
 
@@ -99,7 +101,7 @@ class Streams:
             while data := self._multiplexer.data_to_send():
                 await self._connection.write(data)
                 self._hold()
-                await asyncio.sleep(0)  # a write does not wait while the client reads fast
+                await asyncio.sleep(0)  # let other tasks run: writing to a fast reader never waits
 
     def _is_finished(self) -> bool:
         return (

@@ -24,7 +24,7 @@ SYN, ACK, FIN, RST = 1, 2, 4, 8
 
 WINDOW_BYTES: Final = 256 << 10
 
-#: As many as the server allows requests on a connection of its own agents.
+#: The same limit as for the requests on a connection from our own agents.
 STREAMS_MAX: Final = 32_768
 
 #: Streams take turns with frames of this size, so that a large reply does not delay the others.
@@ -134,7 +134,7 @@ class Yamux:
             self._send_control(WINDOW_UPDATE, ACK, stream_id)
 
     def _begin_body(self, stream: _Stream | None, length: int) -> None:
-        """A frame of an unknown stream is skipped: it may have crossed a reset."""
+        """Begin a data frame. Skip it if its stream is unknown: we may just have reset that."""
         if length > (stream.receive_window if stream else WINDOW_BYTES):
             raise RemoteProtocolError("it sent more than the window of a yamux stream")
         if stream is not None:

@@ -31,18 +31,18 @@ PROBE_TIMEOUT_S = 3.0
 SNAPSHOT_TIMEOUT_S = 600.0
 
 
-#: How long a state may last that should pass by itself. Consul's elections take up to 10 s, and
-#: gossip needs as long to find a stopped member.
+#: How long to wait for a condition that should end by itself. Consul's elections take up to 10 s,
+#: and gossip needs as long to find a stopped member.
 PATIENCE_S = 45.0
 
 #: How long one program may take to stop, and the other to start.
 STOP_TIMEOUT_S = 60.0
 
-#: Consul has no blocking read for the state of a process or of Raft.
+#: The interval of polls. Consul has no blocking read for the state of a process or of Raft.
 POLL_S = 0.05
 
 NO_TOKEN = {"X-Consul-Token": ""}
-#: For client agents that the operator has not named. Any of those machines could keep a secret.
+#: Headers for client agents that the operator has not named, and that could steal a credential.
 NO_CREDENTIALS = NO_TOKEN | {"Authorization": ""}
 
 

@@ -1,4 +1,4 @@
-"""The rules of `from-consul check`: what would not come along, and what to do about it."""
+"""The rules of `from-consul check`: what a move would lose, and what to do about it."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _AGREE = "If you agree, create the file move-despite-losses in the data_dir of e
 
 
 class Level(enum.Enum):
-    """In the order of the report: the most urgent is last, where a terminal leaves it in view."""
+    """How serious a finding is. The report prints the most urgent last, so it stays in view."""
 
     NOTE = "note"
     #: Something is lost or needs your attention. `run` begins only if -accept names it.
@@ -231,7 +231,7 @@ def bridge_finding(off: Collection[str]) -> Finding:
 
 
 def is_management(token: Mapping[str, Any] | None) -> bool:
-    """A legacy token does not show its rights, but only a management one gets a snapshot."""
+    """Whether this is a management token. A legacy token must be, since it got a snapshot."""
     if token is None or token.get("Legacy"):
         return True
     return any(link["ID"] == MANAGEMENT_POLICY for link in token.get("Policies") or ())

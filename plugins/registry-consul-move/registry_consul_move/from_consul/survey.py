@@ -60,7 +60,8 @@ def _optional(client: Client, path: str) -> Any:
 
 
 def _try_snapshot(server: Client) -> Trial:
-    from registry.app.snapshot_records import consul_report  # late: it loads most of the agent
+    # Imported here, because it loads most of the agent.
+    from registry.app.snapshot_records import consul_report
 
     # A snapshot has all tokens. A file without a name is gone even after SIGKILL.
     with tempfile.TemporaryFile() as file:

@@ -25,7 +25,7 @@ from ..from_consul.preflight import some
 from ..terminal import say_outline
 from .handover import PLAN_PATH, Advised, Plan, program_at
 
-#: So many client agents are asked at their own HTTP API.
+#: The most client agents that are asked through their own HTTP API.
 ASKED_MAX = 32
 
 _REMEDY = (
@@ -80,7 +80,7 @@ class Arrivals:
         plan = self._plan
         host, _ = parse_address(plan.clients[name])
         if any(server.host == host for server in plan.servers):
-            return  # the server would answer
+            return  # on a shared host, the request would reach the server
         for api in guesses(self._consul, host, f"client.{plan.datacenter}.consul"):
             if program_at(api, NO_CREDENTIALS) == "consul":
                 with suppress(RegistryError):
@@ -110,7 +110,7 @@ def finish(consul: Client, arrivals: Arrivals, wait_s: float) -> bool:
 
 
 def _fail_absent_nodes(consul: Client, unseen: set[str]) -> None:
-    """The copy has no passing `serfHealth`, so a node that has died since would stay healthy."""
+    """Mark absent nodes as failed. The copy omits their `serfHealth`, so they look healthy."""
     absent = unseen - {member.name for member in members_of(consul)}
     check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
     for node in read(consul, "/v1/catalog/nodes") if absent else ():

@@ -114,7 +114,7 @@ def examine_client(agent: Client) -> Examination:
 
 @contextmanager
 def _advising(agent: Client, steps: Mapping[str, str]) -> Iterator[None]:
-    """Add to an error the step for the program that answers now."""
+    """Add the next step to an error, depending on which program answers now."""
     try:
         yield
     except (CommandError, RegistryError) as error:
@@ -122,14 +122,14 @@ def _advising(agent: Client, steps: Mapping[str, str]) -> Iterator[None]:
 
 
 def _bridge_findings(agent: Client) -> Iterator[Finding]:
-    """It finds nothing at servers that the token cannot see, or this machine cannot reach."""
+    """Report servers without the bridge, as far as the token and this machine can reach them."""
     members = msgspec.convert(agent.get("/v1/agent/members").json(), list[Member])
     if off := servers_without_bridge(members):
         yield bridge_finding(off)
 
 
 def _await_end(agent: Client, host: str, gossip_port: int) -> None:
-    """The gossip port closes last, but may be out of this machine's reach."""
+    """Wait until the agent has stopped. Its gossip port closes last, but may be unreachable."""
     for _ in polls(STOP_TIMEOUT_S):
         if not is_open(host, gossip_port) and _answers_as_consul(agent) is None:
             return

@@ -154,7 +154,10 @@ def _survey(call: Invocation, *, tries_copy: bool) -> Survey:
 
 
 def _checked_plan(call: Invocation, handover: Handover) -> Plan:
-    """The run that froze the servers has tried the copy. Another try would prolong the pause."""
+    """Check the cluster, and return the plan.
+
+    If the servers are frozen already, skip the trial copy, which would prolong the pause.
+    """
     say_outline("Checking the servers")
     survey = _survey(call, tries_copy=handover.stage == "none")
     validate_findings(call, survey.found)

@@ -74,7 +74,7 @@ class StoredPlan(NamedTuple):
     value: bytes
 
     def verified(self, operator: Settings) -> Plan:
-        """For a plan that anybody may have changed. Raises `ForeignPlan`."""
+        """Return the plan if the operator has signed it. Otherwise raise `ForeignPlan`."""
         if not is_signed(self.value, self.plan, operator):
             raise ForeignPlan(HANDOVER_KEY)
         return self.plan
@@ -106,8 +106,8 @@ def program_at(agent: Client, headers: Mapping[str, str] = NO_TOKEN) -> str:
 def save_copy(ours: Client, version: str, file: BinaryIO) -> None:
     """Fill the file with a snapshot for Consul.
 
-    Consul's leader would remove each node that has the check `serfHealth` and has not joined yet,
-    with its sessions. It adds the check again at the join.
+    The snapshot omits the check `serfHealth`. Consul's leader would remove each node that has this
+    check and has not joined yet, with its sessions. It adds the check again at the join.
     """
     options = {"version": version, "omit-serf-health": True}
     file.writelines(ours.stream("/v1/snapshot/consul", options, timeout=SNAPSHOT_TIMEOUT_S))
@@ -126,13 +126,13 @@ def report_in(copy: BinaryIO) -> ConsulReport:
 
 
 class Handover:
-    """The freeze as this command has last seen it. A change raises `Overtaken` if that is old."""
+    """Reads and changes the freeze. Raises `Overtaken` if another run has changed it meanwhile."""
 
     def __init__(self, ours: Client) -> None:
         self.ours = ours
         self.stage, self.index = self._read(stale=True)
         self._paused_at: float | None = None
-        if self.stage != "handed-over":  # afterwards there may be no quorum
+        if self.stage != "handed-over":  # after the hand-over, there may be no quorum to ask
             self.stage, self.index = self._read(consistent=True)
 
     def _read(self, **mode: bool) -> tuple[str, int]:
@@ -176,7 +176,7 @@ class Handover:
             self._put(PLAN_PATH, {}, signed(plan, self.ours.settings))
             self._paused_at = time.monotonic()
         else:
-            self.plan()  # an error must not end the freeze of somebody else
+            self.plan()  # fail here if at all: an error below would end another run's freeze
         self.set_stage("frozen")
         try:
             if msgspec.structs.replace(self.plan(), clients=plan.clients) != plan:

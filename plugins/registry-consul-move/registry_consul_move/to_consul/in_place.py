@@ -1,6 +1,6 @@
 """Swaps the program on the same servers. Each writes Consul's data directory from its own state.
 
-No server is swapped before all have written theirs, so Consul never starts blank.
+No server is swapped before all have written theirs, so Consul never starts without data.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ from .signing import ForeignPlan
 #: How long a server may be silent while the swap command of an earlier run is at work.
 SWAP_S = 10.0
 
-#: For a swap by hand. A run that has lost its terminal must not wait for ever.
+#: How long to wait for a manual swap. A run that has lost its terminal must not wait forever.
 BY_HAND_TIMEOUT_S = 900.0
 
-#: Consul is joined to so many client agents.
+#: The most client agents that Consul is told to join.
 SEEDS_MAX = 8
 
 
@@ -70,7 +70,10 @@ class InPlace:
     _written: Plan | None = None
 
     def run(self, handover: Handover | None) -> bool:
-        """`handover` is None if Consul runs there. Returns whether all clients have called."""
+        """Swap all servers, and return whether all clients have called Consul.
+
+        `handover` is None if the server at -http-addr already runs Consul.
+        """
         try:
             return self._switch(handover)
         except (Advised, ForeignPlan):
@@ -114,7 +117,7 @@ class InPlace:
         else:
             plan = stored.verified(self.entry.settings)
             self._swap(plan, settled_programs(_apis(self.entry, plan)))
-        if plan.clients:  # only to save time: Consul has the members in its files
+        if plan.clients:  # the join only saves time: Consul's files list the members
             join_error(self.entry, sample(list(plan.clients.values()), SEEDS_MAX))
         return finish(self.entry, Arrivals(self.entry, plan), self.wait_s)
 
@@ -123,7 +126,8 @@ class InPlace:
         apis = _apis(self.entry, plan)
         programs = settled_programs(apis)
         if swapped := [name for name in apis if programs[name] == "consul"]:
-            # Perhaps by hand, before all had written. A server that has written changes nothing.
+            # These servers may have been swapped by hand, before all had written their files.
+            # Asking a server to write again changes nothing.
             for name in swapped:
                 _validate_not_alone(name, apis[name], plan)
             apis = {name: api for name, api in apis.items() if programs[name] == "registry"}
@@ -135,7 +139,8 @@ class InPlace:
                 if any(each != written[0] for each in written):
                     raise CommandError("The servers have written different snapshots.")
             except (CommandError, RegistryError) as error:
-                if "consul" in settled_programs(apis).values():  # by an earlier run's command
+                # Swapped by an earlier run's command.
+                if "consul" in settled_programs(apis).values():
                     return self._write_and_swap(handover)
                 try:
                     outcome = undo(handover, plan)
@@ -150,7 +155,8 @@ class InPlace:
         if not (left := [each for each in plan.servers if programs[each.name] != "consul"]):
             return
         say_outline(f"Swapping the program on {', '.join(each.name for each in left)}")
-        # A later run needs the entry to find the others: Consul shows no plan without a quorum.
+        # Swap the server at -http-addr last. A later run reads the plan there, and Consul cannot
+        # show it without a quorum.
         left.sort(key=lambda each: apis[each.name].url == self.entry.url)
         with tempfile.TemporaryFile("a+", errors="replace") as output:
             commands = {each: self._start(each, output.fileno()) for each in left}
@@ -159,7 +165,7 @@ class InPlace:
                 if not (left := [each for each in left if program_at(apis[each.name]) != "consul"]):
                     return
                 if None not in statuses.values() and any(map(statuses.get, left)):
-                    break  # all have ended, so the servers will stay as they are
+                    break  # all commands have ended, so waiting would change nothing
             if failed := next((each for each in left if statuses.get(each)), None):
                 output.seek(0)
                 reason = f"{exit_text(statuses[failed] or 0)}.\n{output.read(4096)}".strip()
@@ -167,7 +173,7 @@ class InPlace:
         raise CommandError(f"Consul has not answered in time on {some([it.name for it in left])}.")
 
     def _start(self, server: RaftPeer, output: int) -> subprocess.Popen[bytes] | None:
-        """The command outlives this run: half of it would leave a server without any program."""
+        """Start the swap command so that it outlives this run. Half a swap leaves no program."""
         if not self.swap_command:
             say_now(
                 f"    Now kill the registry on {server.name} ({server.host}), and start Consul."
@@ -183,7 +189,10 @@ class InPlace:
 
 
 def _validate_not_alone(name: str, consul: Client, plan: Plan) -> None:
-    """A blank Consul has no peers, and gets the copy from the others, unless it bootstraps."""
+    """Refuse a Consul that has bootstrapped its own cluster.
+
+    A Consul without data and without peers is fine: it gets the copy from the other servers.
+    """
     with suppress(RegistryError):
         if len(read(consul, "/v1/status/peers") or ()) == 1 < len(plan.servers):
             raise Advised(
@@ -200,9 +209,9 @@ def _write(server: Client, handover: Handover, plan: Plan) -> object:
 
 
 def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
-    """End the freeze, once Consul can start on no server; if forced, on too few for a quorum.
+    """Withdraw Consul's files, end the freeze, and return the outcome as a sentence.
 
-    Returns the outcome, as a sentence.
+    Consul must be unable to start on any server, or with `is_forced` on enough for a quorum.
     """
     apis = _apis(handover.ours, plan)
     programs = {name: program_at(api) for name, api in apis.items()}
@@ -230,9 +239,9 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
             apis[name].delete(PATH, timeout=TIMEOUT_S)
 
     handover.validate_claim()
-    withdraw_files()  # after a kill, an abort that finds the servers frozen only thaws
+    withdraw_files()  # first, since a repeated abort that finds the stage "frozen" only thaws
     handover.set_stage("frozen")
-    withdraw_files()  # until now, another run could write them again
+    withdraw_files()  # again, since another run could have rewritten them until now
     handover.thaw()
     return "The registry's servers take writes again, without Consul's." if outdated else THAWED
 
@@ -264,7 +273,8 @@ def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:
 def _apis(entry: Client, plan: Plan) -> dict[str, Client]:
     with suppress(CommandError, RegistryError):
         if len(plan.apis) == 1 and facts_of(entry)["Config"]["Server"]:
-            return dict.fromkeys(plan.apis, entry)  # in a new container, it has another address
+            # Do not use the plan's address: in a new container, the only server has another.
+            return dict.fromkeys(plan.apis, entry)
     return {name: client_at(entry, url, tls_name) for name, (url, tls_name) in plan.apis.items()}
 
 

@@ -27,7 +27,8 @@ def next_step(programs: Mapping[str, str], *, are_files_written: bool) -> str:
     if silent and not are_files_written:
         return f"Start the registry on {silent}, and repeat this command."
     steps = []
-    if ours and are_files_written:  # it may have lost its quorum, so a repetition could fail
+    # The registry may have lost its quorum, so repeating the command could fail.
+    if ours and are_files_written:
         steps.append(f"Kill the registry on {ours}, and start Consul there.")
     if silent:
         steps.append(f"Start Consul on {silent}. If it does not start, its log says why.")

@@ -1,4 +1,4 @@
-"""The rules of `to-consul check`: what would not come along, and what to do about it.
+"""The rules of `to-consul check`: what a move would lose, and what to do about it.
 
 A warning stops `run` until -accept names it, so it is only for data that Consul will not have.
 """
@@ -23,7 +23,7 @@ from ..from_consul.preflight import (
     some,
 )
 
-#: From the end of the copy: the start of Consul.
+#: The estimated time from the end of the copy until Consul has started.
 TAKE_OVER_S = 3.0
 
 
@@ -31,7 +31,7 @@ TAKE_OVER_S = 3.0
 class Cluster:
     """What our servers tell about themselves."""
 
-    #: Of the server that was named.
+    #: The settings of the server that the operator has named.
     settings: AgentSettings
     members: Sequence[Member]
     #: The answer of `/v1/acl/token/self`.

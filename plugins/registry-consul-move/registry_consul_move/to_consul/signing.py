@@ -1,7 +1,7 @@
 """Signs the plan of a switch with the operator's token.
 
-A plan is a key, which weaker tokens may write. But it says where a later run sends the management
-token, and on which hosts it runs the operator's command.
+The plan is stored as a KV key, which weaker tokens may write. But it says where a later run sends
+the management token, and on which hosts it runs the operator's command.
 """
 
 from __future__ import annotations
@@ -25,17 +25,20 @@ class ForeignPlan(CommandError):
 
 
 def signed(plan: msgspec.Struct, operator: Settings) -> bytes:
-    """Return the plan as JSON, with one more member."""
+    """Return the plan as JSON, with its signature as one more member."""
     signature = hmac.digest(_key(token_of(operator)), msgspec.json.encode(plan), "sha256")
     return msgspec.json.encode(msgspec.structs.asdict(plan) | {"signature": signature})
 
 
 def is_signed(value: bytes, plan: msgspec.Struct, operator: Settings) -> bool:
-    """`plan` was decoded from `value`. Without a token, anybody has the operator's permissions."""
+    """Whether `value`, the encoded `plan`, has the operator's signature.
+
+    If the operator has no token, anybody has the same permissions, so no signature is needed.
+    """
     return not token_of(operator) or hmac.compare_digest(value, signed(plan, operator))
 
 
 @cache
 def _key(token: str) -> bytes:
-    """Slow, because whoever reads the plan can try guesses of the token."""
+    """Derive the signing key. It is slow, since any reader of the plan can test guessed tokens."""
     return hashlib.pbkdf2_hmac("sha256", token.encode(), b"plan of a switch", 100_000)

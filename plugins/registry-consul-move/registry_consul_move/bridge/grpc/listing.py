@@ -59,7 +59,7 @@ class Listing:
         return rows
 
     async def _changes_to(self, rows: dict[tuple[str, str], _Row]) -> list[bytes]:
-        """Removals come last: a client that has only a part of them has no empty list."""
+        """Return the events. Removals come last, so that a client's list is not empty midway."""
         added = [row.event async for key, row in paced(rows.items()) if self._rows.get(key) != row]
         return added + [_removal(*key) async for key in paced(self._rows) if key not in rows]
 
@@ -81,7 +81,7 @@ def _addition(instance: dict[str, Any]) -> bytes:
     try:
         return _encoded(instance)
     except ParseError:
-        # Only these settings are free in form. If they nest too deeply, the list must not fail.
+        # Only the proxy settings can nest too deeply. Drop them rather than fail the whole list.
         del instance["Service"]["Proxy"]
         return _encoded(instance)
 

@@ -34,7 +34,7 @@ _METHODS: Final = {
 async def serve_grpc(
     context: PluginContext, caller: Caller, connection: ServerConnection, received: bytes
 ) -> None:
-    """`received` are the bytes that have arrived after the first byte of the protocol."""
+    """Serve a gRPC connection. `received` has the bytes that arrived after its first byte."""
     answer = partial(_answer, Call(context, caller, {}), connection)
     await Transport(connection, caller.memory, answer).run(received)
 

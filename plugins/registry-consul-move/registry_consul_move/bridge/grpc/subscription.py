@@ -1,9 +1,12 @@
 """One stream of a service's health: a snapshot of the instances, and then their changes.
 
-A client agent answers its own callers from the list that it builds of these events. If their wait
-ends, it returns that list as it is, without an error: empty before the end of a snapshot, and old
-while it has no stream. So a reset is sent only if needed, and together with its snapshot. No stream
-ends with the status ABORTED (a reset too), and a server that may be outdated ends its streams.
+A client agent builds a list from these events, and answers its own callers from that list. It
+reports no error if the list is incomplete: the list is empty until a snapshot ends, and outdated
+while there is no stream. Hence three rules:
+
+- A reset, which empties the list, is sent only if needed, and together with its snapshot.
+- No stream ends with the status ABORTED, which also resets the list.
+- A server whose state may be outdated ends its streams.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from .listing import Listing
 from .schema import Subscribe, event
 from .transport import Send
 
-#: By topic. The other topics are used only within Consul's servers.
+#: The HTTP path for each topic. The other topics are used only within Consul's servers.
 _PATHS: Final = {1: "/v1/health/service/", 2: "/v1/health/connect/"}
 
 _FILTERED: Final = {"x-consul-results-filtered-by-acls", "x-registry-results-may-be-filtered"}
@@ -30,7 +33,8 @@ WAIT_S = 30.0
 #: After this time without contact to a leader, the server's own state no longer answers.
 _STALE_S_MAX: Final = 5
 
-#: The shortest life of a stream with an event: after such a stream, a client retries at once.
+#: A stream that has sent an event lasts at least this long, because the client then reconnects
+#: without a pause.
 RETRY_S = 1.0
 
 #: Clients refuse a message of more than 4 MiB.
@@ -78,7 +82,7 @@ class _Subscription:
         index, events = await self._read()
         self._has_sent = True
         if index == self._index and not self._is_filtered:
-            # Whatever its token could see before, the client has no instance that must go.
+            # The client's list is current and nothing is hidden from it, so it needs no reset.
             await self._send(list(_batches(events, index, index)))
             return
         reset = [event(resets=True)] if self._index else []
@@ -92,8 +96,10 @@ class _Subscription:
         self._index = index
 
     async def _prevent_backoff(self) -> None:
-        """After a stream without any event, a client pauses for up to a minute, in which its
-        callers get no error. So send an event that changes nothing."""
+        """Send an event that changes nothing, so that the client reconnects quickly.
+
+        After a stream without events, a client pauses for up to a minute, and reports no error.
+        """
         if not self._has_sent:
             content: dict[str, Any] = {"batch": {}} if self._index else {"ends_snapshot": True}
             await self._send([event(index=self._index, **content)])
@@ -101,12 +107,13 @@ class _Subscription:
     async def _read(self, **options: Any) -> tuple[int, list[bytes]]:
         """Return the index and the events since the last read."""
         call, name = self._call, service_name(self._call)
-        if self._index:  # otherwise an old list is better than none
+        if self._index:  # for a client without a list, stale data is better than none
             options["MaxStaleDuration"] = _STALE_S_MAX * 10**9
         with call.caller.memory.step():
             reply = await call.having(AllowStale=True, **options).get(self._path, name)
             if reply.meta["Index"] < self._index:
-                # This server lags, or the index is of another state. Only the leader can tell.
+                # Either this server lags, or the state was replaced. Only the leader can tell
+                # which.
                 reply = await call.get(self._path, name)
             self._listing, events = await self._listing.next(reply.response)
         self._is_filtered = not _FILTERED.isdisjoint(reply.response.headers)

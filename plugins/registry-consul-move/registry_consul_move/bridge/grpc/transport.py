@@ -35,13 +35,13 @@ STREAMS_MAX = 4096
 #: The time in which a request must arrive, and in which the client must make room for a frame.
 STALL_S_MAX = 30.0
 
-#: For the headers of a request, and for its message: a token and some names.
+#: The size limit for a request's headers, and for its message, which has a token and some names.
 _REQUEST_BYTES_MAX: Final = 16 << 10
 
 #: The memory of a stream that waits for its request.
 _STREAM_BYTES: Final = 4 << 10
 
-#: A frame may have only 9 bytes. After this many, other connections get a turn.
+#: After this many bytes, other connections get a turn. It is small, since a frame may be 9 bytes.
 _BYTES_PER_STEP: Final = 256
 
 _FRAME_BYTES_MAX: Final = 16 << 10
@@ -74,7 +74,8 @@ class _Http2(H2Connection):
 
     def __init__(self) -> None:
         super().__init__(H2Configuration(client_side=False))
-        # At the announced limit a client waits silently, so ours is lower, and gives an error.
+        # Announce more streams than we allow. At the announced limit a client waits silently, while
+        # at our real limit it gets an error.
         limit = {SettingCodes.MAX_CONCURRENT_STREAMS: 2 * STREAMS_MAX}
         self.local_settings = Settings(client=False, initial_values=limit)
         self.initiate_connection()
@@ -126,7 +127,10 @@ class Transport:
             writing.cancel()
 
     async def _write(self) -> None:
-        """Only this task writes: a call that is cancelled would leave half a frame."""
+        """Write the pending frames.
+
+        Only this task does: a cancelled call would leave half a frame.
+        """
         while True:
             await self._has_output.wait()
             self._has_output.clear()
@@ -177,7 +181,7 @@ class Transport:
                 self._drop(stream)
             case events.WindowUpdated():
                 (stream.has_room if stream else self._has_room).set()
-            case events.RemoteSettingsChanged():  # they include the window of all streams
+            case events.RemoteSettingsChanged():  # the settings may enlarge every stream's window
                 for each in self._streams.values():
                     each.has_room.set()
             case events.PingAckReceived():
@@ -216,7 +220,8 @@ class Transport:
         body = bytes(stream.body[_PREFIX.size :])
         if not stream.body.startswith(_PREFIX.pack(False, len(body))):
             raise CallError("the request is not one uncompressed message", 400)
-        self._hold(stream, -_STREAM_BYTES - len(stream.body))  # now it counts as a call
+        # From here on, the memory is counted as that of a call.
+        self._hold(stream, -_STREAM_BYTES - len(stream.body))
         return Request(stream.path, stream.token, body)
 
     async def _send(self, stream: _Stream, messages: Sequence[bytes]) -> None:
@@ -253,7 +258,8 @@ class Transport:
     def _finish(self, stream: _Stream, status: int, text: str) -> None:
         if stream.id not in self._streams:
             return
-        # Without separate headers, a client retries in silence while its callers get empty lists.
+        # Send headers before the trailers. Otherwise a client retries silently, while its callers
+        # get empty lists.
         self._begin_reply(stream)
         trailers = [("grpc-status", str(status)), ("grpc-message", quote(text[:500]))]
         self._http2.send_headers(stream.id, trailers, end_stream=True)

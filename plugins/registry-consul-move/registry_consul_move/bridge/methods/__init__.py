@@ -54,7 +54,7 @@ async def answer(context: PluginContext, caller: Caller, method: str, arguments:
 
 @contextmanager
 def counted(context: PluginContext, caller: Caller, label: str) -> Iterator[None]:
-    """The edge of a call. A bug is logged, and ends only this call, with a `CallError`."""
+    """Wrap one call. An unexpected exception is logged, and becomes a `CallError`."""
     context.metrics.count("calls", method=label)
     try:
         yield

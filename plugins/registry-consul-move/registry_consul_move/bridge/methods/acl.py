@@ -28,7 +28,7 @@ class _Kind:
     plural: str
     path: str
     list_path: str
-    deleted: str | bool  # the reply to a deletion; Go cannot decode nil as one of these
+    deleted: str | bool  # the reply to a deletion, which Go could not decode from nil
     key: str = "ID"  # the field that identifies an object
 
     async def read(self, call: Call) -> Any:
@@ -102,7 +102,7 @@ async def read_token(call: Call) -> Any:
     return {
         "Token": token or None,
         "Redacted": token.get("SecretID") == "<hidden>",
-        # A local token of another datacenter is not found here.
+        # Name the datacenter, since a local token of another datacenter is not found here.
         "SourceDatacenter": call.text("Datacenter"),
         **expansion,
         **reply.meta,
@@ -136,7 +136,7 @@ async def bootstrap(call: Call) -> Any:
     body = {"BootstrapSecret": call.text("BootstrapSecret")}
     try:
         return (await call.send("PUT", "/v1/acl/bootstrap", body=body)).value()
-    except CallError as error:  # the client agent adds this beginning itself
+    except CallError as error:  # strip the prefix that the client agent adds itself
         raise CallError(str(error).removeprefix("Permission denied: ")) from None
 
 

@@ -30,7 +30,7 @@ _decode_json = msgspec.json.decode
 #: Arguments that are parameters of the HTTP API.
 _TEXT_OPTIONS: Final = {"Datacenter": "dc", "Filter": "filter"}
 
-#: The same for features that the API refuses by name.
+#: Arguments for features that we lack. They are passed on, so that the API's error names them.
 _SCOPES: Final = {
     "Namespace": "ns",
     "Partition": "partition",
@@ -51,7 +51,7 @@ class CallError(Exception):
 
     def __init__(self, text: str, status: int = 500) -> None:
         super().__init__(text)
-        self.status = status  # of HTTP; only a gRPC call passes it on
+        self.status = status  # an HTTP status; only gRPC calls pass it on
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +113,7 @@ class Call:
 
     @classmethod
     def decoded(cls, context: PluginContext, caller: Caller, arguments: bytes) -> Call:
-        """Raises `CallError` if the arguments are not a struct."""
+        """Create a call from encoded arguments. Raises `CallError` if they are not a struct."""
         try:
             given = codec.decode(arguments)
             if isinstance(given, str):  # a write of a configuration entry
@@ -180,7 +180,7 @@ class Call:
         return Reply(response if response.status == accept else validated(response))
 
     async def fetch(self, request: RelayedRequest) -> RelayedResponse:
-        """Return any response. It counts as memory of the caller."""
+        """Return the response, whatever its status. It counts towards the caller's memory."""
         return await self.caller.memory.receive(self.context.http.send(request))
 
     def request(
@@ -210,7 +210,7 @@ class Call:
     def scope(self, struct: str = "") -> Iterator[tuple[str, str]]:
         """Yield the parameters for namespace, partition and peer, of the call or of a struct."""
         for field, parameter in _SCOPES.items():
-            # "*" means all of them, which is the default one here.
+            # "*" means all, and here only the default exists.
             if (text := self.text(f"{struct}.{field}" if struct else field)) not in ("", "*"):
                 yield parameter, text
 

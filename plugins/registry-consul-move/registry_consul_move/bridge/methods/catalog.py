@@ -9,7 +9,8 @@ from .call import Call, CallError, Methods
 
 methods = Methods()
 
-#: Anti-entropy registers a service or check again unless it reads exactly what it has written.
+#: Makes the API return records exactly as they were written. Otherwise a client's anti-entropy
+#: would register them again and again.
 AS_REGISTERED = (("null-tags", ""),)
 
 

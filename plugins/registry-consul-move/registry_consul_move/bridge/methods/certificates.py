@@ -51,7 +51,7 @@ async def first_certificate(call: Call) -> dict[str, Any]:
         "IssuedCert": _leaf(node, issued),
         "ConnectCARoots": _roots(issued.authority),
         "ManualCARoots": issued.server_authorities,
-        # The client also trusts the root above. Only the name tells a server from a client then.
+        # The client also trusts the root that signs clients, so only the name identifies a server.
         "VerifyServerHostname": issued.verify_server_hostname,
     }
 
@@ -144,7 +144,8 @@ def _roots(authority: str) -> dict[str, Any]:
     }
     return {
         "ActiveRootID": root["ID"],
-        # A client renews only if there is one. The certificates do not have it.
+        # A client renews its certificate only if there is a trust domain. Our certificates do not
+        # use it.
         "TrustDomain": f"{uuid.UUID(bytes=fingerprint[:16])}.consul",
         "Roots": [root],
         "Index": index,

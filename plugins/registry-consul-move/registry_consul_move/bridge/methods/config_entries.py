@@ -106,7 +106,7 @@ async def resolve_service(call: Call) -> Any:
 
 async def _until_one_changes(call: Call, entries: tuple[tuple[str, str], ...]) -> None:
     async def wait(kind: str, name: str) -> None:
-        with suppress(CallError):  # the next read reports it
+        with suppress(CallError):  # the following read reports the error
             await _read(call, kind, name)
 
     async with asyncio.TaskGroup() as group:

@@ -39,11 +39,11 @@ async def service_dump(call: Call) -> Any:
 
 @methods.add("Internal.EventFire")
 async def fire_event(call: Call) -> Any:
-    """The client agent has encoded the event already, and has told its id to the sender."""
+    """Fire an event that the client agent has already encoded and given an id."""
     event = Call.decoded(call.context, call.caller, codec.as_bytes(call.text("Payload")))
     parameters = [(name, event.text(field)) for field, name in _EVENT_PARAMETERS.items()]
     payload = event.arguments.get("p")
-    if not isinstance(payload, bytes):  # only some versions use MessagePack's newer type for it
+    if not isinstance(payload, bytes):  # only some versions send MessagePack's binary type
         payload = codec.as_bytes(event.text("p"))
     reply = await call.send("PUT", "/v1/event/fire/", call.text("Name"), parameters, body=payload)
     return reply.meta

@@ -40,7 +40,7 @@ async def autopilot_settings(call: Call) -> Any:
 async def set_autopilot_settings(call: Call) -> Any:
     index = call.argument("Config.ModifyIndex", int)
     cas = [("cas", str(index))] if call.argument("CAS", bool) else []
-    settings = call.argument("Config", dict)  # with its zeros: a missing MinQuorum is not 0
+    settings = call.argument("Config", dict)  # keeps zeros: MinQuorum 0 differs from unset
     path = "/v1/operator/autopilot/configuration"
     return (await call.send("PUT", path, "", cas, body=settings)).value()
 
@@ -49,7 +49,7 @@ async def set_autopilot_settings(call: Call) -> Any:
 async def server_health(call: Call) -> Any:
     reply = await call.send("GET", "/v1/operator/autopilot/health", accept=429)
     if "json" not in reply.response.headers.get("content-type", ""):
-        validated(reply.response)  # this 429 is a rate limit, and no unhealthy server
+        validated(reply.response)  # this 429 means a rate limit, not an unhealthy server
     health = reply.value()
     for server in health["Servers"]:
         state = server["SerfStatus"]

@@ -45,7 +45,7 @@ _NAMED: Final = {
     "service": ("Services", "Name"),
     "session": ("Sessions", "Node"),
 }
-#: An agent ignores those that it does not know.
+#: The resources without names. An agent ignores any that it does not know.
 _UNNAMED: Final = ("acl", "keyring", "operator", "mesh", "peering")
 
 #: Each exact rule becomes 257 legacy rules. A token with more gets no permissions in legacy mode.
@@ -75,7 +75,10 @@ class _Policy(NamedTuple):
 
 
 def is_resolving(call: Call) -> bool:
-    """Whether `ACL.TokenRead` may be for the agent itself. `/v1/acl/token/self?stale` is alike."""
+    """Whether an agent may be sending this `ACL.TokenRead` to resolve a token for itself.
+
+    A user's request for `/v1/acl/token/self?stale` looks the same.
+    """
     is_plain = not call.argument("MinQueryIndex", int) and not call.argument("Expanded", bool)
     return is_plain and call.text("TokenIDType") == "secret" and call.argument("AllowStale", bool)
 
@@ -91,7 +94,8 @@ async def resolve_policies(call: Call) -> Any:
     try:
         policy = await _effective_policy(call)
     except CallError as error:
-        # After any other error the agent would remember for good that the policy does not exist.
+        # Report a denial. After any other error, the agent would cache forever that the policy is
+        # missing.
         raise CallError(f"Permission denied: {error}") from None
     if set(call.argument("PolicyIDs", list[str])) - {policy.link["ID"]}:
         raise _changed()
@@ -131,7 +135,7 @@ def _lines(rules: list[_Rule]) -> Iterator[str]:
 
 @methods.add("ACL.GetPolicy")
 async def legacy_policy(call: Call) -> Any:
-    """Up to 1.10, an agent asks this from its start until it has seen the servers' gossip tags."""
+    """Return a token's legacy policy. Agents up to 1.10 ask until they see the servers' tags."""
     # The agent names the primary datacenter, but needs the rules for its own.
     found = await _explanation(call.having(Token=call.text("ACL"), Datacenter="", AllowStale=True))
     if sum(not r.prefix and r.resource in _NAMED for r in found.rules) > _LEGACY_EXACT_MAX:
@@ -151,7 +155,7 @@ async def legacy_policy(call: Call) -> Any:
 def _as_prefixes(rules: list[_Rule], default: str) -> dict[bytes, str]:
     """Return the level of each prefix, for a policy that cannot have exact names.
 
-    An exact rule becomes a prefix, and is taken back for each byte that can follow it.
+    An exact rule becomes a prefix rule, plus a rule that undoes it for each possible next byte.
     """
     prefixes = {rule.name.encode(): rule.access for rule in rules if rule.prefix}
     levels = dict(prefixes)

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 Change = Callable[[Any], Any]
 
-#: A list is converted for this time, then the agent's thread gets the interpreter.
+#: The conversion of a list pauses after this time, so that the agent's thread can run.
 _SLICE_S: Final = 0.001
 
 #: A longer body is not compared with others: that would take more than a few milliseconds.

@@ -20,13 +20,13 @@ async def apply(call: Call) -> Any:
         return ""
     if operation != "create":
         raise CallError(f"Invalid session operation {operation[:100]!r}")
-    # The client has applied the defaults. The API must not do it again for what is empty.
+    # The client has applied the defaults. Send empty fields too, or the API would apply them again.
     body = {"Node": "", "LockDelay": 0, **call.body("Session"), **_checks(call)}
     return (await call.send("PUT", "/v1/session/create", "", scope, body=body)).value()["ID"]
 
 
 def _checks(call: Call) -> dict[str, list[str]]:
-    """The API takes `Checks`, the older field, only beside `NodeChecks` and if it is no default."""
+    """Merge the older field `Checks` into `NodeChecks` where the API would ignore it."""
     older, newer = (
         call.argument(f"Session.{name}", list[str]) for name in ("Checks", "NodeChecks")
     )

@@ -14,12 +14,12 @@ async def run(call: Call) -> Any:
     body = [_operation(call, each) for each in call.argument("Ops", list[dict[str, Any]])]
     reply = await call.send("PUT", "/v1/txn", body=body, accept=409)
     if reply.response.headers.get("content-type") != "application/json":
-        validated(reply.response)  # not the errors of operations, but that of the request
+        validated(reply.response)  # the request has failed as a whole, not an operation
     return reply.meta | await reply.struct("Results")
 
 
 def _operation(call: Call, given: dict[str, Any]) -> Any:
-    """Only an operation on a key has another shape in the API: it has the entry's fields."""
+    """Convert an operation for the API. Only KV operations differ: their fields are flattened."""
     operation = call.to_json(given)
     match operation:
         case {"KV": dict(kv)} if isinstance(entry := kv.pop("DirEnt", {}), dict):
