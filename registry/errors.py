@@ -44,7 +44,7 @@ class Decision(NamedTuple):
 
 
 class PermissionDenied(Rejected):
-    """The caller may not do this. The fields are plain texts, because only those pass RPC."""
+    """The caller may not do this. The fields are plain strings, so that they can cross RPC."""
 
     resource = name = access = accessor = rule = policy = ""
 
@@ -153,7 +153,7 @@ class NoLeader(Unavailable):
 
 
 class NotServing(NoLeader):
-    """This server must not answer from its state. Nothing was done; another server may answer."""
+    """This server cannot serve requests now. Nothing was done; another server may answer."""
 
     def __init__(self) -> None:
         super().__init__(

@@ -18,7 +18,7 @@ _WIDTH = 100
 
 class _Section(NamedTuple):
     title: str
-    counted: str  # follows a number in the summary
+    counted: str  # the words after the number in the summary
     style: str  # the parameters of an ANSI escape sequence
 
 

@@ -32,7 +32,7 @@ def write_utf8() -> None:
     """Print UTF-8 in every locale. Arguments that are not valid UTF-8 are printed byte for byte."""
     if type(sys.stdout) is io.TextIOWrapper and sys.stdout.isatty():
         sys.stdout = _Terminal(sys.stdout.buffer, line_buffering=True)
-    if vars(sys)["stdout"] is None:  # it is closed, and `print` would silently do nothing
+    if vars(sys)["stdout"] is None:  # stdout is closed; `print` would silently do nothing
         sys.stdout = open(os.open(os.devnull, os.O_RDONLY), "w")  # noqa: SIM115 - writes fail
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):

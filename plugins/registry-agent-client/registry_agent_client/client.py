@@ -183,7 +183,7 @@ class Registry:
         source = Source(self._connection, wanted, into, file, follows=self._follows)
         reports = wanted.instance not in self._expected
         follower = await start_following(source, self._tasks, self._check_services, reports=reports)
-        if not wanted.instance and wanted.app in self._instances:  # registered in the meantime
+        if not wanted.instance and wanted.app in self._instances:  # it registered meanwhile
             follower.follow_as(self._instances[wanted.app])
         return follower
 

@@ -47,7 +47,7 @@ class Status(NamedTuple):
     error: str = ""
     digest: str = ""  # of the configuration in use
     rejected: int | None = None  # the release that `error` is about
-    kind: str = ""  # the type of the error. The agent gets it and `setting`, never `error`
+    kind: str = ""  # the error's type; only this and `setting` are sent to the agent
     setting: str = ""
 
     def with_problem(self, problem: RegistryError | None, offered: int | None = None) -> Status:
@@ -232,7 +232,7 @@ class Follower(Generic[T]):
         self._running = self._start(watch, source.wanted.instance if reports else "")
 
     def follow_as(self, instance: str) -> None:
-        """Read and report anew, as this instance."""
+        """Read the configuration again, and report it as this instance from now on."""
         for task in self._running:
             task.cancel()
         self._instance = instance
@@ -283,7 +283,7 @@ class Follower(Generic[T]):
     async def _take(self, document: Document) -> None:
         if document == self._document:
             return
-        if document.body == self._document.body:  # a promotion, or only a new number
+        if document.body == self._document.body:  # only the release's number or state changed
             await asyncio.to_thread(self._source.save, document)
         else:
             self._value.set(await asyncio.to_thread(self._source.accept, document))

@@ -257,7 +257,7 @@ class Watch:
         if self._has_failed:
             await pause(self._failures, at_least_s=self._asked_s)
             self._asked_s = 0
-        # After an error the agent may have another state, with lower indexes.
+        # Forget the index until this read succeeds: after an error, the state may be older.
         index, self._index = self._index, 0
         self._failures, self._has_failed = self._failures + 1, True
         started = now()

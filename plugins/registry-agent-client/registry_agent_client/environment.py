@@ -82,7 +82,7 @@ def _valid(token: str) -> str:
 def tls_context(url: str) -> ssl.SSLContext:
     """Return the TLS settings for an agent at `url`."""
     if not url.startswith("https:"):
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # unused; loading authorities takes time
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # unused, so skip loading authorities
     ca_file, ca_path = variable("CACERT") or None, variable("CAPATH") or None
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)

@@ -41,7 +41,7 @@ def _pause_loops() -> None:
 
     for thread, loop in loops.copy().items():
         if thread != threading.get_ident():
-            with suppress(RuntimeError):  # it has just closed
+            with suppress(RuntimeError):  # the loop has just closed
                 loop.call_soon_threadsafe(pause, paused := threading.Event())
                 paused.wait(PAUSE_S)
 

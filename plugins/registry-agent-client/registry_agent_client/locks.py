@@ -55,7 +55,7 @@ class _Created(msgspec.Struct):
 
 
 class _Session:
-    """A session, and the time on our own clock until which it is safe to rely on."""
+    """A session, and the time on our own clock until which we can rely on it."""
 
     def __init__(self, connection: Connection, name: str, ttl_s: float) -> None:
         self._connection, self._name, self.ttl_s = connection, name, ttl_s

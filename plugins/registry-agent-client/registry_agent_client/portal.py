@@ -60,7 +60,7 @@ class Portal:
 
     @property
     def is_inherited(self) -> bool:
-        """Whether its thread runs in another process."""
+        """Whether the portal was opened by the parent process, before a fork."""
         thread = self._thread
         return thread is not None and thread.pid != os.getpid()
 
@@ -128,7 +128,7 @@ class Portal:
         try:
             yield entered
         except BaseException as error:
-            # The exception stays in this thread: a KeyboardInterrupt would end the loop.
+            # Keep the exception in this thread: a KeyboardInterrupt would end the event loop.
             leave(BlockFailed(type(error)))
             raise
         leave(None)

@@ -78,7 +78,7 @@ class Directory:
         return len(old)
 
     def is_newest(self, file: Path) -> bool:
-        """Whether the file exists, and no snapshot here has a later time."""
+        """Whether the file exists, and is the newest snapshot in the directory."""
         try:
             return file.exists() and all(each.string <= file.name for each in self._snapshots())
         except OSError:

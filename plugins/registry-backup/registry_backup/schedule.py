@@ -212,7 +212,7 @@ class Schedule:
 
 
 async def _create_partial(directory: Directory, term: int) -> BinaryIO:
-    """A thread cannot be cancelled, so a cancelled caller waits for the file and closes it."""
+    """Create the partial file in a thread. If cancelled, wait for the file and close it."""
     creating = asyncio.get_running_loop().run_in_executor(None, directory.create_partial, term)
     try:
         await asyncio.wait([creating])

@@ -11,7 +11,7 @@ _YEAR_S = 365 * 24 * 3600
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`directory` has no default: without it the plugin does nothing."""
+    """The plugin's settings. Without `directory`, the plugin does nothing."""
 
     directory: str
     interval_s: Annotated[float, msgspec.Meta(ge=1, le=_YEAR_S)] = 3600.0

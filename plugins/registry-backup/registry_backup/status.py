@@ -19,7 +19,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """The body of `POST /v1/backup/verify`. `error` is empty if the file was restored."""
+    """The response of `POST /v1/backup/verify`. `error` is empty if the restore worked."""
 
     node: str
     file: str

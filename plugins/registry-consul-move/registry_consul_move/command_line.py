@@ -13,7 +13,7 @@ from registry.hooks import CliCommand
 
 
 class Flag:
-    """The `options` are those of `ArgumentParser.add_argument`."""
+    """A flag of a command. `options` are passed to `ArgumentParser.add_argument`."""
 
     def __init__(self, name: str, about: str, **options: Any) -> None:
         self._name, self._about, self._options = name, about, options

@@ -35,7 +35,7 @@ def outliving_the_terminal() -> Iterator[None]:
 
 
 class _Droppable:
-    """A stream that leads to the null device after its first error."""
+    """An output stream that discards everything after its first error."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream

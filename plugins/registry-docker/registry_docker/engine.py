@@ -43,7 +43,7 @@ _FILTERS = {
 class Entry(NamedTuple):
     """An instance. If two have the same id, the agent keeps the first of the list."""
 
-    #: Ids from labels come last, so a label cannot take the usual id of another container.
+    #: Sorts ids from labels last, so that a label cannot take another container's default id.
     has_own_id: bool
     created: str
     service: SourcedService

@@ -108,7 +108,7 @@ def read_credentials(settings: Settings) -> grpc.ChannelCredentials:
 
 
 class EtcdMember:
-    """Connects at the first call. All calls raise `EtcdError`."""
+    """A connection to one member, opened at the first call. All calls raise `EtcdError`."""
 
     def __init__(
         self, endpoint: str, settings: Settings, credentials: grpc.ChannelCredentials | None

@@ -13,7 +13,7 @@ _ENDPOINT = re.compile(r"https?://(?:[\w.-]+|\[[0-9a-fA-F:.]+\]):(?P<port>[0-9]{
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`endpoints` has no default: without it the plugin does nothing."""
+    """The plugin's settings. Without `endpoints`, the plugin does nothing."""
 
     endpoints: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
     prefix: str = "/registry-log/"  # Kubernetes owns /registry/

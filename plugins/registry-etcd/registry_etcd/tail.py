@@ -15,7 +15,7 @@ from .client import EtcdClient
 from .layout import LogKeys, StoredBatch, decode_batch, entries_from
 from .member import EtcdError
 
-#: Limits of the unread batches. A slower follower reads the older ones from etcd.
+#: Limits for the cache of unread batches. A slower follower reads older batches from etcd.
 _CACHE_BYTES_MAX, _CACHE_BATCHES_MAX = 4 << 20, 1024
 
 

@@ -43,7 +43,7 @@ def _data(element: ElementTree.Element) -> Any:
 
 
 def part(name: str, content: Any, *, is_json: bool) -> bytes:
-    """Encode an element. In JSON, its name is left to the enclosing object."""
+    """Encode an element. The JSON form omits `name`, which the caller writes as its key."""
     if is_json:
         return msgspec.json.encode(content)
     return ElementTree.tostring(_element(name, content), encoding="unicode").encode()

@@ -43,7 +43,7 @@ class _Kept:
     listing: Listing
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     rests_until_s: float = 0
-    #: When its rows were current, and the permissions with which they were read.
+    #: When the rows were last known to be current, and the permissions that read them.
     current_s: float = -inf
     permissions: object = None
 

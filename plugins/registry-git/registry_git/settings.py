@@ -69,7 +69,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`repositories` has no default: without it the plugin does nothing."""
+    """The plugin's settings. Without `repositories`, the plugin does nothing."""
 
     repositories: Annotated[tuple[Repository, ...], msgspec.Meta(min_length=1, max_length=256)]
 

@@ -51,7 +51,7 @@ class Instances:
         self._slices: dict[Key, _Slice] = {}
         self._slices_of_service: dict[Key, set[Key]] = {}
         self._ids_of_slice: dict[Key, list[str]] = {}
-        #: By id and slice. An endpoint that moves to another slice is in both for a moment.
+        #: The instances by id and slice. An endpoint that moves is in two slices for a moment.
         self._versions: dict[str, dict[Key, Instance]] = {}
         #: The ids whose instance may have changed, the latest last. The caller removes them.
         self.changed: dict[str, None] = {}

@@ -15,7 +15,7 @@ _NOT_EMPTY = msgspec.Meta(min_length=1)
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`namespaces` has no default: without it the plugin does nothing."""
+    """The plugin's settings. Without `namespaces`, the plugin does nothing."""
 
     namespaces: Annotated[tuple[str, ...], _NOT_EMPTY]
     exclude_namespaces: tuple[str, ...] = ("kube-system", "kube-public")

@@ -16,10 +16,10 @@ Seconds = Annotated[float, msgspec.Meta(gt=0, le=86_400)]
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`url` has no default: without it the plugin does nothing."""
+    """The plugin's settings. Without `url`, the plugin does nothing."""
 
     url: Annotated[str, Secret]  # the URL of a chat contains its key
-    #: With a secret, `url` gets signed JSON. Without one, it is a URL of Apprise.
+    #: With a secret, signed JSON is posted to `url`. Without it, `url` is an Apprise URL.
     secret: Annotated[str, Secret, msgspec.Meta(min_length=16)] = ""
     #: How long a service is down before the alarm, and up before the recovery.
     wait_s: Seconds = 30.0

@@ -102,7 +102,7 @@ class PrimaryPool:
         if len(self._hosts) == 1 or self.primary is None or time.monotonic() < self._review_at_s:
             return
         self._review_at_s = time.monotonic() + REVIEW_S
-        with suppress(RegistryError):  # the calls report what is wrong with the host in use
+        with suppress(RegistryError):  # real calls will report a failure of the present host
             best = await self._choose()
             if self.primary.address in self.rivals:  # the host in use has answered, and ranks lower
                 self.give_back(await self._adopt(best))

@@ -65,7 +65,7 @@ def _parse_host(text: str) -> Address:
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`url` has no default: without it the plugin does nothing."""
+    """The plugin's settings. Without `url`, the plugin does nothing."""
 
     url: Annotated[str, Secret]
     password: Annotated[str, Secret] = ""

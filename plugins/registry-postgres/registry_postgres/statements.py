@@ -134,7 +134,7 @@ ON CONFLICT DO NOTHING
 RETURNING pg_notify($6, last::text)
 """
 
-#: `octet_length` does not load a large value.
+#: Uses `octet_length`, which gives the size of a large value without loading it.
 _BYTES_BEFORE = """
 sum(octet_length(entries)) OVER (ORDER BY first ROWS UNBOUNDED PRECEDING) - octet_length(entries)
 """
@@ -198,7 +198,7 @@ RETURNING version
 
 DELETE = "DELETE FROM {schema}.registry_items WHERE log = $1 AND key = $2 AND {guard}"
 
-#: "~" sorts after each character of a key.
+#: "~" sorts after every character that a key can have, so it ends the range of a prefix.
 VERSIONS = """
 SELECT key, version FROM {schema}.registry_items
 WHERE log = $1 AND key >= $2 AND key < $2 || '~' AND {guard}

@@ -37,7 +37,7 @@ NAMES_MAX: Final = 8
 _JSON, _TEXT, _BYTES = "application/json", "text/plain", "application/octet-stream"
 _SOURCES: Final = "spring-sources"
 _FORMATS: Final = {"yml": "yaml", "yaml": "yaml", "properties": "properties", "json": "json"}
-#: A body may have secrets, and a released web page must not run in the origin of the UI.
+#: Forbid caching, as a body may have secrets. A released web page must not run in the UI's origin.
 _HEADERS: Final = {
     "Cache-Control": "no-store",
     "X-Content-Type-Options": "nosniff",

@@ -13,7 +13,7 @@ from registry.errors import RegistryError
 #: The time allowed for a response, in addition to the wait of a blocking read.
 RESPONSE_S: Final = 60
 
-#: How often the parts are read anew because a release came between two of them.
+#: The most attempts to read all parts without a new release coming between two of them.
 _ROUNDS_MAX: Final = 5
 
 #: The parameters of one part, such as a format or the name of a file.

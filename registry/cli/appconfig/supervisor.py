@@ -161,7 +161,7 @@ class Supervisor:
 
     def _take_signal(self, event: Signalled | Drained, program: Program) -> None:
         if isinstance(event, Drained):
-            if self._kill_at is None:  # else the program is already being stopped
+            if self._kill_at is None:  # otherwise the program is already being stopped
                 self._forward(signal.SIGTERM, program)
         elif event.number == signal.SIGTERM and self._drain and not self._is_ending:
             self._is_ending = True

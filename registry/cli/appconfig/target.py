@@ -33,7 +33,7 @@ _HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
 
 
 class Output(NamedTuple):
-    """A part, and its absolute path; None is standard output."""
+    """A part of the configuration, and the path to write it to; None for standard output."""
 
     part: Part
     path: Path | None
@@ -118,7 +118,7 @@ class Target:
         try:
             self._run("reload", self.reload, {})
         except Unusable:
-            with suppress(OSError):  # a restart of the program must find files that work
+            with suppress(OSError):  # restore the old files, which a restart of the program needs
                 replace_files(former, self.mode)
             raise
         self._owes_reload = False

@@ -47,6 +47,6 @@ def _print(text: str) -> None:
     if not sys.stdout.isatty():
         print(text.rstrip("\n"))
         return
-    import pydoc  # takes longer to load than everything else here
+    import pydoc  # imported here, because it loads slowly
 
     pydoc.pager(text)

@@ -40,7 +40,7 @@ def _request(
 
 
 def _keys(call: Invocation, path: str, *others: str) -> tuple[str, bool]:
-    """The path for the first argument, and whether that is a prefix. `others` name the rest."""
+    """Return the URL path for the key argument, and whether the key is a prefix."""
     names = ("KEY_OR_PREFIX", *others)
     call.validate_argument_count(len(names))
     if len(call.arguments) < len(names):

@@ -157,7 +157,7 @@ def _acquire_despite_outages(
             holder = _holder(call, prefix, lease)
             if not holder.acquire(deadline.total_left()):
                 return None
-            lease.renew()  # the program starts with a whole TTL
+            lease.renew()  # so that the program starts with a whole TTL
             return holder.fencing_number()
         except (Unavailable, ApiError) as error:
             if isinstance(error, ApiError) and not error.is_transient:
@@ -176,7 +176,7 @@ def _restore_session(holder: Holder, lease: Lease) -> None:
     try:
         lease.renew()
     except SessionEnded:
-        holder.release()  # a semaphore has a key for the old session
+        holder.release()  # deletes the semaphore's key for the old session
         lease.create_session()
 
 

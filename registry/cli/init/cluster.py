@@ -29,7 +29,7 @@ _AUDIT_ROTATION = {"rotate_bytes": 25_000_000, "rotate_max_files": 10}
 #: The comment after a key in `admin/secrets.keys` that only older snapshots need.
 RETIRED = "# retired"
 
-#: Texts by the names of their files.
+#: The content of each file, by its name.
 Files = dict[str, str]
 
 

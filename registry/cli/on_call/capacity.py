@@ -38,7 +38,7 @@ def check_title(check: CheckState) -> str:
 
 
 def check_text(check: CheckState) -> str:
-    if is_drain_id(check.check_id):  # the output names the drain
+    if is_drain_id(check.check_id):  # a drain's check describes it in its output
         return screen.excerpt(check.output)
     flapping = " (flapping)" if check.flapping else ""
     output = screen.excerpt(check.output) or ("" if check.status == MAINTENANCE else check.status)

@@ -32,7 +32,7 @@ class Application(Fact, frozen=True):
 
 
 def state_of(standing: Any) -> str:
-    """The state of a release for one application, or else paused, withdrawn or removed."""
+    """Return a release's state for one application, or "paused", "withdrawn" or "removed"."""
     state: str = standing["State"]
     if state in ("applied", "promoted", "untried") and standing.get("Withdrawn"):
         return "withdrawn"

@@ -46,7 +46,7 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     """Return the servers, the missing ones first."""
     answer = reader.get("/v1/agent/members")
     members = [each for each in answer.json() or () if each["Tags"].get("role") == "consul"]
-    # A live member wins over a former one with the same id or address.
+    # Sort live members last, so that they replace former members with the same id or address.
     members.sort(key=lambda each: STATUS_NAMES[each["Status"]] == ALIVE)
     by_id = {each["Tags"].get("id"): each for each in members}
     by_address = {_address(each): each for each in members}

@@ -209,7 +209,7 @@ def _action(entry: Any) -> str:
 
 
 def describe(entry: Any) -> str:
-    """Return what happened and who did it. It goes by the fields, so it also fits new kinds."""
+    """Describe an entry and its author from its fields alone, so unknown kinds work too."""
     if entry.get("Kind") == "release":
         return _describe_release(entry)
     text = " ".join(filter(None, (_subject(entry), _action(entry))))

@@ -21,7 +21,7 @@ _GITIGNORE: Final = ".gitignore"
 
 #: Folders of tools. They may be huge, and are not always ignored by git.
 _SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__")
-#: No release is larger, or has more files.
+#: The most bytes and files that a release can have.
 _BYTES_MAX, _PATHS_MAX = 8 << 20, 10_000
 #: Limits the walk: links between folders can multiply the entries even without any file.
 _ENTRIES_MAX: Final = 100_000

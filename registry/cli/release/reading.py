@@ -182,7 +182,7 @@ def _print_findings(call: Invocation) -> None:
     try:
         findings = call.client.get("/v1/operator/findings").json()
     except ApiError:
-        return  # `registry status` tells why
+        return  # `registry status` reports this failure
     for each in findings:
         if each["Check"].endswith("-releases"):
             screen.say(f"{each['Text']} {each['Remedy']}", screen.YELLOW)

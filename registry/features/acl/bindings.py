@@ -118,7 +118,7 @@ def matching_rules(
 ) -> tuple[BindingRule, ...]:
     word, kind = scope
     item = {word: claims.values, "list": claims.lists}
-    # Strict, or `value.mail matches "@corp$"` would select each login without a mail address.
+    # Compile strictly, or `value.mail matches "@corp$"` would select logins without a mail.
     return tuple(
         rule for rule in rules if compile_expression(rule.selector, kind, strict=True)(item)
     )

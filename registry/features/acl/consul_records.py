@@ -101,7 +101,7 @@ def _hash(fields: Fields) -> bytes:
 
 
 def _old_token(importer: Importer, record: Any) -> None:
-    """A token from before Consul 1.4."""
+    """Import a token from before Consul 1.4."""
     fields = Fields(record)
     name = fields.take("Name", str)
     with importer.record("tokens", name, fields, exact=True):
@@ -259,7 +259,7 @@ def _validate_binding_rules(importer: Importer, throttle: Throttle) -> None:
     """Validate the rules last, because a snapshot lists them before their auth methods."""
     from registry.features.acl.bindings import Scope, rule_error
 
-    @lru_cache(1)  # the rules are ordered by method
+    @lru_cache(1)  # one entry is enough: the rules are ordered by method
     def variables_of(name: str) -> tuple[Scope, list[str]] | str:
         if (method := login.find_method(importer.tx, name)) is None:
             return f"the auth method {quote(name)} is missing or refused"

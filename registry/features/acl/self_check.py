@@ -65,7 +65,7 @@ class LoginCheck:
             return None
         method = (await agent.backend.read(GetAuthMethod(name=listed.name), ReadOptions())).value
         try:
-            if method:  # it may have been deleted meanwhile
+            if method:  # the method may have been deleted meanwhile
                 await asyncio.wait_for(kind.probe(msgspec.json.decode(method.config)), PROBE_S)
         except (LoginRefused, RegistryError, TimeoutError) as error:
             return str(error) or "no answer in time"

@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # client agents do not load the server
 
 #: Time limit for the answer of each server.
 SERVER_TIMEOUT_S: Final = 3.0
-#: Needs in one report. Checking them takes about a millisecond.
+#: The most permissions in one report. Checking them takes about a millisecond.
 REPORTED_MAX: Final = 256
 
 NOT_RECORDING: Final = 'it records nothing; set acl.mode = "observe" or acl.record_usage = true'
@@ -93,7 +93,7 @@ class UsageHandlers(msgspec.Struct, frozen=True):
         }
 
     async def _acknowledge(self, call: ReportUsageCall) -> None:
-        """The authorizer has already recorded the report."""
+        """Do nothing: authorizing the call has already recorded the report."""
 
     async def _own_usage(self, call: UsageCall) -> TokenUsage:
         if self.observer is None:

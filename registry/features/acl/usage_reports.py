@@ -12,7 +12,7 @@ from registry.features.acl.usage import REPORTED_MAX, ReportUsageCall
 
 logger = logging.getLogger("registry.agent.acl")
 
-#: Pause after a round of reports, so that a busy token causes few calls; and after a failure.
+#: The pause after a round of reports, which batches them, and the pause after a failure.
 PAUSE_S, RETRY_S = 0.1, 1.0
 
 

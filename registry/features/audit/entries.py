@@ -133,5 +133,5 @@ def event_line(kind: str, payload: Mapping[str, Any]) -> bytes:
 
 
 def gap_line(lost: int) -> bytes:
-    """Return the line that stands for lines that could not be written."""
+    """Return the line that says how many lines could not be written."""
     return event_line("LostEvents", {"count": lost})

@@ -21,7 +21,7 @@ from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent.audit")
 
-#: Size of one write.
+#: The most bytes in one write.
 BATCH_BYTES_MAX: Final = 256 << 10
 #: While this many bytes wait for a slow disk, further lines are lost.
 QUEUE_BYTES_MAX: Final = 16 << 20

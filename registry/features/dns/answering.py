@@ -83,7 +83,7 @@ _UNANSWERED = Found(ReadResult(index=0, value=None, known_leader=False))
 
 
 class _FromViews(list[FromView]):
-    """The `Source` of a reply that was made from several views."""
+    """Keeps a cached reply valid for as long as all the views behind it are unchanged."""
 
     def use(self) -> bool:
         return all(map(FromView.use, self))
@@ -123,7 +123,7 @@ class Answerer:
             raise ConfigError(str(error), field="domain") from error
         self.agent, self.rules = agent, rules
         if rules.recursors:
-            from registry.features.dns import recursors  # loads most of dnspython
+            from registry.features.dns import recursors  # imported here: it loads most of dnspython
 
             recursors.load_transports()  # now, so that the first question need not wait
         #: The cached replies, by name in lower case, type and token.
@@ -183,7 +183,7 @@ class Answerer:
             with lane.counting(flow):
                 await lane.take_turn(flow)
                 answer = await self._resolve(request, rules)
-        except WaitedTooLong:  # the queue logs it
+        except WaitedTooLong:  # the queue has logged this already
             answer = encode_error(request, Rcode.SERVFAIL, rules)
         except (RegistryError, TimeoutError) as error:
             self._log_failure(request, str(error) or "no answer in time")
@@ -308,7 +308,8 @@ class Answerer:
             if isinstance(step, Read):
                 reads.append(await self._read(agent, step, reads))
                 return reads[-1].result.value
-            if (lookup := self._lookups.get(step.kind)) is None:  # its feature is disabled
+            # The feature for this kind is disabled.
+            if (lookup := self._lookups.get(step.kind)) is None:
                 return LookupResult()
             found = await lookup(agent, step.request, self._options)
             self._count_stale(found.read)

@@ -93,7 +93,7 @@ class Malformed(Exception):
 
 
 class Subnet(msgspec.Struct, frozen=True, gc=False):
-    """The client subnet that a resolver reports (RFC 7871). `prefix` has only its first bytes."""
+    """The client subnet that a resolver reports (RFC 7871). `prefix` has the leading bytes."""
 
     family: int
     bits: int

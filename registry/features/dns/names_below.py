@@ -59,7 +59,7 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
         return (dotted_nodes_topic(self.name) if self.kind == "node" else ADDRESSES_TOPIC,)
 
     def _holds(self, address: str) -> bool:
-        """Whether the reverse name of the address is `name`, or below it."""
+        """Whether the address's reverse DNS name is `name`, or below it."""
         if (ip := ip_of(address)) is None:
             return False
         return f".{ipaddress.ip_address(ip).reverse_pointer}".endswith(f".{self.name}")

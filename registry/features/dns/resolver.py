@@ -144,7 +144,7 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     rcode: Rcode = Rcode.NOERROR
     #: Clients in another subnet may get a different answer.
     depends_on_subnet: bool = False
-    #: The answers are instances of a service, of which a client needs only a few.
+    #: Whether the answers are instances of a service, of which a client needs only a few.
     are_instances: bool = False
     #: If not 0, the answers are a pool: each response draws up to this many of them.
     draws_max: int = 0
@@ -513,7 +513,7 @@ class _Search:
             target = self._srv_target(node_name, place)
             if target is None:
                 continue
-            # A prepared query may ignore a critical check.
+            # A prepared query may return an instance with a critical check. It gets weight 0.
             weight = traffic.weight_of(each) if traffic.is_healthy(each) else 0
             record = records.srv_record(self.owner, self.ttl, weight, place.port, target)
             if record in answers:

@@ -43,7 +43,7 @@ RETURN_TICKS = 30
 OVERDUE_TICKS = 60
 #: The least `DeregisterCriticalServiceAfter`, as on an agent.
 REAP_TICKS_MIN = 60
-#: Each prober costs the leader a call for each tick, and a hash for each check.
+#: Limited because each prober costs the leader a call per tick, and a hash per check.
 PROBERS_MAX = 64
 
 #: The node and the id of a check, in lower case.
@@ -107,7 +107,7 @@ class Dispatcher:
     def heartbeat(self, call: HeartbeatCall, *, is_alone: bool = False) -> Work:
         """Take results, and return changed jobs. `is_alone`: the cluster has no other agent."""
         known = prober = self.probers.get(call.node)
-        if prober is None or prober.cursor != call.cursor:  # a restart, or a lost answer
+        if prober is None or prober.cursor != call.cursor:  # it restarted, or lost our answer
             prober = self._join(call, 0 if is_alone else SETTLE_TICKS)
         prober.heard_at, prober.cursor = self._now, f"{self._epoch}/{next(self._numbers)}"
         for number, result in call.results:

@@ -36,6 +36,6 @@ async def check_warnings(agent: AgentFacade, checks: Sequence[Check]) -> list[st
     keys = tuple((each.node, each.check_id) for each in checks if has_kind(each.definition))
     try:
         found = await agent.backend.ask(ExternalChecksCall(checks=keys)) if keys else []
-    except RegistryError as error:  # the write has succeeded
+    except RegistryError as error:  # the write has succeeded, so do not fail
         return [f"the checks may not be run: {error}"]
     return [f'check "{each.check_id[:128]}" is not run: {each.problem}' for each in found]

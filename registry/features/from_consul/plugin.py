@@ -68,7 +68,7 @@ def registry_consul_import() -> ConsulImport:
 
 
 class _Import(ConsulImport):
-    """Loads each part when it is needed. Most agents need none."""
+    """Implements `ConsulImport`. It imports each module on first use, as most agents need none."""
 
     def directory_error(self, config: AgentConfig) -> None:
         return None

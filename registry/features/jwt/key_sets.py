@@ -89,7 +89,7 @@ class DiscoveredKeySet(RemoteKeySet):
     """The keys of the issuer with this URL (OpenID Connect Discovery 1.0, section 4)."""
 
     _field = "OIDCDiscoveryURL"
-    _provider: Provider  # set before there are keys
+    _provider: Provider  # set by the first successful fetch
 
     async def provider(self) -> Provider:
         """The discovery document, which is kept as long as the keys. Raises `LoginRefused`."""

@@ -61,7 +61,7 @@ def read_settings(config: Mapping[str, Any]) -> JwtSettings:
 
 def decode_settings(config: Mapping[str, Any], kind: type[Settings]) -> Settings:
     spellings = {name.lower(): name for name in kind.__struct_encode_fields__}
-    # Clients also send the keys of other types, with empty values.
+    # Drop empty values: clients also send the keys of other types of auth methods.
     given = {spellings.get(key.lower(), key): value for key, value in config.items() if value}
     try:
         settings = msgspec.convert(given, kind)

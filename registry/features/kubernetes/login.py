@@ -108,7 +108,7 @@ async def _review(config: Mapping[str, Any], bearer_token: str = "") -> tuple[_S
     """Review a token, by default that of the reviewer."""
     try:
         settings = await asyncio.to_thread(_settings, config)
-    except ValueError as error:  # this leader may run outside the cluster
+    except ValueError as error:  # this leader may run outside Kubernetes
         raise LoginRefused(f"the leader cannot use the auth method: {error}") from None
     version = "authentication.k8s.io/v1"
     spec = {"token": bearer_token or settings.token, "audiences": settings.audiences}

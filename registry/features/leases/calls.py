@@ -13,7 +13,7 @@ class History(msgspec.Struct, frozen=True):
 
     #: Identifies the servers' data. It changes with a restore, and when servers start without data.
     data_id: str
-    #: How long this server has led, and the last change of a lease before that.
+    #: How long this server has been the leader, and the last change of a lease before then.
     led_s: float
     first_index: int
     #: The index of the last change of a lease under this and each former `data_id`.

@@ -118,7 +118,7 @@ class LeaseRelay:
             try:
                 receipt = await agent.acting_as(entry.token).write(command)
             except Rejected:
-                continue  # its token may be missing too; the next sync tries again
+                continue  # the servers may have lost its token too; the next sync retries
             if isinstance(receipt, Receipt) and receipt.lease:
                 entry.data_id, entry.index = receipt.data_id, receipt.lease.modify_index
                 entry.confirmed_s = time.monotonic()

@@ -61,7 +61,7 @@ _DURATIONS_MS: Final = range(1000, 24 * 3_600_000 + 1)
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):
-    """The result of a registration or renewal. The leader adds all but `lease`."""
+    """The result of a registration or renewal. The leader fills in all fields but `lease`."""
 
     lease: Lease | None
     data_id: str = ""
@@ -108,7 +108,7 @@ def find_lease(reader: Reader, name: str, service_id: str) -> Lease | None:
 
 
 def is_in_force(reader: Reader, lease: Lease) -> bool:
-    """Whether a renewal has nothing to write."""
+    """Whether the lease is active, so that a renewal needs no write."""
     check = get_check(reader, lease_node(lease.service.name), lease_check_id(lease.service.id))
     shown = check and (check.service_id, check.status, check.notes)
     return not lease.has_lapsed and shown == (lease.service.id, lease.status, lease.notes)
@@ -193,7 +193,7 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
 
 
 class RenewLease(Command, tag="lease-renew", frozen=True, kw_only=True):
-    """Put a lease in force again. While it is in force, the leader answers without the log."""
+    """Reactivate a lapsed lease. The leader renews an active lease without the log."""
 
     service: str
     id: str

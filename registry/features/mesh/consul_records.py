@@ -27,7 +27,7 @@ def _entry(importer: Importer, record: Any) -> None:
         add_finding(importer.report.skipped, "configuration entries", reason)
         return
     given = Fields(stream.value()).pop("Entry")
-    if isinstance(given, bytes):  # proxy defaults are encoded once more
+    if isinstance(given, bytes):  # proxy defaults have a second layer of encoding
         given = RecordStream(io.BytesIO(given)).value()
     fields = Fields(given)
     with importer.record("configuration entries", f"{kind}/{plain(fields.peek('Name'))}", fields):

@@ -30,7 +30,7 @@ class Matcher:
             found = instances_of(self._reader, target.service)
         else:
             found = SERVICES.scan(self._reader)
-        if target.service_id:  # saves the lookup of most nodes
+        if target.service_id:  # with an id, most nodes need no lookup
             found = (each for each in found if fold(each.id) == fold(target.service_id))
         return (it for it in found if not _is_server(it) and target.covers(*self._names(it)))
 

@@ -170,7 +170,7 @@ def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
         if _is_adjustment(old, new):
             continue  # one entry of the drain or weight stands for all of its instances
         if type(record) is Service:
-            if old and new and fold(old.name) != fold(new.name):  # it moves to another service
+            if old and new and fold(old.name) != fold(new.name):  # the id now has another service
                 yield _service_entry(old, "deregistered")
                 yield _service_entry(new, "registered")
             else:

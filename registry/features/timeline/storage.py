@@ -107,7 +107,7 @@ class Entry(msgspec.Struct, gc=False, array_like=True, omit_defaults=True):
 
 
 class Fold(msgspec.Struct, array_like=True):
-    """A busy source. `entry` is None until its first change in this window."""
+    """Collects a busy source's changes in one `entry`, which is None until the first change."""
 
     opened_ms: int
     limit: int

@@ -28,7 +28,7 @@ class Values:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        #: The bytes that were not taken.
+        #: The received bytes that are not yet part of a returned value.
         self.rest = bytearray()
         self._scanner: msgpack.Unpacker | None = None  # None while `rest` is empty
         self._taken_bytes = self._most_bytes = 0

@@ -45,7 +45,7 @@ THAWED = "The registry's servers take writes again, and nothing is lost."
 
 
 class Advised(CommandError):
-    """An error that names its own next step, so `run` adds none."""
+    """An error whose message already names the next step, so that `run` adds no advice."""
 
 
 class Overtaken(Advised):

@@ -28,7 +28,7 @@ from .handover import Plan, report_in, save_copy
 
 
 class Survey:
-    """Asks each server. The version in `plan` is "" if no server has Consul's program."""
+    """Collects facts from each server. The plan's version is "" if none has Consul installed."""
 
     def __init__(self, ours: Client) -> None:
         self._ours, cluster, servers = ours, _cluster(ours), peers_of(ours)
@@ -75,7 +75,7 @@ def _apis(entry: Client, servers: Sequence[RaftPeer]) -> Iterator[tuple[str, Cli
     own = facts_of(entry)["Config"]
     for server in servers:
         found = guesses(entry, server.host, f"server.{own['Datacenter']}.consul")
-        for api in (*found, entry):  # the entry may be a load balancer, so it comes last
+        for api in (*found, entry):  # the given address comes last: it may be a load balancer
             with suppress(RegistryError):
                 if facts_of(api, PROBE_TIMEOUT_S)["Config"]["NodeName"] == server.name:
                     yield server.name, api

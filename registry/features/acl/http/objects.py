@@ -139,7 +139,7 @@ def token_object(token: Token) -> TokenObject:
     expires = time_text(token.expires_ms, token.expires_zone_s, details.expires_rest_ns)
     return TokenObject.of(
         token,
-        # With the secret in the hash, a reader could test guesses of it.
+        # Hash without the secret, or a reader could use the hash to test guesses of the secret.
         **_holder_fields(replace(token, secret_id="")),
         name=token.name or UNSET,
         roles=list(map(AclLinkObject.of, token.roles)) or UNSET,

@@ -59,8 +59,7 @@ _ID_GIVEN: Final = ErrorResponse(
 )
 _OTHER_ID: Final = ErrorResponse(400, "Bad request: … ID in URL and payload do not match")
 _BUILTIN: Final = ErrorResponse(500, "… the builtin … policy…")
-# A lookup by name answers 404. A lookup by id does not, because old clients expect "403 (ACL not
-# found)".
+# A lookup by name answers 404. For an id, old clients expect "403 (ACL not found)" instead.
 _NO_NAME: Final = ErrorResponse(404, "Requested policy does not exist: ACL not found")
 _NO_ROLE: Final = ErrorResponse(404)
 

@@ -273,7 +273,7 @@ class ExpandedToken(msgspec.Struct, frozen=True):
     token: Token
     roles: tuple[AclRole, ...]
     policies: tuple[Policy, ...]
-    default_policy: str = ""  # of the answering server
+    default_policy: str = ""  # the answering server's setting
 
 
 class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=True):

@@ -62,7 +62,7 @@ class Node:
     is_variable: bool = False  # the name is that of an environment variable
 
     def tree(self) -> Any:
-        """The mapping below this node, or else its value."""
+        """Return the mapping of this node's children, or its value if it has none."""
         return {each.path[-1]: each.tree() for each in self.children.values()} or self.value
 
     def walk(self) -> Iterator[Node]:
@@ -75,7 +75,7 @@ class Node:
 
 
 class Layers:
-    """The tree that the sources make, the lowest first. Raises `InvalidInput`."""
+    """The merged tree of some sources, which are given lowest first. Raises `InvalidInput`."""
 
     def __init__(self, sources: Sequence[Source]) -> None:
         documents = {

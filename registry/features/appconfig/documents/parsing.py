@@ -101,7 +101,7 @@ def reading() -> Iterator[None]:
         raise InvalidInput("it is not UTF-8 text") from None
     except RecursionError:
         raise InvalidInput(f"it is nested deeper than {DEPTH_MAX}") from None
-    except ValueError:  # from `int`
+    except ValueError:  # `int` raises it for a huge number
         raise InvalidInput("a number has too many digits: put it in quotes") from None
 
 

@@ -31,7 +31,7 @@ class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""  # the name under which the file is served whole
     profile: str = ""  # "" for all profiles
     priority: int = 0  # a whole file hides those of a lower priority, whatever their profiles
-    error: str = ""  # why it cannot be read, with its path and line
+    error: str = ""  # why the file cannot be read, with its path and line
 
 
 class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -102,7 +102,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return list(once.values())[::-1]
 
     def positions(self, profiles: Sequence[str]) -> dict[str, int]:
-        """The position of "" and of each active profile."""
+        """Return the rank of each active profile, and of "" for the layers without a profile."""
         groups, positions = dict(self.groups), {"": 0}
         for profile in (*(profiles or [DEFAULT]), ""):
             for name in (profile, *groups.get(profile, ())):

@@ -39,7 +39,7 @@ _SHARED_RANK: Final = -10_000
 
 
 class Survey(NamedTuple):
-    """The files that a release takes."""
+    """The files of a directory that a release takes, and the layout that they are in."""
 
     layout: str  # "" if the manifest's rules take all files
     places: list[Place]
@@ -120,7 +120,7 @@ def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
         if has_rules:
             return "", ""
         raise _unknown_layout(unclear[0])
-    return "folders", ""  # it has only schemas, and files that are served whole
+    return "folders", ""  # only schemas, and files that are served whole
 
 
 def _unknown_layout(path: str) -> InvalidInput:

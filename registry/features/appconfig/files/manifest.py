@@ -23,7 +23,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     path: _Text
     app: _Text | _Texts = ()  # if unset and the pattern has no {app}: all applications
     profile: _Text = ""
-    format: _Text = ""  # also "whole" or "schema"; by default the suffix tells
+    format: _Text = ""  # may be "whole" or "schema"; by default from the file's suffix
     dialect: _Text = ""
     sections: bool = False  # the top-level keys are profiles
     name: _Text = ""  # the name under which a whole file is served

@@ -50,7 +50,7 @@ class Place(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_for_all(self) -> bool:
-        """Whether it applies whatever the profiles are."""
+        """Whether the file applies to every profile."""
         return not any((self.profile, *self.needs, *self.unless))
 
 

@@ -88,7 +88,7 @@ def _served_name(pattern: str, path: str) -> str:
 
 def _matchers(manifest: Manifest) -> Iterator[_Matcher]:
     """Adjacent rules for profiles have one rank, so that the reader's order of profiles decides."""
-    rank = len(manifest.search_paths) + 2  # above the files of a layout
+    rank = len(manifest.search_paths) + 2  # rules override the files of a layout
     for rule in manifest.files:
         rank += rule.sections or not (rule.profile or "{profile}" in rule.path)
         yield _Matcher(rule, rank)

@@ -71,7 +71,7 @@ class _Folder:
     path: str
     names: list[str]
     nested: list[str]  # the files in its subfolders, relative to it
-    files: Mapping[str, bytes]  # of the whole directory
+    files: Mapping[str, bytes]  # the files of the whole directory
 
     def rules(self, *patterns: str, dialect: str = "") -> list[Rule]:
         """A rule for each pattern that matches a file. `EXT` stands for each suffix."""
@@ -144,7 +144,7 @@ def _suggested(paths: list[str], folders: list[_Folder], kinds: dict[str, str]) 
 
 
 def _layout(paths: list[str]) -> str:
-    """The layout that the directory has without a manifest, if there is no doubt."""
+    """Return the layout that the directory clearly has without a manifest, if any."""
     with contextlib.suppress(InvalidInput):
         layout, foreign_file = recognize(paths)
         is_filled = any(is_server_file(it) or _has_values(it) for it in paths)
@@ -221,7 +221,7 @@ def _node_config(folder: _Folder) -> list[Rule]:
 
 
 def _plain(folder: _Folder) -> list[Rule]:
-    """Each file is an application, unless its name ends in a usual profile."""
+    """Make each file an application, unless its name ends in a common profile."""
     stems = {re.sub(rf"[-._]{_PROFILE.pattern}$", "", stem_of(it)) for it in folder.names}
     return [
         msgspec.structs.replace(rule, app=stem)
@@ -258,7 +258,7 @@ def _for_plain(folders: list[_Folder]) -> list[str]:
 
 
 def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
-    """A tree such as /etc/nginx. Its files include each other, so each is served by its path."""
+    """Write rules for a tree such as /etc/nginx, whose files include each other by path."""
     paths = [it for it in paths if not (is_project_file(it) or _SKIPPED.search(it))]
     main = next((each for each in paths if "/" not in each and is_server_file(each)), None)
     if main is None:

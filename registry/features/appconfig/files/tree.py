@@ -33,7 +33,7 @@ class Part(msgspec.Struct, frozen=True, omit_defaults=True):
 
     digest: str
     conditions: tuple[Condition, ...] = ALWAYS
-    section: str = ""  # its profile
+    section: str = ""  # the profile that the section is for
     is_on_top: bool = False  # it overrides the sections of profiles
     groups: dict[str, list[str]] = {}
     #: The files that `spring.config.import` adds, the lowest first: a path and its profile.

@@ -103,7 +103,7 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
 def _application(
     permissions: Permissions, reader: Reader, current: Current
 ) -> ApplicationObject | None:
-    """A token sees the profiles that it may read, and the releases if it may list them."""
+    """Describe an application, with only the profiles and releases that the token may see."""
     app, is_listed = current.app, may_list(permissions, current.app)
     if not is_listed and permissions.hides_all("key", folder_of(app)):
         return None

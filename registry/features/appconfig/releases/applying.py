@@ -64,7 +64,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_immediate: bool = False  # whether the instances of an ended rollout return together
 
     name: str = ""  # the repository's name
-    repository: Repository | None = None  # with its new claims
+    repository: Repository | None = None  # the repository with its new claims
     tree: str = ""  # the id of a new head
     held_claims: tuple[str, ...] = ()
     claims: dict[str, tuple[str, str]] = {}  # claim -> its old and its new repository
@@ -81,7 +81,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 class Outcome(msgspec.Struct, frozen=True):
     number: int = 0  # of the new release; 0 if none was made
-    plan: Plan | None = None  # the leader adds it. It is not in the log
+    plan: Plan | None = None  # added by the leader for the client; not in the log
 
 
 class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
@@ -101,7 +101,7 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
     is_slow = has_dry_run = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        validate_any(permissions)  # only the files say which applications they are for
+        validate_any(permissions)  # a first check; only the files say which applications need more
 
     def apply(self, tx: Transaction) -> Outcome | Refused:
         if (prepared := self.prepared) is None or _has_moved(tx, prepared):
@@ -179,7 +179,7 @@ def _used_objects(prepared: Prepared) -> list[str]:
 
 
 def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
-    """Store the claims, the head, and the rows that change beside any rollout."""
+    """Store the claims, the head, and the application rows that change without a rollout."""
     moved = {it.app for it in prepared.rows if current_of(tx, it.app).repository != it.repository}
     for claim, (_, holder) in prepared.claims.items():
         put_claim(tx, claim, holder)
@@ -188,7 +188,7 @@ def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
             repository = replace(repository, head=number, tree=prepared.tree)
         put_repository(tx, repository)
     for row in prepared.rows:
-        old = CURRENT.get(tx, row.app) or row  # this command may have ended its rollout
+        old = CURRENT.get(tx, row.app) or row  # this command may just have changed the row
         if row.app in moved:  # the old repository's head no longer counts
             old = replace(old, last_head=0)
         put_current(tx, replace(old, repository=row.repository, is_held=row.is_held))

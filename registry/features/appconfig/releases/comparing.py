@@ -44,7 +44,7 @@ class Case(msgspec.Struct, frozen=True):
     app: str
     old: Revision
     new: Revision
-    objects: dict[str, bytes]  # their documents and schemas, compressed
+    objects: dict[str, bytes]  # the documents and schemas of both, compressed
     secrets: dict[str, str] = {}  # the values of new secrets, so that they are validated once
     reported: list[Profiles] = []  # the sets of profiles that its instances report
     withdrawn: dict[int, tuple[int, ...]] = {}  # fingerprints, by the number of their release

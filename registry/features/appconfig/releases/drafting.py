@@ -154,7 +154,7 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         is_used = app in named or own.base.overrides or has_service(reader, app)
         if attempt.proposal.prunes and own.current.is_known and not is_used:
             attempt.validate_right([app])
-            own.new, own.is_removal = EMPTY, True  # the name reads the head again
+            own.new, own.is_removal = EMPTY, True  # it is served from the head again
         if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
             raise Conflict(
                 f"{app} may belong to another directory, because all directories without a name "

@@ -59,7 +59,7 @@ class AppDraft(msgspec.Struct):
     files_number: int  # the release that the wanted files come from; 0 for this release
     #: The row to store for the application, which makes it known, held or moved. None for no row.
     row: Current | None
-    new: Revision | None = None  # None if the proposal does not concern it
+    new: Revision | None = None  # the wanted revision; None if the proposal leaves it alone
     is_removal: bool = False
     rollback_of: int = 0
     needs_approval: bool = True  # False skips the approval policy

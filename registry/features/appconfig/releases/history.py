@@ -32,7 +32,8 @@ def was_head_for(current: Current, release: Release) -> bool:
     """Whether the application read this release as the head of its repository."""
     if release.repository != current.repository or release.number > current.last_head:
         return False
-    return bool(best_claim(release.claims, current.app))  # only a head has claims
+    # Only a release of the whole directory has claims.
+    return bool(best_claim(release.claims, current.app))
 
 
 def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:

@@ -89,7 +89,7 @@ async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:
 async def _prepare(
     server: ServerParts, attempt: Attempt, command: ApplyRelease
 ) -> ApplyRelease | Outcome | Refused:
-    """Return the command to propose, or else the answer."""
+    """Return the command to propose, or the answer if there is nothing to propose."""
     draft, plan, proposal = attempt.draft, attempt.plan, attempt.proposal
     meanings = await _draft(server, attempt, command)
     if plan.missing:

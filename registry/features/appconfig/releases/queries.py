@@ -242,7 +242,7 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
     def _earlier_revision(self, reader: Reader, app: str) -> Revision:
         current, rollout = current_of(reader, app), get_rollout(reader, app, self.number)
         if rollout and rollout.former == current.number:
-            return revision_of(reader, current)  # its release may no longer be stored
+            return revision_of(reader, current)  # the current release may no longer be stored
         return revision_as_of(reader, current, rollout.former if rollout else self.number - 1)
 
     def _earlier_head(self, reader: Reader, release: Release) -> Release | None:

@@ -155,7 +155,7 @@ class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=Tru
 
 
 def _is_served(reader: Reader, release: Release, rollouts: list[Rollout]) -> bool:
-    """Whether a purge would erase nothing."""
+    """Whether the release's files are still served, so that a purge would erase nothing."""
     if release.tree:
         return get_repository(reader, release.repository).tree == release.tree
     rows = ((CURRENT.get(reader, each.app), each.revision) for each in rollouts)

@@ -25,7 +25,7 @@ _LARGEST_SHOWN: Final = 3
 
 class Upload(msgspec.Struct, frozen=True):
     files: dict[str, bytes]
-    digests: dict[str, str]  # of the files that are not sent
+    digests: dict[str, str]  # by path, for the files that are not sent
 
 
 class Parsed(msgspec.Struct, frozen=True):

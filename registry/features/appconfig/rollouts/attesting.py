@@ -50,7 +50,7 @@ class Attester:
         self._rng = random.Random()
 
     async def run(self) -> None:
-        """Answer requests until cancelled. Without a service that has a check, it reads nothing."""
+        """Answer requests until cancelled. An agent without service checks makes no reads."""
         while True:
             while not self._local.has_service_checks:
                 with self._local.waiting_for_any() as waiter:

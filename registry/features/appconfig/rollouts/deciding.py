@@ -77,7 +77,7 @@ class Advance(NamedTuple):
 
 class Verdict(NamedTuple):
     state: State
-    reason: str  # it names no instance, because all readers of the release see it
+    reason: str  # names no instance, because all readers of the release see it
 
 
 def decide(

@@ -38,7 +38,7 @@ def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -
 
 
 def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
-    """Decide whether the release is rolled out, or served at once because none can try it.
+    """Decide whether the release is rolled out, or served at once because no instance can try it.
 
     An instance that an earlier release has brought down can still try this release.
     """

@@ -141,9 +141,9 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     app: str
-    number: int = 0  # of its release
+    number: int = 0  # the number of its release
     state: State = State.APPLIED
-    reason: str = ""  # why it has this state. Names no instance, because all readers see it
+    reason: str = ""  # explains the state; names no instance, since all readers see it
     state_ms: int = 0  # the time of day at which it got its state
     #: Rises with each decision and each new failure, which makes earlier decisions void.
     modify_index: int = 0

@@ -215,7 +215,7 @@ def _hashes(trials: Iterable[Trial]) -> tuple[int, ...]:
 
 
 def note_rollout(tx: Transaction, rollout: Rollout, action: str, reason: str) -> None:
-    """Tell the timeline of an action."""
+    """Add an entry about a rollout to the timeline."""
     name, prefix = f"release {rollout.number}", folder_of(rollout.app)
     tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))
 

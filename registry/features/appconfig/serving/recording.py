@@ -167,7 +167,7 @@ def _applications(reader: Reader, key: tuple[str, str]) -> tuple[str, ...]:
 
 
 class Outcome(enum.Enum):
-    NEW = "new"  # it has to be written
+    NEW = "new"  # the report has to be written
     STORED = "stored"
     WAITING = "waiting"  # the application has no such instance yet
     DENIED = "denied"

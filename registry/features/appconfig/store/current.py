@@ -35,11 +35,11 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The release that an application is served. The row stays when old releases are removed."""
 
     app: str
-    repository: str = ""  # "" if it has only secrets so far
+    repository: str = ""  # "" if the application has only secrets so far
     number: int = 0
     revision: str = ""  # the revision's id
     files_number: int = 0  # the release from which the files of the revision come
-    last_head: int = 0  # the last head that it read before it had a row
+    last_head: int = 0  # the last head that the application read before it had a row
     #: True if the application is not known, and the row only keeps it on its last good files while
     #: the head has a broken file.
     is_held: bool = False

@@ -68,7 +68,7 @@ class _Pending(NamedTuple):
 
 def _pending(source: Path, own: Path) -> _Pending | None:
     if awaits_consul(source):
-        return None  # we wrote these files
+        return None  # we wrote these files ourselves, in a hand-back
     files = read_files(source)
     digests = {name: digest_of(raw) for name, raw in files.items()}
     before = imported_digests(own)

@@ -58,7 +58,7 @@ class ConsulFiles:
         self.findings: list[Finding] = []
 
     def copies(self, config: AgentConfig) -> dict[str, bytes]:
-        """Return the valid files whose format is also ours.
+        """Return the valid files that can be copied as they are, since we use the same format.
 
         Raises `ConfigError` if gossip would lose its only key, and would not be encrypted.
         """

@@ -113,7 +113,7 @@ def forget_use(data_dir: Path) -> None:
 
 
 def begin(data_dir: Path, handover: Handover) -> None:
-    """Mark the directory, and set aside what Consul has left there. It can be repeated."""
+    """Mark the directory as handed back, and set Consul's old files aside. Safe to repeat."""
     if is_first := not (data_dir / HANDED_BACK_FILE).exists():
         set_aside(data_dir, (data_dir / name for name in _OUTDATED))
         if own_directory(data_dir) != data_dir:
@@ -172,7 +172,7 @@ def write_files(data_dir: Path, files: Mapping[str, bytes]) -> None:
 
 
 def undo(data_dir: Path) -> None:
-    """Remove the mark. Consul's files stay, and count as imported."""
+    """Remove the mark of the hand-back. Consul's files stay, and count as imported."""
     if (own := own_directory(data_dir)) != data_dir:
         digests = {name: digest_of(raw) for name, raw in read_files(data_dir).items()}
         write_checksummed(own / IMPORTED_FILE, msgspec.json.encode(digests))

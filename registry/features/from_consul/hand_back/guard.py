@@ -16,7 +16,8 @@ _WRITTEN = Refused("Consul's files are written; use `registry to-consul abort`",
 
 def thaw_guard(data_dir: Path, machine: StateMachine) -> WriteStep:
     async def refuse_if_written(write: Write, proceed: Proceed) -> object:
-        from registry.features.from_consul.hand_back import raft  # most servers never need it
+        # Imported here, because most servers never need it.
+        from registry.features.from_consul.hand_back import raft
 
         assert isinstance(write.command, SetFreeze)
         if await asyncio.to_thread(raft.is_outdated, data_dir, freeze_of(machine.reader)):

@@ -66,7 +66,7 @@ class HandBack:
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
         self._current: dict[str, bytes] = {}
-        #: None until the files of the agent are complete.
+        #: None until all of Consul's files for this agent are written.
         self.handover: Handover | None = None
 
     async def write(self, agent: AgentFacade, version: Version) -> None:

@@ -47,7 +47,7 @@ _FAILURE = re.compile(r"^(?:panic: |==> (?!Starting|Log data)|\s*\* |.*\[ERROR\]
 class ConsulLog(NamedTuple):
     position: LogPosition
     servers: tuple[Peer, ...]
-    #: The `state.bin` after all entries, committed or not.
+    #: Consul's `state.bin` after applying all entries of its log, committed or not.
     state: Path
 
 
@@ -161,7 +161,8 @@ def _run_on_port(program: str, scratch: Path, port: int) -> str:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
-                # If the program is ours after all, it must not start itself in turn.
+                # If the program turns out to be the registry, this keeps it from starting itself
+                # again.
                 env=inherited | {PROGRAM_VARIABLE: os.devnull, "CONSUL_HTTP_ADDR": address},
                 timeout=_RUN_LIMIT_S,
                 check=False,

@@ -92,7 +92,7 @@ class Meeting:
             return getattr(error, "reason", str(error)) or "no answer"
 
     async def configured_addresses(self) -> set[str]:
-        """Return the server ports of the hosts to join. A new container may have a new address."""
+        """Return the addresses in the join settings, for servers that have left their old one."""
         entries = (*self._config.retry_join, *self._config.start_join)
         return set().union(*await asyncio.gather(*map(self._resolve, entries)))
 
@@ -100,7 +100,7 @@ class Meeting:
         port, resolve = self._config.ports.server, asyncio.get_running_loop().getaddrinfo
         try:
             host = urlsplit(f"//{entry}").hostname
-            if not host or "=" in entry:  # the settings of a cloud provider
+            if not host or "=" in entry:  # a cloud provider's settings, not an address
                 return set()
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 found = await resolve(host, port, type=socket.SOCK_STREAM)

@@ -48,7 +48,7 @@ class WorkTimer:
         if self._age_ms_max < before_ms:  # overdue through a lower limit, not a wrong clock
             self._doubt_ends_s = monotonic_s
         if (due_ms := next_work_ms(reader)) == 0:
-            return 0.0  # this work does not depend on the time
+            return 0.0  # pending work that does not depend on the time
         left_s = None if due_ms is None else (due_ms - wall_ms) / 1000
         if left_s is None or left_s >= -_OVERDUE_S_MAX:
             self._doubt_ends_s = None

@@ -182,7 +182,7 @@ def _erase(tx: Transaction, key: bytes, head: Head, until: int) -> int:
 
 
 def _stamp(tx: Transaction) -> Version:
-    """A deletion with the index, time, author and reason of the current command."""
+    """Return a deletion with the index, time, author and reason of the current command."""
     reason = tx.origin.reason[:_REASON_MAX] if tx.origin else ""
     return Version(tx.index, tx.now_ms, author_of(tx), reason, is_deletion=True)
 

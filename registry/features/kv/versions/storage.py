@@ -111,7 +111,7 @@ class Limits(msgspec.Struct, frozen=True, array_like=True):
 
     versions_max: int = 100  # per key
     age_ms_max: int = 90 * DAY_MS  # since the version was replaced
-    bytes_max: int = 64 << 20  # of all keys together
+    bytes_max: int = 64 << 20  # for the versions of all keys together
 
 
 class Status(msgspec.Struct, array_like=True):

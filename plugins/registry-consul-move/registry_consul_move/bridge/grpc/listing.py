@@ -30,7 +30,7 @@ class _Row(NamedTuple):
 
 
 class Listing:
-    """The instances of one response. A new one has none."""
+    """The instances of one response, as encoded events. A new listing is empty."""
 
     def __init__(self) -> None:
         #: By node and service id, with their case, which is how a client tells instances apart.

@@ -44,7 +44,8 @@ BATCH_BYTES_MAX = 1 << 20
 async def subscribe(call: Call, body: bytes, send: Send) -> None:
     """Send events until a read fails. Raises `CallError`."""
     request = Subscribe.FromString(body)
-    subject = request.subject if request.HasField("subject") else request  # the older form
+    # Older clients put the subject's fields into the request itself.
+    subject = request.subject if request.HasField("subject") else request
     if request.topic not in _PATHS or not subject.name:
         raise CallError("only the health of a named service is streamed", 400)
     call = call.having(

@@ -29,7 +29,7 @@ from ..memory import Memory
 from ..methods import CallError
 from ..streams import ENDING, PING_INTERVAL_S, UNANSWERED_PINGS_MAX
 
-#: h2 looks at all streams whenever one opens, so this is lower than the limit for yamux.
+#: Lower than the limit for yamux, because h2 scans all streams whenever one opens.
 STREAMS_MAX = 4096
 
 #: The time in which a request must arrive, and in which the client must make room for a frame.

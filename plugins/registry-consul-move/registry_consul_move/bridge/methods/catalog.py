@@ -75,7 +75,7 @@ def service_name(call: Call) -> str:
 def tag_parameters(call: Call) -> list[tuple[str, str]]:
     if not call.argument("TagFilter", bool):
         return []
-    single = call.text("ServiceTag")  # the older field
+    single = call.text("ServiceTag")  # the field that older clients send
     return [
         ("tag", tag) for tag in ([single] if single else call.argument("ServiceTags", list[str]))
     ]
