@@ -3,7 +3,7 @@
 **Writing.** `write` appends to the log without waiting for the disk; `sync` makes everything before
 it durable. In rocksdict, `write` holds the interpreter lock, even during an fsync, but `flush_wal`
 releases it. So a thread can sync while the event loop continues to write (see
-`docs/architecture.md`).
+`docs/contributors/architecture.md`).
 
 **Recovery (R-9).** After a power failure the unsynced end of the log may be *torn*, which is
 harmless: it is cut off. Damage before the last sync has lost acknowledged data, so the store must

@@ -2,7 +2,7 @@
 
 Keys and values are `bytes`; keys are ordered bytewise. Only the event loop's thread may write.
 `sync` and `stage` may run in other threads, concurrently with reads and writes. See
-`docs/architecture.md` for the reasons.
+`docs/contributors/architecture.md` for the reasons.
 """
 
 from __future__ import annotations

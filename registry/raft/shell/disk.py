@@ -12,7 +12,7 @@ Everything lives under `registry.storage.keys.RAFT`, in the same store as the re
     r e         notes       what this server has found out about its log engine
 
 Every value is framed as `crc32 | payload`. Log and state share one store, and therefore one
-write-ahead log. This gives two guarantees for free (see `docs/architecture.md`):
+write-ahead log. This gives two guarantees for free (see `docs/contributors/architecture.md`):
 
 * The state at `applied_index` never survives a crash without the entries that produced it: its
   batch is written after theirs, and a store never shows a batch without all earlier ones.
