@@ -111,9 +111,7 @@ class UrgentThrottle(Throttle):
 
 
 class Unthrottled(Throttle):
-    """A throttle that never pauses, for command-line programs, which have no event loop to
-    spare.
-    """
+    """A throttle that never pauses, for command-line programs without an event loop."""
 
     __slots__ = ()
 

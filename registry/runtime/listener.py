@@ -58,9 +58,7 @@ RETRY_S: Final = 0.1
 
 
 class Screen(NamedTuple):
-    """Functions with which a busy port classifies a new connection by peeking at its first
-    bytes.
-    """
+    """Lets a busy port classify a new connection by peeking at its first bytes."""
 
     #: Says whether to queue or refuse the connection. None means to serve it at once.
     verdict: Callable[[CallerPath, bytes], Verdict | None]

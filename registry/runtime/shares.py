@@ -49,7 +49,7 @@ has_written: ContextVar[bool] = ContextVar("has_written", default=False)
 #: The estimated memory overhead of one call: its task and its stack frames.
 CALL_BYTES: Final = 8 << 10
 
-#: A write above this size counts as several small writes.
+#: A write above this size is costly, so it keeps its share of the budget even if its client leaves.
 LARGE_BYTES: Final = 16 << 10
 
 #: The limit on the total size of a sender's running calls. It allows 1,024 small calls.
