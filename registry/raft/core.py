@@ -59,9 +59,8 @@ __all__ = ["LogReader", "RaftConfig", "RaftCore"]
 
 _NO_VOTE_FLOOR = LogPosition()
 
-#: After the death of a leader the voters campaign one after the other. The first starts this many
-#: ticks after its own stickiness has ended, each next one this fraction of the stickiness later:
-#: enough for an election, which takes milliseconds.
+#: After a leader's process has died, the voters campaign one after the other. The first waits this
+#: many ticks beyond its stickiness. Each next voter waits another fifth of the stickiness.
 _TURN_MARGIN_TICKS = 2
 _TURNS_PER_STICKINESS = 5
 
@@ -87,12 +86,12 @@ class RaftCore:
     ) -> None:
         """Start as a follower from the durable state.
 
-        `configuration` is the latest one in the log, committed or not, else the snapshot's (R-40).
-        `restarted`: this server ran before and may have heard from a leader just before the
-        restart, so it gives no vote until stickiness has passed (R-37). `quarantined`: this
-        server may have forgotten votes or acknowledgements (R-10). It ignores all messages and
-        never campaigns until `resume` is called.
-        `vote_floor` is the `position` of that call in an earlier run.
+        - `configuration`: the latest in the log, committed or not, else the snapshot's (R-40).
+        - `restarted`: the server may have heard from a leader just before it restarted, so it gives
+          no vote until the stickiness has passed (R-37).
+        - `quarantined`: the server may have forgotten votes or acknowledgements (R-10). It ignores
+          all messages until `resume` is called.
+        - `vote_floor`: the `position` passed to `resume` in an earlier run.
         """
         self.config = config
         self._log = RaftLog(log, applied_index)
@@ -113,8 +112,8 @@ class RaftCore:
         self._votes_from = config.stickiness_ticks if restarted else 0
         self._is_leader_gone = False  # the last leader's process has ended, and no new one is known
         self._is_quarantined = quarantined
-        #: A log that ends before this position may lack entries that this server has acknowledged
-        #: and forgotten.
+        #: Vote for no log that ends before this position: it may lack entries that this server
+        #: acknowledged before it lost data.
         self._vote_floor = vote_floor
         self._abstains_until = 0
         self._election_at = 0  # tick at which the election timeout expires
@@ -123,7 +122,7 @@ class RaftCore:
         self._handed_hard_state = hard_state
         self._role_changes: deque[RoleChange] = deque()
         self._apply_batches: deque[int] = deque()  # last index of each batch in `Ready.committed`
-        #: Messages for another server or cluster, or of an unknown type (R-4).
+        #: Counts messages for another server or cluster, or of an unknown type (R-4).
         self.dropped_messages = 0
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             AppendRequest: self._on_append_request,
@@ -222,12 +221,12 @@ class RaftCore:
 
     @property
     def is_sealed(self) -> bool:
-        """Whether the latest configuration, committed or not, ends the segment of this core."""
+        """Whether the log has a *seal*, committed or not: the last entry before a migration."""
         return self._replica.is_sealed
 
     @property
     def snapshot_floor(self) -> int:
-        """The lowest index of a snapshot from which a peer can continue."""
+        """The lowest index that a snapshot must have, so that our log can continue it."""
         return self._log.first_index - 1
 
     def accepts(self, message: AnyMessage) -> bool:
@@ -268,11 +267,12 @@ class RaftCore:
     def resume(self, term: int, position: LogPosition) -> None:
         """End the quarantine of a server that may have forgotten votes and acknowledgements.
 
-        The caller guarantees two bounds: this server voted in no term after `term`, and every
-        committed entry that it has acknowledged lies at or before `position`, which another server
-        holds. So it gives no vote in `term`, and afterwards votes only for candidates whose log
-        reaches `position`. For 2 T it votes for no server, not even itself: after that time, a
-        campaign that it may have voted for is over.
+        The caller guarantees that this server never voted after `term`, and acknowledged no
+        committed entry after `position`, which another server holds.
+
+        The server then gives no vote in `term`, and later votes only for logs that reach
+        `position`. It also abstains for two election timeouts, until any campaign that it may have
+        voted in is over.
         """
         self._is_quarantined = False
         self._vote_floor = position
@@ -319,8 +319,8 @@ class RaftCore:
     def transfer(self, target: str | None) -> None:
         """Start to transfer leadership to `target`, or to the most up-to-date voter if None (R-47).
 
-        Proposals are refused until the role changes, or until T has passed. Raises `NotLeader`,
-        `ChangeRejected`.
+        Proposals are refused until the role changes, or for one election timeout. Raises
+        `NotLeader`, `ChangeRejected`.
         """
         self._leader_or_raise().transfer(target)
 
@@ -331,21 +331,25 @@ class RaftCore:
             self._campaign("asked-to")
 
     def commit_seal(self, seal: LogPosition) -> None:
-        """Record that this entry is committed, as a server of the next segment reports."""
+        """Commit the entry that ends our segment, since a migrated server reports it committed."""
         if self._log.term(seal.index) == seal.term:
             self._log.commit_to(seal.index)
 
     def succeed(self, former: RaftCore) -> None:
-        """Take over from this server's core of an earlier segment. No promise leaves before the
-        next sync, which makes the change of the segment durable."""
+        """Take over from the core that this server ran before a migration.
+
+        Votes and acknowledgements wait for the next sync, which makes the migration durable.
+        """
         self._handed_hard_state = self._replica.durable_hard_state = HardState()
         self._abstains_until = former._abstains_until - former._replica.now
-        # Contact among blank servers says nothing about the age of a state that they take over.
+        # Carry over the time of the last leader contact, which limits stale reads. Not for new
+        # servers that take over an existing log: their contact says nothing about that data's age.
         was_blank = former.configuration.segment.engine and not former.configuration.segment.name
         if (ticks := former.last_contact_ticks) is not None and not was_blank:
             self._led_at = -ticks
         has_led = former.role is RaftRole.LEADER or self._replica.voters == (self.id,)
-        # Stickiness protects a lease, and no leader can have one before the segment's first term.
+        # The former leader campaigns at once. It may ignore stickiness, because no leader of the
+        # new segment can hold a lease yet.
         if has_led and self.term == self.config.segment.first_term and self._may_campaign():
             self._campaign("migration", transfer=True)
 
@@ -432,7 +436,7 @@ class RaftCore:
         if self._leader is not None:
             self._leader.clock_jumped()
         elif self.role is RaftRole.CANDIDATE and self._replica.voters != (self.id,):
-            # `resume` relies on the end of each campaign after 2 T.
+            # Give up: `resume` assumes that no campaign lasts over two election timeouts.
             self._become_follower(self.term, "", "clock-jumped")
 
     # -- output ------------------------------------------------------------------------------
@@ -572,7 +576,7 @@ class RaftCore:
         return self._replica.is_voter or self._replica.is_being_removed
 
     def _may_have_forgotten(self, position: LogPosition) -> bool:
-        """Whether a vote for a log that ends at `position` may break a forgotten promise."""
+        """Whether this server must not vote for a log ending at `position`, as it lost data."""
         return self._replica.now < self._abstains_until or position < self._vote_floor
 
     def _on_election_timeout(self) -> None:
@@ -653,8 +657,10 @@ class RaftCore:
         self._change_role(RaftRole.LEADER, self.id, "votes-won")
 
     def _hears_leader(self) -> bool:
-        """Whether this server leads, heard a leader recently, or may have before a restart
-        (R-37)."""
+        """Whether this server leads, or must assume that a leader is alive (R-37).
+
+        It assumes so shortly after hearing from a leader, and shortly after a restart.
+        """
         now = self._replica.now
         if self._leader is not None or now < self._votes_from:
             return True
@@ -764,7 +770,8 @@ class RaftCore:
 
     def _on_snapshot_chunk(self, chunk: SnapshotChunk) -> None:
         # The driver handles the data. To the core, a chunk only shows that the leader is alive.
-        if chunk.term != self.config.segment.first_term:  # otherwise a candidate has sent it
+        # In a segment's first term there is no leader, and the chunk is from a candidate.
+        if chunk.term != self.config.segment.first_term:
             self._accept_leader(chunk)
 
     # -- answers to a leader -----------------------------------------------------------------

@@ -31,16 +31,16 @@ class Voter(msgspec.Struct, frozen=True):
 
     term: int
     voted_for: str
-    has_newer_log: bool  # than the candidate's log
-    hears_leader: bool  # heard a leader within the stickiness, or leads
-    sticks_to_leader: bool  # rule R-16 is in force
+    has_newer_log: bool  # whether the voter's log is newer than the candidate's
+    hears_leader: bool  # whether it leads, or has heard from a leader recently
+    sticks_to_leader: bool  # whether hearing a leader makes it ignore vote requests
 
 
 def decide(voter: Voter, request: VoteRequest) -> VoteDecision:
     if request.pre:
         return _decide_pre_vote(voter, request)
     if request.term < voter.term:
-        return VoteDecision.REFUSE  # our term in the answer lets it catch up
+        return VoteDecision.REFUSE  # the refusal tells the candidate our newer term
     if voter.hears_leader and voter.sticks_to_leader and not request.transfer:
         return VoteDecision.IGNORE
     voted_for_another = request.term == voter.term and voter.voted_for not in ("", request.sender)

@@ -78,8 +78,11 @@ def _accept(replica: Replica, leader: str, match_index: int) -> None:
 
 
 def _refuse(replica: Replica, request: AppendRequest) -> None:
-    """Reject the append and name the entry to retry from: our last one whose term is not newer than
-    the rejected `prev_term`. The leader cannot have newer ones at that place (R-26)."""
+    """Reject the append, with a hint where the logs may still match (R-26).
+
+    The hint is our last earlier entry whose term is at most `prev_term`. Entries with higher terms
+    cannot be in the leader's log before `prev_index`.
+    """
     log = replica.log
     hint = log.last_index_with_term_up_to(request.prev_term, request.prev_index - 1)
     replica.promise(

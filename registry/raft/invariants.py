@@ -10,8 +10,11 @@ from registry.errors import RegistryError
 
 
 class InvariantViolated(RegistryError):
-    """The protocol rules this out, so there is a bug, a disk lost data, or two servers share one
-    identity. The core is in an undefined state afterwards; `facts` are logged for the diagnosis."""
+    """Something happened that Raft rules out, so the server must stop.
+
+    The cause is a bug, a disk that lost data, or two servers with one identity. `facts` are logged
+    for the diagnosis.
+    """
 
     def __init__(self, what: str, /, **facts: object) -> None:
         self.what, self.facts = what, facts

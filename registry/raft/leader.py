@@ -47,9 +47,8 @@ from registry.raft.ready import ReadState
 from registry.raft.replica import Replica
 from registry.raft.transfer import Transfer, TransferInProgress, best_target, choose_target
 
-#: A learner gets this fraction of a voter's window, so that it does not slow down the peers that a
-#: commit waits for (R-30). With fewer messages in flight than this minimum, the network's latency
-#: alone would hold it up.
+#: A learner gets a quarter of a voter's window, so that it does not slow down the voters (R-30). It
+#: still gets a minimum of messages, or network latency alone would keep it behind.
 _LEARNER_SHARE = 4
 _LEARNER_MESSAGES_MIN = 8
 
@@ -85,7 +84,7 @@ class Leader:
         self._transfer: Transfer | None = None
         self._is_lease_suspended = False
         self._has_sent_timeout_now = False
-        self._removal_round = 0  # after our removal: the round that announces it; 0 = none
+        self._removal_round = 0  # the heartbeat round that announces our own removal; 0 = none
         self._proposed: deque[tuple[int, int, int]] = deque()  # (last index, count, bytes)
         self._proposed_count = 0
         self._proposed_bytes = 0
@@ -96,7 +95,7 @@ class Leader:
         self._voting: list[Progress] = []
         self._counts_self = False
         self._configure()
-        self.rounds.begin(replica.now, None)  # our first appends carry its number
+        self.rounds.begin(replica.now, None)  # our first appends carry this round's number
         self._confirm_rounds()
 
     # -- proposals ---------------------------------------------------------------------------
@@ -254,11 +253,12 @@ class Leader:
         if index <= log.commit_index:
             return
         if index < self.noop_index:
-            # Copies of older entries prove nothing: a later leader may lack these entries (figure
-            # 3.7).
+            # An entry of an earlier term can still be overwritten, even if a majority has it
+            # (thesis, figure 3.7).
             return
         if replica.is_sealed:
-            # A later leader commits the seal with its no-op, whose index the next segment reuses.
+            # Never commit past a migration's seal. A new leader's no-op may follow it, but the next
+            # segment reuses that index.
             index = min(index, replica.configuration.index)
         log.commit_to(index)
         is_removed = not self._counts_self and replica.configuration.index <= index
@@ -294,7 +294,9 @@ class Leader:
         if replica.is_sealed:
             return None  # a peer may already write in the next segment
         if not self._counts_self:
-            return None  # if only one voter is left, it leads at once after a restart
+            # We are being removed, and a sole remaining voter would not wait for our lease after a
+            # restart.
+            return None
         if not self._voting:
             return commit_index  # no other server can win an election
         if (
@@ -402,7 +404,7 @@ class Leader:
         It may have restarted with an older state of its disk. Its copies must not count for a
         commit then, and replication must restart at the real end of its log.
         """
-        # The commit index of an unsent heartbeat relies on those acknowledgements.
+        # Drop unsent heartbeats: their commit index assumes entries that the peer may have lost.
         unsent = self._replica.at_once
         unsent[:] = [m for m in unsent if m.receiver != peer or not isinstance(m, HeartbeatRequest)]
         progress = self.peers.get(peer)
@@ -479,8 +481,7 @@ class Leader:
         return found
 
     def _request_snapshot(self, peer: str, progress: Progress) -> None:
-        # Only for peers that answer: otherwise the waiting snapshot would keep the log from being
-        # cut (R-54).
+        # Only for peers that answer: a transfer to a dead peer would block log compaction (R-54).
         if self._is_alive(progress):
             progress.become_snapshot()
             self._replica.snapshots_wanted.append(peer)
@@ -534,7 +535,8 @@ class Leader:
 
     def _give_up_transfer(self) -> None:
         self._transfer = None
-        # Once a timeout-now has left, it may take effect at any later time in this term (R-48).
+        # If a `TimeoutNow` was sent, it may still start an election at any time. The lease then
+        # stays off for the rest of the term (R-48).
         self._is_lease_suspended = self._is_lease_suspended and self._has_sent_timeout_now
 
     def _continue_transfer(self, transfer: Transfer) -> None:

@@ -20,7 +20,7 @@ from registry.errors import LocalProtocolError
 from registry.raft.invariants import InvariantViolated
 from registry.raft.messages import Entry, LogPosition, SnapshotMeta
 
-#: Size that each entry counts in limits besides its data, so that empty entries are not free.
+#: Added to each entry's size in limits, so that empty entries count too.
 ENTRY_OVERHEAD_BYTES = 32
 
 
@@ -90,7 +90,7 @@ class RaftLog:
         self._tail: list[Entry] = []
         self._tail_first = self.last_index + 1  # entries from here on are only in the tail
         self._first_unsaved = self.last_index + 1
-        #: A snapshot that replaces the stored log, until it is durable.
+        #: A received snapshot that replaces the log. Set until its installation is durable.
         self._restored: SnapshotMeta | None = None
         self._snapshot_unsaved = False
 

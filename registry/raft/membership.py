@@ -65,7 +65,7 @@ ConfigChange = AddLearner | Promote | Demote | Remove | ChangeAddress
 
 
 class Seal(msgspec.Struct, frozen=True, kw_only=True):
-    """End this segment of the log, and continue in the named log of an engine, or else on Raft."""
+    """A change that migrates the log: it continues in log `name` of `engine`, or on Raft."""
 
     based_on: int
     engine: str = ""
@@ -73,8 +73,9 @@ class Seal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def new_cluster_id(servers: tuple[Peer, ...], former: str = "") -> str:
-    """The id of a cluster that starts with `servers`; `former` is its id before a recovery, or the
-    log engine of a new cluster.
+    """Derive the id of a new cluster from its first servers.
+
+    `former` is mixed in: the cluster's id before a recovery, or a new cluster's log engine.
 
     All servers compute the same id independently. Two clusters never share one, because a server
     that lost its disk has a new id. So servers ignore messages from another cluster (R-4).
@@ -109,7 +110,7 @@ def next_configuration(current: Configuration, change: ConfigChange) -> Configur
 
 
 def sealed_configuration(current: Configuration, seal: Seal, at: LogPosition) -> Configuration:
-    """The configuration of a seal at this position. Raises like `next_configuration`."""
+    """The configuration that starts the next segment after `at`. Raises `ChangeRejected`."""
     _validate_basis(current, seal)
     segment = Segment(current.segment.number + 1, seal.engine, seal.name, at, current.servers_index)
     return Configuration(current.servers, segment=segment)

@@ -22,7 +22,7 @@ class EntryKind(enum.IntEnum):
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """One position of the log."""
+    """One entry of the replicated log."""
 
     index: int
     term: int
@@ -60,11 +60,11 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
     An engine without a name marks a new cluster, whose first leader has yet to create the log.
     """
 
-    number: int = 0  # of the migrations before it
+    number: int = 0  # how many migrations came before this segment
     engine: str = ""  # "": Raft
-    name: str = ""  # of the log in that engine
-    seal: LogPosition = LogPosition()  # the last entry before it
-    servers_index: int = 0  # see `Configuration`
+    name: str = ""  # the log's name in that engine
+    seal: LogPosition = LogPosition()  # the last entry of the previous segment
+    servers_index: int = 0  # index of the last change of the servers before this segment
 
     @property
     def first_term(self) -> int:
@@ -74,14 +74,14 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
         return term // TERMS_PER_SEGMENT == self.number
 
     def position_of(self, index: int) -> int:
-        """An entry's place in the engine, which counts from 1. The first record is the seal's."""
+        """Convert a log index to a position in the engine, where the seal has position 1."""
         return index - self.seal.index + 1
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
     """The servers, sorted by id, and the index of their log entry (0: not in the log).
 
-    `segment` is that of the following entries. An entry that changes it is a *seal*.
+    `segment` says where the following entries are kept. An entry that changes it is a *seal*.
     """
 
     servers: tuple[Peer, ...] = ()
@@ -170,30 +170,34 @@ class AppendRequest(Message, tag="append", frozen=True, kw_only=True):
 
 
 class AppendReply(Message, tag="append-reply", frozen=True, kw_only=True):
-    """Success names the last index of *that request* (R-24). A rejection names the follower's last
-    entry that may still match, so that the leader can skip whole terms (R-26)."""
+    """A follower's answer to an `AppendRequest`.
+
+    Success names the last index of *that request* (R-24). A rejection names the follower's last
+    entry that may still match, so that the leader can skip whole terms (R-26).
+    """
 
     success: bool
     match_index: int = 0  # on success
     rejected_prev: int = 0  # on rejection: the prev_index that did not match
     last_index: int = 0  # the follower's last index
     conflict_index: int = 0  # its last index before prev_index with a term <= prev_term
-    conflict_term: int = 0  # its term there
+    conflict_term: int = 0  # the follower's term at `conflict_index`
     round: int = 0  # latest heartbeat round that it knows of in this term
 
 
 class HeartbeatRequest(Message, tag="heartbeat", frozen=True, kw_only=True):
-    """Sent every T/10, also under load. The peer has all entries up to `commit_index` (R-29)."""
+    """The leader's periodic sign of life. `commit_index` is capped at what the peer has (R-29)."""
 
     commit_index: int = 0
     round: int = 0
-    commit_term: int = 0  # on a log engine: of the entry at `commit_index`
+    commit_term: int = 0  # the term at `commit_index`; only set on a log engine
 
 
 class HeartbeatReply(Message, tag="heartbeat-reply", frozen=True, kw_only=True):
     round: int = 0
     last_index: int = 0
-    #: Only on a log engine: the sender's condition, and the index from which it asks for entries.
+    #: Only on a log engine: the sender's engine problems, and the first entry that it wants
+    #: relayed.
     condition: EngineCondition = EngineCondition()
     wanted_index: int = 0
 
@@ -210,7 +214,7 @@ class SnapshotChunk(Message, tag="snapshot", frozen=True, kw_only=True):
 
 
 class SnapshotReply(Message, tag="snapshot-reply", frozen=True, kw_only=True):
-    """`offset` is the number of bytes received so far. `refused` ends the transfer."""
+    """Acknowledges the first `offset` bytes of a snapshot. `refused` ends the transfer."""
 
     snapshot_id: str
     offset: int = 0
@@ -222,22 +226,23 @@ class TimeoutNow(Message, tag="timeout-now", frozen=True, kw_only=True):
 
 
 class Sealed(Message, tag="sealed", frozen=True, kw_only=True):
-    """Tells a server of an earlier segment that this seal is committed."""
+    """Tells a server that missed a migration that the migration's entry (seal) is committed."""
 
     seal: LogPosition
 
 
 class Probe(Message, tag="probe", frozen=True, kw_only=True):
-    """Passes between all servers on a log engine, so that each knows which others it reaches."""
+    """A ping between servers on a log engine, so that each knows which others it reaches."""
 
     hears_receiver: bool = False
-    generation: int = 0  # of the engine: the highest that the sender knows
+    generation: int = 0  # the highest failover count of the engine that the sender knows
 
 
 class LogQuestion(Message, tag="log-question", frozen=True, kw_only=True):
-    """Asks a server on a log engine for a `LogReport` with this random number.
+    """Asks a server on a log engine where its log ends. The `LogReport` repeats `number`.
 
-    With `is_challenge`, the server answers only if it finds the number in its engine.
+    With `is_challenge`, the server answers only if it can read `number` from its engine. That
+    proves that both use the same database.
     """
 
     number: int
@@ -248,8 +253,8 @@ class LogReport(Message, tag="log-report", frozen=True, kw_only=True):
     """The end of a server's log, and what the server knows about its engine."""
 
     position: LogPosition
-    number: int = 0  # of the question; 0 without one
-    generation: int = 0  # the highest that it knows
+    number: int = 0  # from the `LogQuestion`; 0 if the report was not asked for
+    generation: int = 0  # the highest failover count of the engine that the sender knows
     is_leader: bool = False
     is_diverged: bool = False
     has_lost_entries: bool = False  # the engine's log ends before `position`

@@ -90,16 +90,17 @@ class Progress:
 
     next: int  # index of the next entry to send
     inflight: Inflight
-    heard_at: int  # tick of its last reply; at first, of our election
+    heard_at: int  # tick of the peer's last reply; initially, of our election
     match: int = 0  # highest index known to be durable there and to match; 0 = unknown
     state: ProgressState = ProgressState.PROBE
-    is_probe_sent: bool = False  # in PROBE: a reply or a heartbeat reply must come first
+    is_probe_sent: bool = False  # in PROBE: send no more until the peer replies
     acked_round: int = 0  # highest heartbeat round that it has confirmed
     commit_sent: int = 0  # highest commit index sent to it
     last_index: int = 0  # its last index, as it last reported; a hint
     since_round: int = 0  # ignore replies to earlier rounds: it may have restarted
     departs_at: int = 0  # if removed: drop it at this tick; 0 = still in the configuration
-    condition: EngineCondition = field(default_factory=EngineCondition)  # as it last reported
+    # The engine problems that the peer last reported.
+    condition: EngineCondition = field(default_factory=EngineCondition)
 
     @property
     def is_paused(self) -> bool:
@@ -109,7 +110,7 @@ class Progress:
         return self.state is ProgressState.SNAPSHOT or self.is_probe_sent
 
     def become_probe(self) -> None:
-        """Return to the last confirmed entry (R-27)."""
+        """Go back to probing, from the last entry that the peer confirmed (R-27)."""
         self.state = ProgressState.PROBE
         self.next = self.match + 1
         self.is_probe_sent = False
@@ -125,7 +126,7 @@ class Progress:
             self.become_probe()
         was_known = self.match > 0
         self.match = self.commit_sent = 0
-        self.since_round = next_round  # even the first reply of that process may still arrive
+        self.since_round = next_round  # replies from before a restart may still arrive
         return was_known
 
     def become_snapshot(self) -> None:

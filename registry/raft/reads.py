@@ -19,8 +19,8 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
-#: Limit for the unconfirmed rounds kept for the lease. A leader without a quorum steps down after
-#: ten rounds; this bounds the memory if check-quorum is switched off.
+#: The most unconfirmed rounds that are remembered. It only matters with `check_quorum` off, because
+#: a leader without a quorum otherwise steps down much earlier.
 _ROUNDS_MAX = 64
 
 

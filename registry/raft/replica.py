@@ -35,7 +35,7 @@ class PendingWrite:
 
     token: int
     last_index: int  # the log is durable up to here after this write; lowered when overwritten
-    hard_state: HardState  # in force at that time
+    hard_state: HardState  # the term and vote that this write makes durable
     tick: int
 
 
@@ -129,9 +129,11 @@ class Replica:
         return self.id in voter_ids(self.configuration_before(latest.index))
 
     def set_hard_state(self, term: int, voted_for: str = "") -> None:
-        """Set term and vote, which must be durable before any promise relies on them. A higher term
-        also drops the unsent promises of earlier terms: no server needs them, and the data that
-        they depend on may never be written."""
+        """Set term and vote.
+
+        A higher term also drops unsent votes and acknowledgements, because the data that they vouch
+        for may never be written.
+        """
         assert term >= self.hard_state.term, "the term never falls (I-6)"
         if term > self.hard_state.term:
             self.after.clear()
@@ -163,7 +165,7 @@ class Replica:
 
     @property
     def disk_is_stuck(self) -> bool:
-        """Whether a sync has been running for longer than T (R-29)."""
+        """Whether a sync has been running for longer than the election timeout (R-29)."""
         since = self.writes.waiting_since()
         return since is not None and self.now - since > self.config.election_ticks
 

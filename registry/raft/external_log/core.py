@@ -42,34 +42,38 @@ from registry.raft.messages import (
 from registry.raft.progress import ProgressView
 from registry.raft.ready import RaftRole
 
-#: A follower also reports between heartbeats, or autopilot would take a busy one for a slow one.
+#: A follower also reports its progress after this many entries, not only at heartbeats. Otherwise
+#: autopilot would think that it lags under heavy load.
 _REPORT_ENTRIES = 64
 
 
 class ExternalLogCore(RaftCore):
-    """Consensus of one server in a segment that a log engine keeps."""
+    """The consensus core of one server while a log engine keeps the log."""
 
-    #: Set while this server leads.
+    #: The leader's state; None unless this server leads.
     holder: LeaseHolder | None = None
-    #: Whether the engine is late in announcing entries that the leader has committed.
+    #: Whether to read the engine now, because its notification of new entries may have been lost.
     is_overdue = False
     #: Whether the engine's log has other entries than this server at some indexes.
     differs_from_engine = False
-    _contradicted_at: int | None = None  # tick of the last heartbeat, if it named other entries
-    #: Set by the shell: what the leader is told, and whether to ask it for the entries.
+    _contradicted_at: int | None = None  # tick of the last heartbeat, if it contradicted our log
+    #: Set by the shell: the engine problems to report to the leader, and whether to fetch entries
+    #: from the leader because the engine is unreachable.
     condition = EngineCondition()
     wants_relay = False
-    #: Set by the shell: the voters that are known to be silent, in the engine and to probes.
+    #: Set by the shell: the voters that neither answer probes nor show life in the engine.
     dead_voters: frozenset[str] = frozenset()
     _trimmed_at = 0  # our last index when the engine no longer had the entries after it
     _reported_index = 0
-    _awaited: tuple[int, int] | None = None  # commit index and tick of an unreached heartbeat
+    # (commit index, tick) of a heartbeat that we have not caught up with.
+    _awaited: tuple[int, int] | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Takes the arguments of `RaftCore`."""
         super().__init__(*arguments, **options)
-        self._gone_at: dict[str, int] = {}  # by peer: the tick when its process was last missed
-        # After a crash the log may be ahead of the state, and no further entry follows a seal.
+        # Peer -> tick at which it last closed or refused a connection.
+        self._gone_at: dict[str, int] = {}
+        # All local entries are committed. Say so now: if the last is a seal, no later entry would.
         self._log.commit_to(self._log.last_index)
         self._lag = relay.Lag()
 
@@ -82,7 +86,7 @@ class ExternalLogCore(RaftCore):
 
     @property
     def is_diverged(self) -> bool:
-        """Whether this server has another history than the cluster. It then takes no part."""
+        """Whether this server's log contradicts the cluster's. It then stops participating."""
         return self.differs_from_engine or self._contradicted_at is not None
 
     def is_gone(self, peer: str) -> bool:
@@ -102,7 +106,7 @@ class ExternalLogCore(RaftCore):
 
     @property
     def patience_ticks(self) -> int:
-        """How long a leader waits for the engine. An election within etcd takes less."""
+        """How long a leader waits for the engine before it resigns. Outlasts etcd's elections."""
         return max(self.config.election_ticks, 2 * self.engine_lease_ticks)
 
     @property
@@ -111,9 +115,10 @@ class ExternalLogCore(RaftCore):
 
     @property
     def takes_entries(self) -> bool:
-        """Whether further entries may be read. A slow disk must not let them fill the memory.
+        """Whether to read more entries from the engine.
 
-        A leader finds only its own entries, and must read to confirm reads and lost answers.
+        A follower pauses while its disk or state machine is behind, so that entries do not fill its
+        memory. A busy leader still reads, which confirms reads and appends whose answer was lost.
         """
         unapplied = self._log.last_index - self._log.applied_index
         is_busy = self.holder is None and unapplied > BATCH_ENTRIES
@@ -127,26 +132,26 @@ class ExternalLogCore(RaftCore):
 
     @property
     def last_contact_ticks(self) -> int | None:
-        """A heartbeat counts only once this server has the entries that it named."""
+        """Ticks since the last heartbeat whose commit index we have reached; 0 on the leader."""
         if self.holder is not None:
             return 0
         return None if self._led_at is None else self._replica.now - self._led_at
 
     @property
     def snapshot_floor(self) -> int:
-        """The engine's log may be trimmed beyond the start of ours."""
+        """The lowest usable snapshot index. The engine may have trimmed more than we have."""
         if self.holder is None:
             return super().snapshot_floor
         return max(super().snapshot_floor, self.holder.noop_index, self.holder.stored_index)
 
     @property
     def is_left_behind(self) -> bool:
-        """Whether this server would answer stale reads, although the others go on without it."""
+        """Whether the cluster keeps committing entries that this server does not receive."""
         lag_ticks = self._lag.ticks(self._log.last_index)
         return lag_ticks > self.patience_ticks and self._led_at is not None
 
     def contradicts(self, entries: Sequence[Entry]) -> bool:
-        """Whether the leader has meanwhile sent other entries with these indexes."""
+        """Whether these entries from the engine conflict with entries that the leader relayed."""
         return relay.contradicts(self._log, entries)
 
     def has_entry(self, entry: Entry) -> bool:
@@ -159,7 +164,7 @@ class ExternalLogCore(RaftCore):
     # -- answers of the engine ---------------------------------------------------------------
 
     def extend(self, entries: Sequence[Entry]) -> None:
-        """Commit entries that are in the engine's log. A snapshot may have brought some of them."""
+        """Append and commit entries from the engine, skipping any that the local log has."""
         log, replica = self._log, self._replica
         known = log.last_index + 1 - entries[0].index
         if known < 0:
@@ -170,7 +175,8 @@ class ExternalLogCore(RaftCore):
             self._become_follower(entries[-1].term, "", "higher-term")
             self._reset_election_timer()
         elif self.holder is not None and self.holder.uncommitted[: len(entries)] != entries:
-            self.resign("foreign-entries")  # only a restored engine repeats an epoch
+            # Another leader wrote in our term, which only happens after the engine was restored.
+            self.resign("foreign-entries")
         replica.append(entries)
         log.commit_to(log.last_index)
         if self.holder is not None:
@@ -178,11 +184,14 @@ class ExternalLogCore(RaftCore):
         self._note_contact()
 
     def fell_behind(self, last_index: int) -> None:
-        """Record that the engine cannot continue a log that ends here."""
+        """Record that the engine has already trimmed the entries that follow `last_index`."""
         self._trimmed_at = last_index
 
     def lead(self, epoch: int) -> None:
-        """Lead if still possible. With the lease, the caller has read the log to its end."""
+        """Become leader if still possible.
+
+        The caller holds the lease and has read the whole log.
+        """
         term = self.config.segment.first_term + epoch
         if term > self.term and self._may_campaign() and not self.is_sealed:
             self._replica.set_hard_state(term, self.id)
@@ -192,7 +201,7 @@ class ExternalLogCore(RaftCore):
             self._become_follower(self.term, "", "lease-unused")
 
     def matches_engine(self) -> None:
-        """The engine has the local log. That outweighs a leader that has stopped since."""
+        """Record that our log matches the engine's, which overrules a silent leader's objection."""
         at = self._contradicted_at
         if at is not None and self._replica.now - at > self.patience_ticks:
             self._contradicted_at = None
@@ -252,13 +261,14 @@ class ExternalLogCore(RaftCore):
 
     def persisted(self, token: int) -> None:
         super().persisted(token)
-        step = 1 if self.wants_relay else _REPORT_ENTRIES  # a report asks for the next batch
+        # While entries come from the leader, each report also requests the next batch.
+        step = 1 if self.wants_relay else _REPORT_ENTRIES
         is_due = self._log.durable_index >= self._reported_index + step
         if is_due and self._leader_id and self.holder is None:
             self._report()
 
     def gone(self, peer: str) -> None:
-        """Ask for the lease at once. The engine grants it when the old one has expired."""
+        """Record that `peer` has ended. If it was the leader, ask for the lease at once."""
         self._gone_at = {each: at for each, at in self._gone_at.items() if self.is_gone(each)}
         self._gone_at[peer] = self._replica.now
         if peer == self._leader_id:
@@ -271,7 +281,7 @@ class ExternalLogCore(RaftCore):
     # -- the rules that differ from Raft -----------------------------------------------------
 
     def _apply_limit(self) -> int:
-        """The engine has made the entries durable, so they need not wait for the local sync."""
+        """Apply up to the commit index without a local sync: the engine has made it durable."""
         is_full = len(self._apply_batches) >= self.config.max_apply_batches
         return self._log.handed_out if is_full else self._log.commit_index
 
@@ -292,7 +302,7 @@ class ExternalLogCore(RaftCore):
         super()._become_follower(term, leader_id, reason)
 
     def _reset_election_timer(self) -> None:
-        """No randomness is needed: the engine decides between candidates, and protects a leader."""
+        """Use a fixed timeout. The engine picks among candidates, so there are no split votes."""
         self._election_at = self._replica.now + self.config.stickiness_ticks
 
     def _campaign(self, reason: str, *, transfer: bool = False) -> None:
@@ -304,13 +314,13 @@ class ExternalLogCore(RaftCore):
         return not self.is_diverged and super()._may_campaign()
 
     def _is_eligible(self) -> bool:
-        """A learner may lead once all voters are dead, because no leader would ever promote it."""
+        """Also allow a learner to lead once all voters are dead, since none could promote it."""
         replica = self._replica
         is_listed = find_server(replica.configuration, self.id) is not None
         return super()._is_eligible() or (is_listed and self.dead_voters.issuperset(replica.voters))
 
     def _compare_with_leader(self, heartbeat: HeartbeatRequest) -> None:
-        """A leader has all entries of earlier terms, so this needs no engine."""
+        """Check a heartbeat against our log, and stop participating if they contradict."""
         if heartbeat.term < self.term:
             return
         log, term = self._log, self._log.term(heartbeat.commit_index)
@@ -322,7 +332,7 @@ class ExternalLogCore(RaftCore):
             self.resign("repeated-epoch")
 
     def _count_own_vote(self) -> None:
-        """There are no votes."""
+        """Do nothing: the engine's lease replaces votes."""
 
     def _on_heartbeat_request(self, request: HeartbeatRequest) -> None:
         if not self._accept_leader(request):

@@ -33,15 +33,16 @@ from registry.raft.ready import ReadState
 from registry.raft.replica import Replica
 from registry.raft.transfer import TransferInProgress, choose_target
 
-#: The engine's lease (2 s) and the read lease (1.7 s) are this many times as long as under Raft.
+#: The engine's lease (2 s) is this multiple of Raft's leader stickiness, and the read lease (1.7 s)
+#: is this multiple of Raft's read lease.
 LEASE_FACTOR = 2
 
-#: Entries of one append. A server stores that many in about a millisecond.
+#: The most entries in one append. A server stores that many in about a millisecond.
 BATCH_ENTRIES = 256
 
 
 def _first_entry(replica: Replica) -> Entry:
-    """The no-op of a new leader. A learner promotes itself in its place."""
+    """A new leader's first entry: a no-op, or for a learner its own promotion to voter."""
     index, configuration = replica.log.last_index + 1, replica.configuration
     if replica.is_voter:
         return Entry(index, replica.term, EntryKind.NOOP)
@@ -51,21 +52,23 @@ def _first_entry(replica: Replica) -> Entry:
 
 
 class LeaseHolder:
-    """The server that holds the lease. Its entries enter the local log only after their commit."""
+    """The state of a leader on a log engine. Entries reach its local log only once committed."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.noop_index = replica.log.last_index + 1
         self.uncommitted = [_first_entry(replica)]
-        self.reads: list[int] = []  # contexts that wait for a look at the end of the log
-        self.stored_index = 0  # of the snapshot in the engine
+        self.reads: list[int] = []  # reads that wait for the engine to confirm where the log ends
+        self.stored_index = 0  # index of the snapshot in the engine
         self.peers: dict[str, Progress] = {}
         self.renewed_at = replica.now  # start of the last renewal that succeeded
         self._renewal_began_at: int | None = None
         self._lease_until = 0
-        self._progress_at = replica.now  # the last tick without entries or reads that wait
+        # When the engine last made progress, or nothing was waiting for it.
+        self._progress_at = replica.now
         self._heartbeat_at = replica.now
-        self._change_index = 0 if replica.is_voter else self.noop_index  # of our latest change
+        # The index of our latest membership change.
+        self._change_index = 0 if replica.is_voter else self.noop_index
         self._is_sealing = False
         self._successor = ""
         self._configure()
@@ -79,7 +82,7 @@ class LeaseHolder:
     def propose(self, data: Sequence[bytes], kind: EntryKind) -> list[tuple[int, int]]:
         """Like `Leader.propose`. The driver limits how many proposals wait."""
         self._validate_accepting()
-        # The driver may have taken a proposal for Raft just before the move to this log.
+        # Check again: the driver may have checked against Raft's limit just before a migration.
         if max(map(len, data), default=0) > (limit := self._replica.config.max_entry_bytes):
             raise TooLarge(f"an entry is over the limit of {limit} bytes of a log engine")
         term, first = self._replica.term, self._next_index
@@ -110,7 +113,7 @@ class LeaseHolder:
         return term, self._change_index
 
     def _validate_change(self, change: ConfigChange | Seal, following: Configuration) -> None:
-        """Raise `ChangeRejected` if no server might be able to lead after the change."""
+        """Raise `ChangeRejected` if the change could leave the cluster without a leader."""
         replica, voters = self._replica, voter_ids(following)
         if (
             isinstance(change, Promote)
@@ -155,14 +158,15 @@ class LeaseHolder:
             self._replica.reads.append(ReadState(context, index))
 
     def confirm_reads(self, count: int) -> None:
-        """Confirm the oldest reads: after they arrived, the engine's log ended where ours does."""
+        """Confirm the oldest `count` reads: the engine has shown that we have the whole log."""
         replica = self._replica
         replica.reads += [ReadState(each, replica.log.commit_index) for each in self.reads[:count]]
         del self.reads[:count]
         self._progress_at = replica.now
 
     def lease_index(self) -> int | None:
-        # Other servers may read the seal, and write elsewhere, before the engine has answered us.
+        # No lease once a migration is proposed: other servers may see it committed before we do,
+        # and write to the new log.
         if self._is_sealing or self._replica.now >= self._lease_until:
             return None
         return self._replica.log.commit_index
@@ -171,7 +175,7 @@ class LeaseHolder:
         self._renewal_began_at = self._replica.now
 
     def renewed(self) -> None:
-        """The read lease counts from before the call, because the answer may have been delayed."""
+        """Extend the read lease, counting from when the renewal was sent, not answered."""
         if self._renewal_began_at is not None:
             self.renewed_at = self._renewal_began_at
             self._lease_until = self.renewed_at + LEASE_FACTOR * self._replica.config.lease_ticks
@@ -197,7 +201,7 @@ class LeaseHolder:
             return "engine-unavailable"
         if replica.disk_is_stuck:
             return "stuck-disk"
-        # Clients get their results first: the end of a leadership makes them unknown.
+        # Finish pending writes first. Resigning earlier would give their clients "outcome unknown".
         is_done = not self.uncommitted and replica.log.applied_index == replica.log.last_index
         return "transfer" if self._successor and is_done else ""
 
@@ -222,7 +226,7 @@ class LeaseHolder:
             replica.send(HeartbeatRequest(**envelope, commit_index=index, commit_term=term))
 
     def handle_report(self, reply: HeartbeatReply) -> None:
-        """Note a peer's durable index. With 0, the peer asks for a snapshot."""
+        """Record a follower's progress, and send it the entries or snapshot that it needs."""
         log = self._replica.log
         if (progress := self.peers.get(reply.sender)) is not None:
             progress.heard_at = self._replica.now
@@ -240,7 +244,7 @@ class LeaseHolder:
         return {peer: each for peer, each in self.peers.items() if peer in self._replica.voters}
 
     def slowest_index(self) -> int:
-        """The lowest index that a responding peer has reported, or else our last one."""
+        """The lowest last index among this server and the peers that still respond."""
         replica = self._replica
         since = replica.now - replica.config.election_ticks
         matches = [each.match for each in self.peers.values() if each.heard_at > since]

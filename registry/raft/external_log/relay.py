@@ -1,4 +1,6 @@
-"""Keeps a follower current while it cannot use the engine, or tells it that it is left behind.
+"""Lets a follower that cannot reach the engine get its entries from the leader instead.
+
+A follower that has no leader either asks the other servers whether it is behind.
 
     follower                                            leader
     HeartbeatReply(wanted_index) ─────────────────────>
@@ -21,9 +23,10 @@ from registry.raft.replica import Replica
 
 
 def relayed_entries(replica: Replica, peer: str, index: int, count: int) -> AppendRequest:
-    """Up to `count` entries of the local log from `index` on, which it must have.
+    """Build a request with up to `count` entries from `index`, which the log must have.
 
-    The entry before them comes too if possible: an engine that lost entries may repeat a term.
+    It repeats the previous entry for comparison. Comparing terms is not enough, because an engine
+    that lost entries may reuse a term.
     """
     log = replica.log
     high = min(log.last_index + 1, index + count)
@@ -40,7 +43,7 @@ def relayed_entries(replica: Replica, peer: str, index: int, count: int) -> Appe
 
 
 def contradicts(log: RaftLog, entries: Sequence[Entry]) -> bool:
-    """Whether the last of these entries that the log has too is another one there."""
+    """Whether `entries` and the log differ at the last index that both have."""
     index = min(log.last_index, entries[-1].index)
     if index < max(entries[0].index, log.first_index - 1):
         return False
@@ -59,7 +62,7 @@ def continues(log: RaftLog, request: AppendRequest) -> bool:
 
 
 def ask_whether_behind(replica: Replica) -> None:
-    """Send a pre-vote to all servers. None grants it, because the engine chooses the leader."""
+    """Send a pre-vote to all servers, only to learn whether they have newer entries."""
     position = replica.log.position
     for server in replica.configuration.servers:
         if server.id != replica.id:
@@ -72,14 +75,14 @@ def ask_whether_behind(replica: Replica) -> None:
 
 
 class Lag:
-    """Whether other servers keep showing newer entries while the local log stands still.
+    """Measures how long other servers have shown newer entries while our log has not grown.
 
-    One sign is not enough: in an outage of all servers, some lack the last entries.
+    One such sign proves nothing: when all servers lose the engine, some lack the last entries.
     """
 
     def __init__(self) -> None:
-        self._index = 0  # the end of the local log at the signs
-        self._first_at = self._last_at = 0  # ticks
+        self._index = 0  # our last index when the signs were seen
+        self._first_at = self._last_at = 0  # ticks of the first and the latest sign
 
     def note_sign(self, last_index: int, now: int) -> None:
         if last_index != self._index:
@@ -87,5 +90,5 @@ class Lag:
         self._last_at = now
 
     def ticks(self, last_index: int) -> int:
-        """The time between the first and the last sign since the log has this end."""
+        """Ticks from the first to the latest sign of lag; 0 if our log has grown since."""
         return self._last_at - self._first_at if last_index == self._index else 0

@@ -1,4 +1,4 @@
-"""What runs the consensus core: the disk, the sockets and the tasks.
+"""Runs the consensus core: connects it to the clock, the disk, the network and the state.
 
 `driver` is the interface that the server uses. `loop` executes each `Ready` of the core in the
 order that `registry.raft.ready` documents.

@@ -78,7 +78,8 @@ class Compaction:
     """One server's log compaction and snapshot transfers. Runs on the event loop."""
 
     def __init__(self, parts: ShellParts, state: ShellState, inbox: Inbox) -> None:
-        #: Published within a step of the loop. The subscriber passes the snapshot to the core.
+        #: Publishes each complete snapshot during a loop step, so that it can be passed to the
+        #: core.
         self.received = Publisher[ReceivedSnapshot]()
         self._parts = parts
         self._state = state
@@ -96,7 +97,7 @@ class Compaction:
         )
         #: The snapshot that the core may install next, with its staged data.
         self._prepared: tuple[SnapshotMeta, Staged] | None = None
-        self._installed: SnapshotMeta | None = None  # the latest
+        self._installed: SnapshotMeta | None = None  # the last snapshot that was installed
         self._offering = asyncio.Lock()
 
     def begin(self, tasks: asyncio.TaskGroup) -> None:
@@ -163,7 +164,8 @@ class Compaction:
         too_many = applied - base - kept >= settings.compaction_threshold_entries
         kept_bytes = settings.trailing_bytes if base else 0
         too_big = parts.log.bytes_held - kept_bytes >= settings.compaction_threshold_bytes
-        if not (too_many or too_big) or self._state.core.is_sealed:  # a seal has its own cut
+        # A migration is about to cut a sealed log anyway.
+        if not (too_many or too_big) or self._state.core.is_sealed:
             return
         pins = self._sent.pins.values() if self._sent is not None else ()
         tail = parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
@@ -178,7 +180,11 @@ class Compaction:
     # -- receiving ---------------------------------------------------------------------------
 
     def is_needed(self, meta: SnapshotMeta) -> bool:
-        """The indexes of a cluster that waits for its engine say nothing about an existing log."""
+        """Whether the snapshot is ahead of us.
+
+        A new cluster that takes over an engine's log always needs it, because its own indexes
+        belong to another log.
+        """
         is_first = self._parts.log.is_founding and meta.configuration.segment.number > 0
         return is_first or meta.index > self._state.core.commit_index
 
@@ -199,7 +205,7 @@ class Compaction:
     async def offer(self, meta: SnapshotMeta, sender: str = "") -> None:
         """Offer a complete and durable snapshot to the core, which installs it if needed.
 
-        One from a log engine has no `sender`. Raises `StorageError`.
+        A snapshot from a log engine has no `sender`. Raises `StorageError`.
         """
         async with self._offering:
             await self._offer(meta, sender)
@@ -222,7 +228,7 @@ class Compaction:
                 offered.set_result(None)
 
         self._inbox.submit(offer)
-        await offered  # the step is over
+        await offered  # resumes after the loop step that ran `offer`
         if prepared is not None and self._installed == meta:
             recorder, took_ms = self._parts.recorder, elapsed_ms(began_s)
             recorder.gauge("raft.fsm.lastRestoreDuration", took_ms)

@@ -32,11 +32,11 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.parts import ShellParts
 
-#: Enough for an election and the first appends. A lost message only costs time.
+#: The most messages kept for the next segment: enough for an election and the first appends.
 _BUFFERED_MAX = 16
 
-#: Election timeouts without a chunk before the next candidate is asked for a snapshot. Two
-#: transfers at a time would discard each other's chunks.
+#: How many election timeouts without a chunk pass before we ask another candidate for a snapshot.
+#: Two transfers at a time would discard each other's chunks.
 _CANDIDATE_TIMEOUTS = 4
 
 
@@ -49,7 +49,7 @@ class CrossSegmentMessages:
         self._parts, self._compaction, self._clock = parts, compaction, clock
         self._early: deque[AnyMessage] = deque(maxlen=_BUFFERED_MAX)
         self._asks_from_s = 0.0
-        self._transfer_at_s = -math.inf  # of the last chunk, or the last request to a candidate
+        self._transfer_at_s = -math.inf  # when we last got a chunk, or asked a candidate for one
 
     def handle(self, message: AnyMessage, core: RaftCore) -> None:
         if not core.accepts(message):
@@ -57,7 +57,8 @@ class CrossSegmentMessages:
         if message.term < core.config.segment.first_term:
             self._compaction.observe(message)
             self.announce(core, message.sender)
-            # After a manual recovery there is no seal, and each survivor keeps its own data.
+            # A `VoteReply` in term 0 asks for a snapshot. Send none after a manual recovery (no
+            # seal), where each surviving server keeps its own data.
             if (
                 isinstance(message, VoteReply)
                 and not message.term
@@ -96,17 +97,20 @@ class CrossSegmentMessages:
                 self._ask_candidate(message.sender, core)
 
     def _ask_candidate(self, peer: str, core: RaftCore) -> None:
-        """Ask for a snapshot, by a refusal in term 0: there may be no leader without our vote."""
+        """Ask a candidate of a later segment for a snapshot, with a `VoteReply` in term 0.
+
+        We cannot wait for a leader to send one, because the election may need our vote.
+        """
         pause_s = _CANDIDATE_TIMEOUTS * self._parts.settings.election_timeout_ms / 1000
         if self._clock() >= self._transfer_at_s + pause_s:
             self._transfer_at_s = self._clock()
             self._parts.transport.send([VoteReply(**_envelope(core, peer, 0), granted=False)])
 
     def _answer_as_blank(self, message: AnyMessage, envelope: Envelope) -> None:
-        """The leader's log begins at its seal, so it sends a snapshot to a server without entries.
+        """Answer a leader of a later segment as if our log were empty, to get a snapshot.
 
-        The answer may count for a lease: this server has not voted in the leader's segment, and its
-        next core waits like a restarted one (R-37).
+        The leader may safely count this answer for its lease: we have not voted in its segment, and
+        our next core waits before it votes, as after a restart (R-37).
         """
         send = self._parts.transport.send
         if isinstance(message, HeartbeatRequest):

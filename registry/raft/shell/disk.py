@@ -76,7 +76,7 @@ class ServerIdentity(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
-    """The directory's birth time at the last trusted start, and a bound for forgotten votes.
+    """Recorded at startup, so that a later start can tell whether the directory is a copy.
 
     `born_at` is the birth time (see `registry.storage.birth`), 0 if unknown. This server votes only
     for candidates whose log reaches `vote_floor` (`RaftCore.resume`).
@@ -87,7 +87,7 @@ class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LeftLog(msgspec.Struct, frozen=True):
-    """A log in an engine that a manual recovery has left, and this server's last index in it."""
+    """An engine's log that a manual recovery left behind, and this server's last index in it."""
 
     segment: Segment
     cluster_id: str
@@ -95,7 +95,7 @@ class LeftLog(msgspec.Struct, frozen=True):
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """A takeover of a log in an engine. The log has the last one as an item, in JSON."""
+    """Records that a cluster took over an engine's log. The engine stores the latest as JSON."""
 
     cluster_id: str
     term: int  # all later leaders have higher terms
@@ -110,15 +110,16 @@ class EngineNotes(msgspec.Struct, frozen=True):
 
     log_name: str = ""
     highest_generation: int = 0
-    matched_generation: int = 0  # the last one that had all entries of this server
+    matched_generation: int = 0  # the last generation of the engine that had all our entries
     is_diverged: bool = False
     was_bound: bool = False  # whether this directory, or its original, has ever used the log
-    left_log: LeftLog | None = None  # under Raft, until that log is marked as abandoned
+    # Set after a manual recovery, until the old log is marked as abandoned.
+    left_log: LeftLog | None = None
     owner: Owner | None = None  # the last takeover that this server has seen
-    is_replaced: bool = False  # whether that has cost this server its place
+    is_replaced: bool = False  # whether that takeover has replaced this server
 
 
-#: The id of the base that a manual recovery writes.
+#: The snapshot id that marks a log which starts at a manual recovery.
 RECOVERED = "recovered"
 
 _EMPTY_BASE = SnapshotMeta(id="", index=0, term=0, configuration=Configuration())
@@ -150,7 +151,7 @@ class DiskLog:
         self._terms = array("Q")
         self._sizes = array("I")
         self._bytes = 0
-        #: The size of all entries that this object has held. It never falls.
+        #: The total size of all entries loaded or appended since the start. It never falls.
         self.bytes_written = 0
         self._configurations: list[Configuration] = []  # the configurations in the log, ascending
         self._window: list[Entry] = []
@@ -223,18 +224,18 @@ class DiskLog:
 
     @property
     def segment(self) -> Segment:
-        """The segment of all entries here: the log is cut at each seal."""
+        """The segment that the stored entries belong to. Each migration cuts the log."""
         return self._base.configuration.segment
 
     @property
     def engine_notes(self) -> EngineNotes:
-        """The notes on the log of the present segment."""
+        """What this server has recorded about the engine's log of the current segment."""
         name = self.segment.name
         return self._engine_notes if self._engine_notes.log_name == name else EngineNotes(name)
 
     @property
     def is_founding(self) -> bool:
-        """Whether this is a new cluster that has not reached the engine of its first entry yet."""
+        """Whether this is a new cluster that is to use a log engine, but has no log there yet."""
         return not self.segment.number and bool(self.configuration_at(1).segment.engine)
 
     def configuration_at(self, index: int) -> Configuration:
@@ -258,9 +259,10 @@ class DiskLog:
         return sum(self._sizes[max(0, index - self._base.index) :])
 
     def index_keeping(self, entries: int, size_bytes: int) -> int:
-        """The highest index that can be dropped while the newest `entries` entries remain, or fewer
-        if those exceed `size_bytes`. Walks from the end, which is fine because compaction is
-        rare."""
+        """The index up to which the log can be cut, keeping the newest `entries` entries.
+
+        Fewer are kept if they exceed `size_bytes`.
+        """
         kept_bytes, kept = 0, 0
         for size in reversed(self._sizes):
             kept_bytes += size
@@ -350,8 +352,8 @@ class DiskLog:
             batch.put(_HARD_STATE, _frame(hard_state))
         if entries:
             self._validate_appendable(entries)
-            # One by one: conflicts are short, and an engine may slow down reads for each range
-            # deletion that it has not merged yet.
+            # Delete conflicting entries one by one. They are few, and range deletions slow down the
+            # store's reads.
             for index in range(entries[0].index, self.last_index() + 1):
                 batch.delete(_key(index))
             batch.operations += map(_put_entry, entries)

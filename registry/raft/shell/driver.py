@@ -1,4 +1,4 @@
-"""The interface of one server's consensus: its requests, and its state.
+"""`RaftDriver`, through which the rest of the server proposes commands and sees Raft's state.
 
 The constructor assembles the parts of the shell. A request waits in one of them until `loop` takes
 its next step.
@@ -152,18 +152,19 @@ class RaftDriver:
             metrics=metrics,
             followers=self.followers,
         )
-        #: Each change of role or leader, before any waiting request learns of it.
+        #: Publishes each change of role or leader, before any waiting request learns of it.
         self.role_changes = transitions.role_changes
-        #: The configuration at the start, and each new one.
+        #: Publishes the list of servers at the start, and after each change.
         self.configurations = transitions.configurations
-        #: The cause when consensus has failed. The process must end then: `run` raises the same
-        #: error, but a hanging disk can delay that.
+        #: Publishes the error that stops consensus; the process must then end. `run` raises the
+        #: same error, but a hanging disk can delay that.
         self.failures = transitions.failures
         self.engine_health = segments.health
-        #: By engine, why the last `has_cluster_in` has failed.
+        #: Engine name -> why the last `has_cluster_in` for it failed.
         self.search_failures: dict[str, str] = {}
-        #: Set unless this server may be cut off from the others, or has been so lately. Only then
-        #: may a leader take silence for failure. Always set under Raft, where it has a majority.
+        #: Set while a leader may conclude that a silent agent has failed. On a log engine it is
+        #: cleared while this server may be cut off itself, and shortly after. Always set under
+        #: Raft.
         self.may_judge = parts.may_judge
 
     async def run(self) -> None:
@@ -180,8 +181,10 @@ class RaftDriver:
         self._segments.reopen()
 
     async def prepare_seal(self, engine: str) -> Seal:
-        """Create a log in this engine ("": Raft), and return the change that moves the cluster
-        there, for `change_configuration`. Raises `EngineUnavailable`."""
+        """Create a new log in `engine` ("": Raft), or raise `EngineUnavailable`.
+
+        Pass the result to `change_configuration` to migrate the cluster there.
+        """
         return await self._segments.prepare_seal(self._state.core, engine)
 
     async def validate_seal(self, seal: Seal) -> None:
@@ -194,7 +197,7 @@ class RaftDriver:
 
     @property
     def outage(self) -> str:
-        """Why the log engine keeps this server from writing, for any client; "" if it does not."""
+        """Why the log engine blocks writes, in words that any client may see; "" if it works."""
         return self._segments.outage
 
     @property
@@ -228,7 +231,7 @@ class RaftDriver:
         return self._proposals.add(data, kind)
 
     def validate_size(self, size: int) -> None:
-        """Raise `TooLarge` if this server proposes no command of this size (R-69)."""
+        """Raise `TooLarge` if a command of this size exceeds the limit for an entry (R-69)."""
         config = self._state.core.config
         if size > (limit := config.max_entry_bytes):
             engine = config.segment.engine
@@ -291,7 +294,7 @@ class RaftDriver:
             await self._replace_core(lambda: self._startup.adopt(cluster_id))
 
     async def resume(self, term: int, position: LogPosition) -> None:
-        """End the quarantine of a server with data; see `RaftCore.resume`."""
+        """End the quarantine of a server that started from a copy; see `RaftCore.resume`."""
 
         def begin(future: asyncio.Future[Any]) -> None:
             self._startup.trust_copy(position)
@@ -301,7 +304,7 @@ class RaftDriver:
         await self._request(begin)
 
     async def has_cluster_in(self, engine: str) -> bool:
-        """Whether a cluster with this name keeps its log there. Raises `EngineUnavailable`."""
+        """Whether `engine` has a log under our cluster's name. Raises `EngineUnavailable`."""
         try:
             found = await has_cluster(self._parts, engine)
         except EngineUnavailable as error:
@@ -320,7 +323,8 @@ class RaftDriver:
             raise Rejected("this server's cluster has a leader")
         await self._segments.take_over(self._state.core, force=force)
         if self.is_quarantined:
-            await self.resume(self.term, LogPosition())  # an engine counts no votes
+            # Forgotten votes do not matter on an engine.
+            await self.resume(self.term, LogPosition())
 
     async def _replace_core(self, new_core: Callable[[], RaftCore]) -> None:
         """Replace the core of a blank server with `new_core()`, which may change the stored state.
@@ -336,7 +340,8 @@ class RaftDriver:
 
     def campaign(self) -> None:
         """Start an election now instead of at the timeout, unless a leader is known."""
-        state = self._state  # its own `leader_id` hides the leader of a cluster without a log
+        # Ask the core: `state.leader_id` is empty while a new cluster waits for its engine.
+        state = self._state
         self._inbox.submit(lambda: None if state.core.leader_id else state.core.campaign())
 
     async def transfer(self, target: str | None = None) -> None:
@@ -385,7 +390,7 @@ class RaftDriver:
 
     @contextmanager
     def _naming(self, server_id: str | None) -> Iterator[None]:
-        """Name the server in a rejection that starts with its id. The core knows only ids."""
+        """Replace the server's id by its name in a `ChangeRejected` from the block."""
         try:
             yield
         except ChangeRejected as error:
@@ -486,7 +491,7 @@ class RaftDriver:
         return NEVER_MS if self.engine_health.refusal else self._freshness.last_contact_ms()
 
     def set_gauges(self) -> None:
-        """Bring the recorder's gauges up to date. An idle server takes no step that could."""
+        """Update the Raft gauges now, since an idle loop does not update them."""
         self._metrics.set_gauges()
 
     def statistics(self) -> dict[str, str]:

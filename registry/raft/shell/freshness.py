@@ -11,7 +11,7 @@ from registry.raft.shell.state import ShellState
 
 
 class Freshness:
-    """Each read asks one of these two questions, so the answers are cached as points in time.
+    """Answers `has_lease` and `last_contact_ms`, with a cache because every read asks.
 
     Code that changes the core must call `invalidate`. `wake` schedules the loop's next step.
     """
@@ -41,7 +41,7 @@ class Freshness:
         index = core.lease_read_index()
         if index is None or index > core.applied_index:
             return False
-        self._has_lease_until_s = self._ticks.next_at_s  # only a tick or a step can end it
+        self._has_lease_until_s = self._ticks.next_at_s  # valid until the next tick or loop step
         return True
 
     def last_contact_ms(self) -> int:

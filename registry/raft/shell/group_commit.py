@@ -5,8 +5,9 @@ meanwhile, so a thousand concurrent proposals share one sync, and a single propo
 only (R-11). A message that promises something (`Ready.after`) leaves only after the sync that makes
 the promise durable (consensus.md, section 3).
 
-**The state** becomes durable with the next sync of the log. If none follows, it gets its own. No
-promise depends on that, but a server that restarts without a leader answers from this state.
+**The applied state** becomes durable with the next sync of the log, or with its own sync if none
+follows. Safety does not need that, but a server that restarts without a leader then has fresher
+data for stale reads.
 
 **Failure.** A failed sync or write is final: the process must stop, and trust only the data that it
 reads back after a restart (R-8).
@@ -31,7 +32,7 @@ from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import wait_despite_cancellation
 
-#: How long applied entries wait for a sync of the log, before they get their own.
+#: How long the applied state waits for a sync of the log, before it gets its own sync.
 STATE_SYNC_S = 0.5
 
 
@@ -75,7 +76,7 @@ class GroupCommit:
         self._compaction = compaction
         self._wake = wake
         self._unsynced: deque[Ready] = deque()  # in token order
-        self._installed: list[SnapshotMeta] = []  # without a `Ready`, and not durable yet
+        self._installed: list[SnapshotMeta] = []  # installed outside a `Ready`, and not durable yet
         self._syncing = False
         self._thread: SyncThread | None = None
         self._synced: int | None = None
@@ -104,7 +105,7 @@ class GroupCommit:
             await wait_despite_cancellation(ended)
 
     def write(self, ready: Ready, core: RaftCore) -> None:
-        """Write `ready` without waiting for a sync. Its promises are sent once it is durable."""
+        """Write `ready` without syncing. Its votes and acks are sent once it is durable."""
         if must_sync(ready):
             if ready.snapshot is not None:
                 self._compaction.install(ready.snapshot)
@@ -113,7 +114,7 @@ class GroupCommit:
             self._unsynced.append(ready)
             self._start_sync()
         elif self._unsynced:
-            self._unsynced.append(ready)  # its promises may depend on the running sync
+            self._unsynced.append(ready)  # its votes and acks may depend on the running sync
         else:
             self._complete(ready, core)
 
@@ -165,7 +166,7 @@ class GroupCommit:
             self._thread.submit(partial(self._sync, token))
 
     def _sync(self, token: int) -> None:
-        """Runs in the thread. After a failure `_syncing` stays set, as a sync is never retried."""
+        """Sync the store, in the thread. A failed sync is never retried: `_syncing` stays set."""
         error: BaseException | None = None
         try:
             self._parts.store.sync()
@@ -182,12 +183,12 @@ class GroupCommit:
         self._wake()
 
     def _complete(self, ready: Ready, core: RaftCore) -> None:
-        """Report `ready` as durable to the core, and send its promises."""
+        """Report `ready` as durable to the core, and send its votes and acknowledgements."""
         core.persisted(ready.token)
         if ready.snapshot is not None:
             self._compaction.drop_snapshot(ready.snapshot)
         if ready.after:
-            # A later write may have overwritten the entries that a promise is about. That requires
-            # a new term, so promises of older terms are dropped.
+            # Drop votes and acks of older terms: a newer leader may have overwritten the entries
+            # that they vouch for.
             term = core.term
             self._parts.transport.send([message for message in ready.after if message.term >= term])

@@ -28,11 +28,11 @@ from registry.raft.shell.settings import RaftSettings
 
 logger = logging.getLogger("registry.raft")
 
-#: Shorter pauses are normal and logged as DEBUG: with the short timeouts of `-dev` they already
-#: count as clock jumps.
+#: Clock jumps shorter than this are logged only as DEBUG. With the short timeouts of `-dev`, even
+#: normal pauses count as jumps.
 _PAUSE_WARNING_MS = 200
 
-#: Pauses that `Ticks.time_of` remembers.
+#: How many pauses of the process `Ticks.time_of` remembers.
 _PAUSES_MAX = 64
 
 #: Timers of the event loop count whole milliseconds, and may fire that much too early.
@@ -124,9 +124,9 @@ class Inbox:
 
 
 class Ticks:
-    """Counts ticks of `settings.tick_ms`, and calls `wake` when one has work.
+    """Turns clock time into ticks for the core, and calls `wake` when a tick has work.
 
-    `clock` returns seconds. For a leader without peers the time stands still.
+    `clock` returns seconds. Ticking stops on a leader without peers, which has no timeouts.
     """
 
     def __init__(
@@ -136,15 +136,16 @@ class Ticks:
         self._wake = wake
         self._tick_s = settings.tick_ms / 1000
         self._late_ticks_max = max(1, settings.election_ticks // 2)
-        # After a longer sleep, a follower could not tell its own pause from a silent leader.
-        # Heartbeats come more often, so the timer of a follower with a leader never fires.
+        # Wake at least this often. After a longer sleep, a follower could not tell whether it was
+        # paused itself or the leader was silent.
         self._sleep_ticks_max = max(1, settings.election_ticks // 4)
-        #: The time of the next tick; infinite while the time stands still.
+        #: The time of the next tick; infinite while ticking is stopped.
         self.next_at_s = math.inf
         self._count = 0  # ticks passed to the core
-        self._wakes_at = 0  # the count for which the timer is set
+        self._wakes_at = 0  # the tick count at which the timer fires
         self._timer: asyncio.TimerHandle | None = None
-        self._pauses: deque[tuple[int, int]] = deque(maxlen=_PAUSES_MAX)  # count, ticks left out
+        # For each pause: the tick count at that time, and how many ticks were skipped.
+        self._pauses: deque[tuple[int, int]] = deque(maxlen=_PAUSES_MAX)
 
     def advance(self, core: RaftCore) -> bool:
         """Pass all due ticks to the core. Returns whether there were any."""
@@ -171,18 +172,19 @@ class Ticks:
         return True
 
     def start(self) -> None:
-        """Count from now on, if the time stands still."""
+        """Start ticking, if it was stopped."""
         if self.next_at_s == math.inf:
             self.next_at_s = self.clock() + self._tick_s
 
     def sleep(self, ticks: int | None) -> None:
-        """Set the timer to `ticks` after the last tick. None stops the timer and the time."""
+        """Set the timer to `ticks` after the last tick. None stops ticking."""
         if ticks is None:
             self.next_at_s = math.inf
             self._cancel_timer()
             return
         ticks = min(ticks, self._sleep_ticks_max)
-        # A busy leader changes between 1 and more with each write. It keeps the earlier timer.
+        # Keep a timer that fires on time or at the next tick. A busy leader would otherwise reset
+        # it for every write.
         if self._timer is not None and self._wakes_at - self._count in (1, ticks):
             return
         self._cancel_timer()

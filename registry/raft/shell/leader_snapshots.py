@@ -41,8 +41,8 @@ class Leadership:
     Work that a leader starts keeps its `Leadership` and stops once that is over. So it never acts
     in a later term, in which another server may lead.
 
-    A pre-candidate also sends snapshots, to voters that missed a seal. It uses the first term of
-    its segment, in which no server leads.
+    A pre-candidate also sends snapshots, to voters that missed a migration. It uses the first term
+    of its segment, in which no server leads.
     """
 
     __slots__ = ("_began_as", "_core", "term")
@@ -194,9 +194,8 @@ def throttled(chunks: Iterable[bytes], is_over: Callable[[], bool]) -> Iterator[
 
     Raises `StorageError` once `is_over()`.
 
-    Producing a chunk holds the interpreter lock, which the event loop needs after each of its own
-    waits. With the pauses the loop's delay grows half as much (99th percentile 5 ms instead of 9
-    while 300,000 keys were dumped on a busy machine), and the dump takes half as long again.
+    Producing a chunk holds the interpreter lock, which the event loop needs too. The pauses roughly
+    halve the loop's delay, and make the dump take 50 % longer.
     """
     began = time.thread_time()  # CPU time only: waiting for the disk counts as sleep
     for chunk in chunks:

@@ -42,15 +42,14 @@ from registry.raft.shell.state import ShellState
 from registry.raft.shell.transitions import Transitions
 from registry.runtime.tasks import task_group
 
-#: A step executes further `Ready`s only while it has written or applied fewer entries than this.
-#: That is one or two milliseconds of work. A request takes several iterations of the event loop,
-#: and each may have to wait for one such step.
+#: One step writes or applies about this many entries, which takes 1 to 2 ms. Steps must be short,
+#: because a request may wait for a step in each of its event loop iterations.
 _STEP_ENTRIES = 64
 
 
 @dataclass(eq=False, kw_only=True)
 class RaftLoop:
-    """Decides the order of all effects. It has no state of its own."""
+    """Feeds the core and executes its effects in the right order. It has no state of its own."""
 
     state: ShellState
     inbox: Inbox
@@ -98,11 +97,11 @@ class RaftLoop:
         self.transitions.publish_configuration_if_new()
         self.metrics.stepped(self.followers)
         self.ticks.sleep(self.state.core.ticks_to_work())
-        self.freshness.invalidate()  # a subscriber may have asked in the middle of the step
+        self.freshness.invalidate()  # a subscriber may have refilled the cache mid-step
 
     def _pass_input(self) -> None:
-        """Ticks come first, so that no contact looks more recent than it was."""
-        state = self.state  # a message or a request may replace its core
+        """Pass all input to the core. Ticks go first, so that messages get the right time."""
+        state = self.state  # do not cache `state.core`: a message or a request may replace it
         self.ticks.start()
         self.ticks.advance(state.core)
         self.commit.settle(state.core)  # sends the votes and acks that are durable now
@@ -115,8 +114,10 @@ class RaftLoop:
         self.reads.begin(state.core)
 
     def _execute_readies(self) -> None:
-        """A follower that catches up has thousands of entries to write and apply. It does so in
-        many steps, and handles messages in between."""
+        """Execute `Ready`s up to `_STEP_ENTRIES`, and leave the rest for the next step.
+
+        So a follower that is far behind still handles messages while it catches up.
+        """
         core, entries = self.state.core, 0
         while core.has_ready():
             if entries >= _STEP_ENTRIES:

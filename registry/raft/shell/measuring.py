@@ -1,4 +1,4 @@
-"""The metrics of one server's consensus, under the names that alerts for Consul use."""
+"""The metrics of Raft. They have Consul's names, so that existing alerts keep working."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _CANDIDATES = (RaftRole.PRE_CANDIDATE, RaftRole.CANDIDATE)
 
 
 def elapsed_ms(began_s: float) -> float:
-    """Return the time since a `time.perf_counter`."""
+    """Return the milliseconds since `began_s`, a value of `time.perf_counter`."""
     return (time.perf_counter() - began_s) * 1000
 
 
@@ -31,7 +31,7 @@ class EntryTimes:
 
     def __init__(self, started_s: float, first_index: Callable[[], int]) -> None:
         self._first_index = first_index
-        self._marks = deque([(0, started_s)])  # the entries from this index on, and their time
+        self._marks = deque([(0, started_s)])  # (first index, time) for each run of entries
 
     def written(self, index: int, now_s: float) -> None:
         while self._marks[-1][0] >= index and len(self._marks) > 1:
@@ -66,7 +66,7 @@ class RaftMetrics:
         recorder.gauge("raft.fsm.lastRestoreDuration", 0)
 
     def role_changed(self, role: RaftRole, reason: str) -> None:
-        """Count an election once, whether or not its pre-vote and its vote are both reported."""
+        """Count a change of role. A pre-vote and the vote after it count as one election."""
         before, self._role = self._role, role
         is_running = role in _CANDIDATES and before is not RaftRole.PRE_CANDIDATE
         if is_running or (role is RaftRole.LEADER and before is RaftRole.FOLLOWER):
@@ -92,7 +92,7 @@ class RaftMetrics:
         gauge("raft.commitNumLogs", self._last_batch if leads else math.nan)
 
     def stepped(self, followers: Callable[[], Mapping[str, FollowerView]]) -> None:
-        """Take the periodic samples if they are due. Heartbeats cause enough steps for that."""
+        """Take the periodic samples if they are due. Called after each step of the loop."""
         now_s = time.perf_counter()
         if now_s - self._sampled_at_s < SAMPLE_S:
             return

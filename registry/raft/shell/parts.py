@@ -1,4 +1,4 @@
-"""The parts that one server's shell works with, and the interfaces of those from higher layers."""
+"""The shell's dependencies, including the interfaces of the state machine and the transport."""
 
 from __future__ import annotations
 

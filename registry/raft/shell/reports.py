@@ -25,11 +25,11 @@ logger = logging.getLogger("registry.raft")
 #: Value of `last_contact_ms` if no leader was ever heard: longer than any `max_stale`.
 NEVER_MS = 1 << 53
 
-#: Different reasons that are logged during one outage of an engine.
+#: The most different reasons that are logged during one outage of an engine.
 _REASONS_MAX = 8
 
-#: After the end of an outage, its reasons are not logged again for this time. One kind of call may
-#: fail several times a second while another kind succeeds.
+#: After an outage ends, its reasons are not logged again for this long. Otherwise calls that
+#: alternately fail and succeed would flood the log.
 _QUIET_S = 10.0
 
 _LEFT_BEHIND = "left-behind"
@@ -42,8 +42,8 @@ _LEFT_BEHIND_REASON = (
 class FollowerView(msgspec.Struct, frozen=True):
     """The leader's view of a peer.
 
-    `silence_ms` is how long the peer's heartbeat reply is overdue: 0 while it replies to each one.
-    The time since its last reply would not do: it mostly reflects the heartbeat interval, T/10.
+    `silence_ms` is how long the peer's heartbeat reply is overdue, and 0 for a healthy peer. The
+    time since its last reply would mostly measure the heartbeat interval.
     """
 
     match: int  # highest index known to be durable there; 0 = unknown
@@ -58,12 +58,12 @@ class LogStatus(msgspec.Struct, frozen=True):
 
     engine: str = "raft"
     available: bool = True
-    name: str = ""  # of the log in the engine
-    epoch: int = 0  # of the latest lease that the server knows
+    name: str = ""  # the log's name in the engine
+    epoch: int = 0  # the epoch of the latest lease that the server knows
     problem: str = ""
     failures: int = 0  # failed calls since the server's start
     serving: bool = True  # False while the server does not answer from its state
-    host: str = ""  # that has last answered this server
+    host: str = ""  # the database host that last answered this server
     warnings: tuple[str, ...] = ()
     waiting: bool = False  # a new server waits to create the log, or to take it over
 
@@ -79,7 +79,7 @@ class LogStatus(msgspec.Struct, frozen=True):
         return {"log_engine": block} if self.is_on_engine else {}
 
     def public(self) -> LogStatus:
-        """The part that each client learns from errors. An error may name hosts and users."""
+        """A copy that any client may see, without the texts that may name hosts and users."""
         return LogStatus(self.engine, self.available, serving=self.serving, waiting=self.waiting)
 
 
@@ -90,13 +90,13 @@ class EngineHealth:
         self.error = ""  # why the last call failed; "" if it succeeded
         self.failures = 0
         self.refusal = ""  # why this server answers nothing; "" if it answers
-        #: Each new value of `refusal`.
+        #: Publishes each new value of `refusal`.
         self.refusals = Publisher[str]()
-        self._refusals: dict[str, str] = {}  # by cause
-        self.description = EngineDescription()  # the last one that the engine has given
+        self._refusals: dict[str, str] = {}  # cause -> reason
+        self.description = EngineDescription()  # the engine's latest description of itself
         self.snapshot_error = ""  # why this leader fails to store a snapshot or to trim the log
         self._logged: set[str] = set()
-        self._ended_at_s: float | None = None  # set if the last line said that the outage is over
+        self._ended_at_s: float | None = None  # when the end of the last outage was logged
 
     def failed(self, error: EngineUnavailable) -> None:
         self.error = error.reason
@@ -132,17 +132,18 @@ class EngineHealth:
         return EngineCondition(self.refusal or self.error, self.warnings)
 
     def exchange_with(self, core: ExternalLogCore) -> None:
-        """Tell the core what to report, and stop serving while it is left behind."""
+        """Pass our engine problems to the core, and stop serving while it lags the cluster."""
         if not core.is_left_behind:
             self.resume_serving(_LEFT_BEHIND)
         elif self.error:
             self.stop_serving(_LEFT_BEHIND, _LEFT_BEHIND_REASON.format(error=self.error))
         core.condition = self.condition
-        # A server that refuses for another cause may have another history, which it must keep.
+        # Fetch entries from the leader only if lag is our sole problem. A diverged or replaced
+        # server must keep its log unchanged.
         core.wants_relay = bool(self.error) and self._refusals.keys() <= {_LEFT_BEHIND}
 
     def segment_ended(self) -> None:
-        """Drop all findings: they concern a log that this server no longer follows."""
+        """Forget all errors and refusals after a migration: they concern the old log."""
         self.succeeded()
         for cause in list(self._refusals):
             self.resume_serving(cause)

@@ -20,7 +20,7 @@ from registry.raft.ready import RaftRole, Ready
 from registry.raft.shell.measuring import RaftMetrics
 from registry.raft.shell.settings import RaftSettings
 
-#: A group of this many proposals, or of this size, gains nothing by waiting for more.
+#: A group of proposals is appended at once when it reaches this count or this size.
 GROUP_ENTRIES = 64
 _GROUP_BYTES = 64 << 10
 
@@ -63,7 +63,7 @@ class _Proposal(msgspec.Struct):
     data: bytes
     kind: EntryKind
     future: asyncio.Future[Any]
-    term: int = 0  # of its entry, once it is appended
+    term: int = 0  # the term of its entry, once it is appended
     appended_s: float = 0.0
 
 
@@ -88,22 +88,24 @@ class Proposals:
         self._wake = wake
         self._metrics = metrics
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._group_ends: deque[int] = deque(maxlen=_GROUPS_IN_FLIGHT)  # their last indexes
+        # The last index of each recently appended group.
+        self._group_ends: deque[int] = deque(maxlen=_GROUPS_IN_FLIGHT)
         self._waiting_bytes = 0
         self._waiting: list[_Proposal] = []
         self._appended: dict[int, _Proposal] = {}  # by index
-        self._bytes = 0  # of the waiting and the appended proposals
+        self._bytes = 0  # total size of the waiting and the appended proposals
 
     def add(self, data: bytes, kind: EntryKind) -> asyncio.Future[Any]:
         """Queue a command; returns a future for its result. Raises `Overloaded`."""
         waiting, size = len(self._waiting), len(data)
         count = waiting + len(self._appended)
-        # The core has the same limits, but would refuse the whole group because of its last member.
+        # Check the limits here. The core has them too, but would refuse a whole group at once.
         too_many_bytes = self._bytes + size > self._settings.proposal_bytes_max
         if count >= self._settings.proposals_max or too_many_bytes:
             raise Overloaded(f"{count} commands are waiting to be committed; retry later")
         if self._loop is None:
-            self._loop = asyncio.get_running_loop()  # kept, because this makes a system call
+            # Cached, because the lookup makes a system call.
+            self._loop = asyncio.get_running_loop()
         future: asyncio.Future[Any] = self._loop.create_future()
         self._waiting.append(_Proposal(data, kind, future))
         self._bytes += size
@@ -113,7 +115,10 @@ class Proposals:
         return future
 
     def _keeps_gathering(self, core: RaftCore, is_syncing: bool) -> bool:
-        """Whether the proposals wait. Each event that ends the wait is the input of a step."""
+        """Whether to hold the proposals for a larger group.
+
+        This needs no timer: the end of a sync and a commit both wake the loop.
+        """
         is_full = len(self._waiting) >= GROUP_ENTRIES or self._waiting_bytes >= _GROUP_BYTES
         if is_full or not self._appended or core.role is not RaftRole.LEADER:
             return False

@@ -69,7 +69,7 @@ class SegmentSwitch:
             self._enter_segment()
 
     def _offer_snapshot(self, snapshot: ReceivedSnapshot) -> None:
-        """Pass a complete snapshot to the core. One of a later segment needs a new core first."""
+        """Pass a complete snapshot to the core, switching to its segment first if needed."""
         meta = snapshot.meta
         if meta.configuration.segment.number > self._log.segment.number:
             is_idle = self._applier.is_idle and self._commit.is_idle

@@ -1,4 +1,4 @@
-"""The work with log engines: starts and ends the calls that belong to each segment."""
+"""Starts and stops the task that talks to a log engine, as the log migrates between engines."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from registry.raft.shell.reports import EngineHealth
 
 
 class SegmentWork:
-    """Owns at most one task, which founds the cluster on an engine or follows one."""
+    """Owns the engine task, if any: it sets up a new cluster's log, or uses an existing log."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class SegmentWork:
     def enter(self, core: RaftCore) -> None:
         """End the calls of the segment before, and start those of this core's segment."""
         if self.calls is not None and self._task is not None:
-            # Its child tasks learn of the cancellation later, and may report once more.
+            # Clear the health again when the old task has ended: its children may report once more.
             self._task.add_done_callback(lambda _: self._forget_engine())
         self.calls = None
         self._forget_engine()
@@ -79,7 +79,7 @@ class SegmentWork:
             self._replace_task(abandon(self._parts, core, left) if left else None)
 
     def _forget_engine(self) -> None:
-        """Drop what the calls of an ended segment have reported, unless others have taken over."""
+        """Clear the old engine's errors, unless the log is now on another engine."""
         if self.calls is None:
             self.health.segment_ended()
             self._parts.may_judge.set()
@@ -102,7 +102,7 @@ class SegmentWork:
         self._replace_task(founding.run(self.health, self._append))
 
     async def _install_first(self, meta: SnapshotMeta) -> None:
-        self._task = None  # or `enter` would cancel this task before it has cleaned up
+        self._task = None  # otherwise `enter` would cancel this very task
         await self._install(meta)
 
     async def take_over(self, core: RaftCore, *, force: bool) -> None:

@@ -11,15 +11,14 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Timing and limits (consensus.md, section 17)."""
 
     election_timeout_ms: int = 5000
-    #: Leader stickiness equals the election timeout, but is never longer than this.
-    #: `raft_multiplier` makes the timeout longer so that a slow leader stays; after a leader's
-    #: process has ended there is nothing to wait for.
+    #: The cap on leader stickiness, which otherwise equals the election timeout. It keeps the
+    #: failover after a crash fast, even with a high `raft_multiplier`.
     stickiness_ms_max: int = 1000
-    #: The largest entry that this server proposes to Raft. It takes larger ones from a leader.
+    #: The largest entry that this server proposes. It accepts larger entries from a leader.
     entry_bytes_max: int = USUAL.entry_bytes
     proposals_max: int = 4096
     proposal_bytes_max: int = 32 << 20
-    #: Messages from peers in the queue. Further ones are dropped, and Raft sends them again.
+    #: The most queued messages from peers. More are dropped, and Raft sends them again.
     messages_max: int = 8192
     compaction_threshold_entries: int = 16_384
     compaction_threshold_bytes: int = 64 << 20
@@ -52,5 +51,5 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def heartbeat_ticks(self) -> int:
-        """T / 10, and short enough that a lease survives one lost heartbeat."""
+        """A tenth of the election timeout, or less so that a lease survives a lost heartbeat."""
         return max(1, min(self.election_ticks // 10, self.sticky_ticks // 4))

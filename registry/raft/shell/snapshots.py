@@ -87,7 +87,7 @@ class SnapshotStore(ABC):
             raise StorageError(f"snapshot {meta.id} was damaged on this server: check its disk")
 
     def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """`chunks` for a snapshot that an earlier run may have left. Raises `Corrupt`."""
+        """Like `chunks`, but verify a snapshot from an earlier run. Raises `Corrupt`."""
         return self.chunks(meta.id)
 
     def receive(self, meta: SnapshotMeta) -> IncomingSnapshot:
@@ -199,15 +199,18 @@ class FileSnapshots(SnapshotStore):
         return self.chunks(meta.id)
 
     def prune(self, keep: frozenset[str]) -> None:
-        """Also deletes the snapshots of earlier runs."""
+        """Delete old snapshots, including all that earlier runs have left."""
         while self._of_earlier_runs:
             if (path := self._of_earlier_runs.pop()).name not in self.metas:
                 remove_tree(path)
         super().prune(keep)
 
     def receive(self, meta: SnapshotMeta) -> IncomingSnapshot:
-        """Raises `DiskFull` if the disk has no room for the snapshot, and `RemoteProtocolError` if
-        its id, which names a directory, is invalid."""
+        """Start to receive a snapshot.
+
+        Raises `DiskFull` if it would not fit, and `RemoteProtocolError` if its id is not safe as a
+        directory name.
+        """
         if not _ID.fullmatch(meta.id):
             raise RemoteProtocolError(f"{meta.id!r} cannot be the id of a snapshot")
         with _translated("receive", meta.id):

@@ -27,7 +27,7 @@ from registry.values.value_room import USUAL
 
 logger = logging.getLogger("registry.raft")
 
-#: Size of the entries applied at a time, but at least one entry: a millisecond or two of work.
+#: How many bytes of entries are applied at a time (at least one entry): 1 to 2 ms of work.
 _APPLY_BYTES = 32 << 10
 
 
@@ -81,7 +81,7 @@ class CoreStartup:
         if self._log.is_empty:
             return self._reuses_id
         others = set(voter_ids(self._log.configuration)) - {self._parts.server_id}
-        # The only voter has made no promises to other servers.
+        # A sole voter needs no quarantine: no other server relies on its votes or acknowledgements.
         return bool(others) and self._log.origin.born_at not in (0, self._born_at)
 
     def trust_copy(self, vote_floor: LogPosition) -> None:
@@ -90,7 +90,8 @@ class CoreStartup:
 
     def bootstrap(self, configuration: Configuration) -> RaftCore:
         """Create the core of a server that starts a new cluster with `configuration`."""
-        # Never an adopted id: that cluster may still exist, and other founders may not have it.
+        # Always derive a new id. An id adopted earlier may belong to a cluster that still exists,
+        # and the other founding servers may not know it.
         self._cluster_id = new_cluster_id(configuration.servers, configuration.segment.engine)
         self._log.reidentify(ServerIdentity(self._parts.server_id, self._cluster_id))
         self._log.begin(configuration)
@@ -110,10 +111,10 @@ class CoreStartup:
         return core
 
     def join_survivor(self, message: AnyMessage, core: RaftCore) -> bool:
-        """After a manual recovery, move the log to the later segment of another survivor.
+        """After a manual recovery, adopt another server's higher segment number.
 
-        Otherwise the two could not vote for each other. Only a server without an entry since the
-        recovery moves, so only one segment can have a majority. Returns whether the log has moved.
+        Servers in different segments cannot vote for each other. Only a server with no entry since
+        the recovery moves, so only one segment can have a majority. Returns whether it moved.
         """
         base, number = self._log.snapshot_meta(), message.term // TERMS_PER_SEGMENT
         if base is None or base.id != RECOVERED or core.last_index != base.index:
@@ -126,7 +127,7 @@ class CoreStartup:
         return True
 
     def _raise_term(self) -> None:
-        """Give a server that has entered a segment a term of that segment."""
+        """After a migration, raise the stored term into the new segment's range of terms."""
         log = self._log
         term = max(log.segment.first_term, log.term(log.first_index() - 1) or 0)
         if log.segment.number and log.hard_state.term < term:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from registry.raft.core import RaftCore
 from registry.raft.ready import RaftRole
 
-_LEADER = RaftRole.LEADER  # each request needs it, and members of an enum are slow to look up
+_LEADER = RaftRole.LEADER  # cached: enum lookups are slow, and each request needs this one
 
 
 @dataclass(slots=True)
@@ -17,7 +17,7 @@ class ShellState:
     #: Replaced while the server is blank, and for each new segment of the log.
     core: RaftCore
     is_running: bool = False
-    #: False also while a new cluster waits for its engine: Raft's leader is not shown then.
+    #: Whether role and leader may be shown. False while a new cluster waits for its log engine.
     is_serving: bool = False
     has_ended: bool = False
 

@@ -28,7 +28,7 @@ logger = logging.getLogger("registry.raft")
 
 #: A transfer is given up after this many attempts in a row without progress.
 ATTEMPTS_MAX = 10
-#: Chunks that may wait for the receiver's disk; a sender has only one in flight.
+#: The most chunks that wait for the receiver's disk. A sender has only one in flight.
 _QUEUED_CHUNKS_MAX = 4
 
 
@@ -88,7 +88,7 @@ class Sending:
                 attempts += 1
                 continue
             if (reply.refused and done) or (len(data) < size and not done):
-                # The peer has found a wrong checksum, perhaps, or our file ends too early.
+                # A refused last chunk or a short read suggests that our file is damaged. Check it.
                 await loop.run_in_executor(self.executor, self.snapshots.validate, self.meta)
             if reply.refused:
                 return False
@@ -121,7 +121,7 @@ class Receiving:
         self._chunks: asyncio.Queue[SnapshotChunk] = asyncio.Queue(_QUEUED_CHUNKS_MAX)
         self._incoming: IncomingSnapshot | None = None
         self._installing: SnapshotMeta | None = None
-        #: The `time.perf_counter` of the latest first chunk.
+        #: When the latest transfer began, as a value of `time.perf_counter`.
         self.began_s = time.perf_counter()
 
     def accept(self, chunk: SnapshotChunk) -> None:

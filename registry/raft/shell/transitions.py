@@ -21,7 +21,7 @@ logger = logging.getLogger("registry.raft")
 
 
 class Transitions:
-    """Performs all that follows from a new role, a new configuration, or the end of the loop."""
+    """Notifies the other parts of a new role, a new configuration, or the end of the loop."""
 
     def __init__(
         self,

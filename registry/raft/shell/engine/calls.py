@@ -38,18 +38,22 @@ from registry.runtime.tasks import is_set_within, task_group
 
 logger = logging.getLogger("registry.raft")
 
-#: Within the time of one lease: its renewals, and the attempts after a refusal or a failure.
+#: How often per lease period a leader renews, and how often a refused or failed call is retried.
 _RENEWALS, _ATTEMPTS = 4, 16
 
-#: A failover behind a proxy may fail no call, so a leader also compares at every n-th renewal.
+#: A leader compares its log with the engine's at every n-th renewal, because a failover behind a
+#: proxy may lose entries without any call failing.
 _RENEWALS_PER_COMPARISON = 8
 
-#: The time between two descriptions of the engine, in leases.
+#: The interval of the engine's health check, in lease periods.
 _CHECK_LEASES = 3
 
 
 class EngineCalls:
-    """Runs while one segment lasts. The loop calls `stepped` after each of its steps."""
+    """Follows or leads through the engine until the next migration.
+
+    The Raft loop calls `stepped` after each of its steps.
+    """
 
     def __init__(
         self,
@@ -64,7 +68,8 @@ class EngineCalls:
         self._segment = segment = core.config.segment
         tick_s = parts.settings.tick_ms / 1000
         self._lease_s = core.engine_lease_ticks * tick_s
-        limit_s = core.patience_ticks * tick_s / 2  # so a leader has a second attempt
+        # Half of the leader's patience, so that it can retry once before it resigns.
+        limit_s = core.patience_ticks * tick_s / 2
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
         self.history = History(core, parts, inbox, health, self._engine, self._lease_s)
@@ -126,7 +131,10 @@ class EngineCalls:
             self._alarms.pop(condition)()
 
     async def _follow_reloads(self) -> None:
-        """Try new settings until they work: a password may change here before the engine has it."""
+        """After a reload, retry the new settings until they work.
+
+        A new password may arrive here before the database accepts it.
+        """
         is_pending = False
         while True:
             if is_pending:
@@ -148,19 +156,19 @@ class EngineCalls:
         self.history.doubt()
 
     async def _check_engine(self) -> None:
-        """Keep the warnings current. This also shows an idle follower that the engine is gone."""
+        """Poll the engine for warnings. This also lets an idle follower notice an outage."""
         while True:
             try:
                 self._health.described(await self._engine.describe())
-                await self._engine.get("none")  # `describe` may need no login
+                await self._engine.get("none")  # tests the login, which `describe` may not need
             except EngineUnavailable:
-                self.history.doubt()  # makes a follower read, which reports the error
+                self.history.doubt()  # triggers a read, which then reports the error
             await asyncio.sleep(_CHECK_LEASES * self._lease_s)
 
     # -- following ---------------------------------------------------------------------------
 
     async def _follow(self) -> None:
-        """Copy entries until this server wants the lease."""
+        """Copy entries from the engine, until this server is a candidate and has them all."""
         core = self._core
         while True:
             core.is_overdue = False
@@ -205,9 +213,12 @@ class EngineCalls:
         return len(found)
 
     async def _load_snapshot(self, index: int) -> None:
-        """Skip the trimmed entries after `index`. If that fails, ask the leader for a snapshot."""
+        """Load the engine's snapshot, because the entries after `index` were trimmed.
+
+        If that fails, ask the leader for a snapshot.
+        """
         core = self._core
-        if core.holder is not None:  # only a later leader can have trimmed them
+        if core.holder is not None:  # we think that we lead, but a newer leader has trimmed the log
             return await self._in_step(lambda: core.resign("lease-lost"))
         try:
             manifest = await self._loader.find(self._engine)
@@ -239,10 +250,10 @@ class EngineCalls:
         if not epoch:
             self._health.succeeded()
             return
-        if not await self._binding.renew():  # a takeover has ended before this claim was granted
+        if not await self._binding.renew():  # other servers have taken over the log meanwhile
             return
         self._last = 0, 0
-        while await self._read():  # earlier leaders are fenced now, so the log has an end
+        while await self._read():  # terminates, because earlier leaders can no longer append
             pass
         self._holder_name = new_holder_name(self._parts)
         if await self.history.may_lead(name, epoch):
@@ -261,7 +272,7 @@ class EngineCalls:
                 for task in tasks:
                     task.cancel()
         self._last = 0, 0
-        await self._engine.release(name)  # the read lease has ended before
+        await self._engine.release(name)  # safe: we no longer serve reads under this lease
 
     async def _store_terms(self, holder: LeaseHolder, epoch: int) -> None:
         await self._until(lambda: self._core.last_index >= holder.noop_index)
@@ -279,7 +290,10 @@ class EngineCalls:
                 await asyncio.sleep(self._lease_s / _ATTEMPTS)
 
     async def _exchange(self, holder: LeaseHolder, epoch: int) -> None:
-        """Append a batch, or else read. Either shows the end of the log to the waiting reads."""
+        """Append the next batch, or read if there is none.
+
+        Either call shows whether we have the whole log, which confirms the waiting reads.
+        """
         if self.history.is_in_doubt:
             await self._compare_as_leader()
         batch, reads = holder.next_batch(), len(holder.reads)
@@ -288,7 +302,10 @@ class EngineCalls:
             await self._in_step(lambda: holder.confirm_reads(reads))
 
     async def _compare_as_leader(self) -> None:
-        """Only a server that does not lead repairs the log, so that it asks the others first."""
+        """Check that the engine still has our entries, and resign if not.
+
+        Only a non-leader repairs the log, because it must first ask the other servers.
+        """
         try:
             with suppress(LogTrimmed):
                 await self.history.compare(self._core.last_index)

@@ -1,4 +1,4 @@
-"""Calls to one log of an engine, each with a time limit and with one type of error."""
+"""Wraps an engine plugin's log, adding timeouts and turning its errors into `EngineUnavailable`."""
 
 from __future__ import annotations
 
@@ -20,14 +20,18 @@ _CLOSE_LIMIT_S = 1.0
 
 
 def new_holder_name(parts: ShellParts) -> str:
-    """Each claim has its own name and so its own epoch, which fences its delayed calls."""
+    """Return a unique name for one claim of the lease.
+
+    A new name gets a new epoch, so the engine rejects delayed calls from this server's earlier
+    claims.
+    """
     return f"{parts.server_id}/{parts.rng.getrandbits(64):016x}"
 
 
 class LogConnection:
-    """Opens its log at the first call. Use it with `contextlib.aclosing`.
+    """A connection to one log of an engine, opened at the first call. Use it with `aclosing`.
 
-    The methods with the names of `ExternalLog` have its contract, and the errors of `call`.
+    Its methods behave like those of `ExternalLog`, but raise the errors that `call` describes.
     """
 
     def __init__(self, open_log: OpenLog, engine: str, name: str, limit_s: float) -> None:
@@ -38,7 +42,10 @@ class LogConnection:
     async def call(
         self, call: Callable[[ExternalLog], Awaitable[T]], *, is_limited: bool = True
     ) -> T:
-        """Raises `AppendRefused` and `LogTrimmed` unchanged, all else as `EngineUnavailable`."""
+        """Call the log, with a timeout if `is_limited`.
+
+        Every error except `AppendRefused` and `LogTrimmed` becomes `EngineUnavailable`.
+        """
         limit = asyncio.timeout(self._limit_s if is_limited else None)
         try:
             async with limit:
@@ -102,7 +109,7 @@ class LogConnection:
 
     @property
     def host(self) -> str:
-        """For messages: the host that the last `describe` has named."""
+        """The database host from the last `describe`, for use in messages."""
         return self._host or "the database"
 
     async def describe(self) -> EngineDescription:
@@ -130,16 +137,17 @@ class LogConnection:
                 )
 
     async def reopen(self, on_replaced: Callable[[], None]) -> None:
-        """Use the present settings for all further calls; `on_replaced` must end unlimited calls.
+        """Reconnect with the current settings. `on_replaced` must end calls without a timeout.
 
-        Raises `EngineUnavailable` and changes nothing if these settings do not lead to the log.
+        Raises `EngineUnavailable` and keeps the old connection if the new one cannot find the log.
         """
         other = LogConnection(self._open_log, self._engine, self._name, self._limit_s)
         async with aclosing(other):
             await other.validate_exists()
             self._log, other._log = other._log, self._log
             on_replaced()
-            await asyncio.sleep(self._limit_s)  # the calls to the former log have ended by then
+            # Let calls on the old connection end before closing it.
+            await asyncio.sleep(self._limit_s)
 
     async def aclose(self) -> None:
         if self._log is not None:

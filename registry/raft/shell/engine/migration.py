@@ -1,4 +1,4 @@
-"""Prepares a log in an engine, so that a seal can name it."""
+"""Creates and checks a new log in an engine, before the cluster migrates to it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.backoff import Backoff
 
-#: For each call. The first one also loads the plugin's libraries and may create tables.
+#: The timeout of each call. The first call also loads the plugin's libraries and may create tables.
 LIMIT_S = 5.0
 
 _POLLING = Backoff(0.02, 0.5)
@@ -37,7 +37,7 @@ async def create_log(parts: ShellParts, core: RaftCore, engine: str) -> Seal:
 
 
 async def create_named_log(parts: ShellParts, core: RaftCore, engine: str) -> Seal:
-    """Like `create_log`, and make the cluster's name lead to it, unless the name is taken."""
+    """Create a log and register it under the cluster's name. Raises if that name is taken."""
     async with aclosing(ClusterName(parts, engine, LIMIT_S)) as name:
         if conflict := await name.conflict(await name.read(), core.config.cluster_id):
             raise EngineUnavailable(engine, conflict)
@@ -53,7 +53,7 @@ async def validate_log(parts: ShellParts, seal: Seal) -> None:
 
 
 async def wait_for_snapshot(engine: LogConnection, loader: SnapshotLoader) -> None:
-    """Return once a blank server could start from this log. An engine does not announce items."""
+    """Poll until the engine has a snapshot from which a server without data could start."""
     for polls in itertools.count():
         with suppress(EngineUnavailable):
             await loader.find(engine)

@@ -37,7 +37,7 @@ def is_gap(record: bytes) -> bool:
 
 
 def term_of(record: bytes) -> int:
-    """Of an entry or a gap."""
+    """The term of an entry record or a gap record."""
     return int(_HEADER.unpack_from(record, _CRC_BYTES)[1])
 
 
@@ -52,7 +52,7 @@ def encode_gap(places: Iterable[tuple[int, int]], checksum: int) -> list[bytes]:
 
 
 def encode_records(entries: Iterable[Entry], checksum: int) -> list[bytes]:
-    """`checksum` is that of the record before the entries."""
+    """Encode entries as records, continuing from the `checksum` of the previous record."""
     records = []
     for entry in entries:
         payload = _HEADER.pack(entry.index, entry.term, entry.kind) + entry.data
@@ -62,7 +62,7 @@ def encode_records(entries: Iterable[Entry], checksum: int) -> list[bytes]:
 
 
 def decode_record(record: bytes) -> Entry:
-    """Does not check the checksum. Raises `LogTrimmed` for a gap, or `ValueError`."""
+    """Decode a record, ignoring its checksum. Raises `LogTrimmed` for a gap, or `ValueError`."""
     if len(record) < _DATA_AT or record[_DATA_AT - 1] not in _KINDS:
         raise LogTrimmed if is_gap(record) else ValueError("not an entry")
     index, term, kind = _HEADER.unpack_from(record, _CRC_BYTES)
@@ -70,7 +70,7 @@ def decode_record(record: bytes) -> Entry:
 
 
 def decode_records(records: Iterable[bytes], checksum: int) -> list[Entry]:
-    """Raises `ValueError` unless the records follow the one with this checksum."""
+    """Decode records. Raises `ValueError` unless their checksums continue from `checksum`."""
     entries = []
     for record in records:
         checksum = zlib.crc32(record[_CRC_BYTES:], checksum)

@@ -16,18 +16,19 @@ from registry.raft.shell.engine.history.generations import Generations
 from registry.raft.shell.engine.history.terms import has_other_terms
 from registry.raft.shell.inbox import Inbox
 
-#: Two histories can share a term, and then have equal entries, such as barriers, at some indexes.
+#: How many entries are compared. One is not enough: two different histories can share a term, and
+#: then have equal entries, such as barriers, at some indexes.
 _COMPARED_ENTRIES = 32
 
 MANUAL = 'see "If the engine loses entries" in engines.md'
 
 
 class EntriesLost(EngineUnavailable):
-    """The engine has only the beginning of this server's log, or nothing of it."""
+    """The engine's log ends before this server's log: it has lost committed entries."""
 
 
 class Comparison:
-    """Reads the engine's log, and records durably whether this server is diverged."""
+    """Compares the local log with the engine's, and records on disk if they have diverged."""
 
     def __init__(
         self,
@@ -40,7 +41,7 @@ class Comparison:
         self._core, self._disk, self._inbox = core, disk, inbox
         self._engine, self._generations = engine, generations
         self._segment = core.config.segment
-        self.offset = self._segment.seal.index - 1  # index minus position
+        self.offset = self._segment.seal.index - 1  # log index = engine position + offset
         self.end = 0  # the result of the last `find_end`
         core.differs_from_engine = disk.engine_notes.is_diverged
 
@@ -63,13 +64,16 @@ class Comparison:
         return records.checksum_of(found[-1])
 
     async def compare_terms(self) -> None:
-        """For a server whose last entry is trimmed. Raises `EngineUnavailable` if diverged."""
+        """Compare by terms only, because the engine has trimmed our last entry.
+
+        Raises `EngineUnavailable` if the logs have diverged.
+        """
         if await has_other_terms(self._engine, self._core.log):
             self._set_diverged(True)
         self.validate_not_diverged()
 
     async def _records_up_to(self, position: int) -> list[bytes]:
-        """Some records that end at this position; none if the engine's log ends before it."""
+        """Read the last few records up to `position`; none if the engine's log ends earlier."""
         first, found = max(1, position - _COMPARED_ENTRIES + 1), list[bytes]()
         try:
             while first + len(found) <= position:

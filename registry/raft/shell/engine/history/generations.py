@@ -1,8 +1,11 @@
-"""Tells the present primary of a database from a former one, which may run again.
+"""Detects an old database primary that comes back after a failover, with outdated data.
 
-The engine counts its promotions (`EngineDescription.generation`), but a database that is rebuilt
-from a dump counts from the start. So the log has its own number, in an item that a dump includes,
-and that number rises with the engine's count. Each server keeps the highest number on its disk.
+The log's *generation* rises with each failover. Each server keeps the highest generation on its
+disk, and refuses a database with a lower one.
+
+The engine's own count (`EngineDescription.generation`) starts again when a database is rebuilt from
+a dump. So the log's generation is stored in an item, which the dump includes, and rises along with
+the engine's count.
 """
 
 from __future__ import annotations
@@ -29,14 +32,14 @@ _FORMER = (
 
 class _Stored(msgspec.Struct, frozen=True):
     of_log: int = 0
-    of_engine: int = 0  # when the item was written
+    of_engine: int = 0  # the engine's own failover count when this item was written
 
 
 class Generations:
-    """One server's knowledge of the generations of one log. All are 0 if the engine has none."""
+    """Tracks the generation (failover count) of one log. It stays 0 if the engine has none."""
 
     def __init__(self, engine: LogConnection, disk: DiskLog, sync: Callable[[], None]) -> None:
-        """`sync` starts a sync of the disk, which an idle server would not get otherwise."""
+        """`sync` requests a disk sync, so that even an idle server saves a new generation."""
         self._engine, self._disk, self._sync = engine, disk, sync
         self._present = 0
         self._failover_at_s = -math.inf
@@ -71,7 +74,7 @@ class Generations:
         if not (count := (await self._engine.describe()).generation):
             return
         item, version = await self._engine.get_json(_KEY, _Stored)
-        if item is None and await self._is_empty():  # it gets its generation from `begin`
+        if item is None and await self._is_empty():  # `begin` sets an empty database's generation
             return
         stored = item or _Stored()
         found = stored.of_log + max(0, count - stored.of_engine)

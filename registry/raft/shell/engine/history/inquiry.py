@@ -20,14 +20,14 @@ from registry.raft.shell.engine.history.generations import Generations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 
-#: A question is sent this many times. A pause of the process costs only one of these rounds.
+#: How often a question is sent. Counting attempts, not time, keeps a pause from using them all up.
 _ROUNDS = 8
 
 _CHALLENGE_KEY = "challenge"
 
 
 class Inquiry:
-    """One server's questions and reports. Neither changes a term or a role."""
+    """Exchanges `LogQuestion` and `LogReport` with the other servers. Changes no term or role."""
 
     def __init__(
         self,
@@ -42,7 +42,8 @@ class Inquiry:
         self._round_s = limit_s / _ROUNDS
         #: Whether the engine lacked entries of this server at the last comparison.
         self.has_lost_entries = False
-        self._reports: dict[str, LogReport] = {}  # the latest of each server, also of a dead one
+        # Each server's latest report, kept even if it dies.
+        self._reports: dict[str, LogReport] = {}
         self._number = 0
         self._challenges: dict[str, LogQuestion] = {}  # unanswered, by sender
         self._reported, self._challenged = asyncio.Event(), asyncio.Event()
@@ -61,8 +62,8 @@ class Inquiry:
     async def ask(self, *, with_challenge: bool = False) -> list[LogReport]:
         """Return the reports of the servers that answer in time.
 
-        `with_challenge` writes a random item first, and only the servers that can read it answer.
-        So they all use the same database.
+        With `with_challenge`, a random number is written to the engine first, and only servers that
+        can read it answer. That proves that they use the same database.
         """
         self._number = number = self._parts.rng.getrandbits(62) + 1
         if with_challenge:
@@ -125,7 +126,7 @@ class Inquiry:
         self._parts.transport.send([report])
 
     async def answer_challenges(self) -> None:
-        """Runs until cancelled."""
+        """Answer each challenge whose number we can read from our engine, until cancelled."""
         while True:
             await self._challenged.wait()
             self._challenged.clear()

@@ -1,4 +1,4 @@
-"""Keeps one history when the engine loses entries that it has acknowledged.
+"""Detects and repairs the loss of committed entries in the engine, as after a failover.
 
 A server compares the end of its log with the engine's, and finds one of three cases:
 
@@ -32,7 +32,8 @@ from registry.raft.shell.reports import EngineHealth
 #: After a failover, a new leader waits this many leases for a voter that does not answer.
 _GRACE_LEASES = 3
 
-#: It then skips this many epochs, because that voter may know epochs that the engine has lost.
+#: If a voter stays absent, the new leader skips this many epochs. That voter may have seen epochs
+#: that the engine has lost, and they must not be reused.
 _SPARE_EPOCHS = 16
 
 _DIVERGED = (
@@ -60,7 +61,7 @@ class History:
         self._comparison = Comparison(core, parts.log, inbox, engine, self.generations)
         self.inquiry = Inquiry(core, parts, engine, self.generations, lease_s / 2)
         self._doubts = 0
-        self._compared_at = 0  # the sum of doubts and failures before the last comparison
+        self._compared_at = 0  # `_doubts` plus the failed calls, as of the last comparison
         self._spare = 0, 0  # a generation, and the term up to which its epochs are skipped
         self._is_refusing = False
         self.stepped()
@@ -85,12 +86,13 @@ class History:
             self.generations.learn(message.generation)
         self.inquiry.receive(message)
         is_alarm = isinstance(message, LogReport) and message.has_lost_entries and self._core.holder
-        is_asked = isinstance(message, LogQuestion)  # there is no leader, perhaps after a failover
+        # A question means that a server sees no leader, which may be due to a failover.
+        is_asked = isinstance(message, LogQuestion)
         if is_alarm or is_asked or self.generations.highest > generation:
             self.doubt()
 
     def doubt(self) -> None:
-        """Compare again before the next call. Ends a follower's wait for the next entry."""
+        """Request a new comparison with the engine, and wake a follower that waits for entries."""
         self._doubts += 1
         self._core.is_overdue = True
         self._inbox.wake()
@@ -103,10 +105,10 @@ class History:
         return self._doubts + self._health.failures != self._compared_at
 
     async def compare(self, index: int) -> int:
-        """Return the checksum of the engine's record for this entry of the local log.
+        """Check the local log up to `index` against the engine; return that record's checksum.
 
-        Raises `EntriesLost`, `LogTrimmed`, and `EngineUnavailable` for a former primary or another
-        history.
+        Raises `EntriesLost` or `LogTrimmed` if the engine lacks the entry, and `EngineUnavailable`
+        if the engine is a former primary or has different entries.
         """
         count = self._doubts + self._health.failures
         try:
@@ -115,7 +117,7 @@ class History:
         except LogTrimmed:
             self.inquiry.has_lost_entries = False
             await self.generations.validate()
-            await self._comparison.compare_terms()  # a snapshot would replace its data
+            await self._comparison.compare_terms()  # detect divergence before a snapshot hides it
             raise
         except EngineUnavailable as error:
             self.inquiry.has_lost_entries = isinstance(error, EntriesLost)
@@ -132,9 +134,9 @@ class History:
     # -- comparing with the other servers ----------------------------------------------------
 
     async def validate_candidate(self) -> None:
-        """Raise `EngineUnavailable` while another server has, or may have, more than the engine.
+        """Raise `EngineUnavailable` if another server may have entries that the engine lost.
 
-        This server then leaves the lease to that one, also if it has stopped answering.
+        That server must repair the log first, so we wait for it even if it has stopped answering.
         """
         if self.inquiry.ahead or self._is_in_grace:
             absent = self._absent_voters(await self.inquiry.ask())
@@ -150,16 +152,17 @@ class History:
         return self.generations.since_failover_s < _GRACE_LEASES * self._lease_s
 
     async def may_lead(self, holder: str, epoch: int) -> bool:
-        """Whether this server may lead in this epoch. It has the lease and all of the log."""
+        """Ask the other servers whether it is safe to lead. We hold the lease and the whole log."""
         generation = self.generations.highest
         if (
             await self._engine.claim(holder, self._lease_s) != epoch
-        ):  # the inquiry may take half of it
+        ):  # renewed first, because asking may take half of the lease
             return False
         reports = await self.inquiry.ask()
         if self.inquiry.ahead or self.generations.highest > generation:
             return False
-        if any(each.is_leader for each in reports):  # its read lease may outlast a lost renewal
+        # The old leader may still serve reads, if the engine has lost its last lease renewal.
+        if any(each.is_leader for each in reports):
             return False
         term = self._highest_term(reports)
         if self.generations.since_failover_s < math.inf and self._absent_voters(reports):
@@ -195,7 +198,10 @@ class History:
         return ", ".join(f"the server at {each.address}" for each in servers if each.id in ids)
 
     async def _claim_after(self, term: int) -> tuple[str, int]:
-        """Return a holder and its epoch of a later term; 0 if another server has the lease."""
+        """Claim the lease repeatedly until its epoch gives a term above `term`.
+
+        Returns the holder's name and the epoch, which is 0 if another server has the lease.
+        """
         while True:
             holder = new_holder_name(self._parts)
             epoch = await self._engine.claim(holder, self._lease_s)
@@ -219,7 +225,8 @@ class History:
             is_equal = each.has_lost_entries and each.position == core.log.position
             if each.is_leader or (is_equal and each.sender < core.id):
                 raise loss
-        # Without a failover, the settings of this server may name a copy of the database.
+        # If there was no failover, we may just be configured with the wrong database. So all voters
+        # must first prove that they use the same one.
         is_failover = self._comparison.end and self.generations.is_new
         if not is_failover and (
             absent := self._absent_voters(await self.inquiry.ask(with_challenge=True))

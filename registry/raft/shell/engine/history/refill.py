@@ -1,4 +1,4 @@
-"""Appends the entries that an engine has lost again, from the local log."""
+"""Restores the entries that an engine has lost, by appending them from the local log."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY
 
 logger = logging.getLogger("registry.raft")
 
-#: A gap is trimmed each time that it has grown by this many records, or it might fill the engine.
+#: Placeholder (gap) records are trimmed after each this many, so that they cannot fill the engine.
 _GAP_RECORDS_MAX = 1 << 16
 
 
 class Refill:
-    """One attempt, under one claim. An interrupted one leaves a valid beginning of the log."""
+    """One attempt to restore lost entries. If interrupted, it leaves a valid, shorter log."""
 
     def __init__(
         self, core: ExternalLogCore, engine: LogConnection, holder: str, epoch: int, lease_s: float
     ) -> None:
         self._core, self._engine = core, engine
         self._holder, self._epoch, self._lease_s = holder, epoch, lease_s
-        self._offset = core.config.segment.seal.index - 1  # index minus position
+        self._offset = core.config.segment.seal.index - 1  # log index = engine position + offset
 
     async def run(self, end: int, checksum: int) -> None:
-        """Continue after the record with this position and checksum. Raises `AppendRefused`."""
+        """Append our entries after the engine's last record at `end`. Raises `AppendRefused`."""
         log, clock = self._core.log, asyncio.get_running_loop().time
         first, trimmed, renewed_s = self._offset + end + 1, end, clock()
         has_gap = False
@@ -54,7 +54,7 @@ class Refill:
             )
 
     def _records_after(self, end: int, checksum: int) -> list[bytes]:
-        """The next batch. A gap stands for the entries that the local log no longer has."""
+        """The next batch of records. Entries that we have compacted become gap placeholders."""
         log, index = self._core.log, self._offset + end + 1
         if not end:
             return [records.first_record(self._core.config.segment.name)]

@@ -1,7 +1,7 @@
-"""Where the terms of a log begin and end, so that a server can compare after the log is trimmed.
+"""Stores where each term begins and ends, so that logs can be compared even after trimming.
 
-The item `terms` lists committed entries by term and index. It may lack some, for example after the
-database was emptied, so it can prove that a server is diverged, but not the opposite.
+The list, in the engine's item `terms`, may be incomplete. So it can prove that a server's log has
+diverged, but not that it matches.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from registry.raft.shell.engine.connection import LogConnection
 
 _KEY = "terms"
 
-#: Two or three for each leadership.
+#: The most positions that are stored. Each leadership adds two or three.
 _POSITIONS_MAX = 512
 
 
@@ -25,7 +25,7 @@ async def store_terms(engine: LogConnection, log: RaftLog, epoch: int, pause_s: 
     """Add the terms of the leader's log to the item. Failed calls are repeated after `pause_s`."""
     own = _boundaries(log)
     while True:
-        with suppress(EngineUnavailable):  # the renewals of the lease report it
+        with suppress(EngineUnavailable):  # the lease renewals report an outage
             stored, _ = await engine.get_json(_KEY, list[LogPosition])
             earlier = [each for each in stored or () if each.index < own[0].index and each < own[0]]
             await engine.put_json(_KEY, [*earlier, *own][-_POSITIONS_MAX:], epoch=epoch)
@@ -45,7 +45,7 @@ def _boundaries(log: RaftLog) -> list[LogPosition]:
 
 
 async def has_other_terms(engine: LogConnection, log: RaftLog) -> bool:
-    """Whether the item contradicts the local log. Raises `EngineUnavailable`."""
+    """Whether the stored terms contradict the local log. Raises `EngineUnavailable`."""
     stored, _ = await engine.get_json(_KEY, list[LogPosition])
     return any(_contradicts(each, log) for each in stored or ())
 

@@ -1,5 +1,6 @@
-"""Which servers are alive in the engine, and which of them this server reaches.
+"""Tells a dead server from one that is only cut off from the others.
 
-`presence` is the only test of whether a server is alive. `contacts` has the rules for a server that
-is cut off, and `connectivity` runs them.
+A leader on a log engine needs no majority, so it may be the one that is cut off. `presence` shows
+through the engine which servers are alive. `contacts` compares that with the servers that this
+server reaches, and `connectivity` does the I/O for both.
 """

@@ -1,4 +1,4 @@
-"""Runs `Contacts` for one server: probes its peers, announces it, and surveys the engine.
+"""Finds out whether this server is cut off: probes its peers, and checks them in the engine.
 
 The engine is read only while the server does not reach a majority of the voters.
 """
@@ -31,8 +31,10 @@ logger = logging.getLogger("registry.raft")
 
 
 class Connectivity:
-    """Keeps `parts.may_judge` and `core.dead_voters` up to date, and makes a leader resign to a
-    better connected voter."""
+    """Tracks which servers are reachable, and makes a leader yield to a better connected voter.
+
+    It keeps `parts.may_judge` and `core.dead_voters` up to date.
+    """
 
     def __init__(
         self,
@@ -47,7 +49,7 @@ class Connectivity:
         self._lease_s = parts.seconds(core.engine_lease_ticks)
         self._process = f"{parts.rng.getrandbits(64):016x}"
         self._survey = Survey(engine, self._lease_s)
-        self._is_blind = False  # the survey has failed
+        self._is_blind = False  # whether reading the other servers' presence has failed
         self._lacks_majority = asyncio.Event()
         self._was_cut_off = False
         self.contacts = Contacts()
@@ -76,7 +78,7 @@ class Connectivity:
             self.contacts.next_round()
 
     async def use_engine(self) -> None:
-        """The part that only a server with a binding runs."""
+        """Announce this server in the engine and watch the others. Needs a valid binding."""
         async with task_group() as group:
             group.create_task(announce(self._engine, self._lease_s, self.own))
             await self._watch_engine()
@@ -101,7 +103,7 @@ class Connectivity:
         self._parts.transport.send([probe])
 
     async def _watch_engine(self) -> None:
-        with suppress(EngineUnavailable):  # the next start of a server tries again
+        with suppress(EngineUnavailable):  # only a cleanup: the next server start repeats it
             await self._survey.finish()
             await self._survey.delete_dead()
         while True:

@@ -1,4 +1,4 @@
-"""How well a server is connected to the other voters, and what follows from that. No I/O.
+"""Decides whether a server is connected well enough to lead, and to declare others failed.
 
 Under Raft a leader has a majority, or it steps down. The lease of an engine proves no such thing,
 so the servers probe each other. Time is counted in rounds of probes: a pause of this process is
@@ -18,15 +18,15 @@ ROUNDS_PER_LEASE = 4
 #: A peer counts as lost after this time (2 s). Gossip needs longer to declare an agent failed.
 _LOST_ROUNDS = ROUNDS_PER_LEASE
 
-#: A better server must stay better for longer than its item can be outdated.
+#: How many rounds another server must be better connected before we yield. Its report may be stale.
 _OUTRANKED_ROUNDS = 3
 
-#: After a cut, the agents have this time (10 s) to connect again, and their clients to renew.
+#: After a partition, agents and sessions get this long (10 s) before their silence counts again.
 _RECOVERY_ROUNDS = 5 * ROUNDS_PER_LEASE
 
 
 class Standing(enum.Enum):
-    """The position of a server among the voters that are alive."""
+    """How well a server is connected to the voters that are alive."""
 
     CONNECTED = "connected"
     UNKNOWN = "unknown"  # the silent voters may be dead or alive
@@ -41,7 +41,7 @@ def reaches_majority(own: Presence, voters: Collection[str]) -> bool:
 def standing(
     own: Presence, voters: Collection[str], alive: Iterable[Presence], *, is_complete: bool
 ) -> Standing:
-    """`alive` and `is_complete` are those of a `Survey`."""
+    """Rate the connectivity of `own`. `alive` and `is_complete` come from a `Survey`."""
     if reaches_majority(own, voters):
         return Standing.CONNECTED
 
@@ -50,7 +50,7 @@ def standing(
 
     others = {each.id: each for each in alive if each.id in voters and each.id != own.id}
     unreached = [each for each in others.values() if each.id not in own.reaches]
-    # Gossip decides between two servers: one without it is cut off from everything.
+    # If only we get answers in gossip, then the unreached servers are the ones that are cut off.
     is_only_side = own.has_gossip and not any(each.has_gossip for each in unreached)
     if 1 + rank(own)[0] > len(unreached) or is_only_side:
         return Standing.CONNECTED if is_complete else Standing.UNKNOWN
@@ -60,7 +60,7 @@ def standing(
 
 
 class Contacts:
-    """One server's peers that answer its probes, and its standing over time."""
+    """Tracks which peers answer this server's probes, and for how long it has been cut off."""
 
     def __init__(self) -> None:
         self.standing = Standing.UNKNOWN
@@ -79,7 +79,7 @@ class Contacts:
 
     @property
     def may_judge(self) -> bool:
-        """Whether the silence of an agent or a session says something about them."""
+        """Whether we are connected well enough to treat a silent agent or session as failed."""
         return self.standing is Standing.CONNECTED and not self._recovery_rounds
 
     @property
@@ -94,7 +94,7 @@ class Contacts:
         return is_new
 
     def next_round(self) -> None:
-        """Count one round with the present `standing`."""
+        """Start the next probe round: forget silent peers, and update the counters."""
         self._round += 1
         oldest = self._round - _LOST_ROUNDS
         self._heard = {peer: heard for peer, heard in self._heard.items() if heard[0] >= oldest}

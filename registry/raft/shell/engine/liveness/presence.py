@@ -20,7 +20,7 @@ from registry.raft.shell.engine.connection import LogConnection
 
 _PREFIX = "servers/"
 
-#: Within the time of one lease: the renewals of an item, and the looks of a reader.
+#: How often per lease period a server rewrites its item, and how often a reader checks the items.
 _RENEWALS, _LOOKS = 2, 4
 
 #: A process counts as dead once its item has not changed for this many leases.
@@ -31,7 +31,7 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What one process of a server says about itself. Stored as JSON."""
 
     id: str
-    #: Random. A restarted server has another one, and so has a copy of its data directory.
+    #: A random id of this process. It differs after a restart, and on a copy of the server.
     process: str
     name: str = ""
     address: str = ""  # "ip:port" of its RPC listener
@@ -44,7 +44,7 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 async def announce(engine: LogConnection, lease_s: float, own: Callable[[], Presence]) -> None:
-    """Renew the item of this process until cancelled. Other calls report an engine's failure."""
+    """Rewrite this process's presence item until cancelled, ignoring failed writes."""
     while True:
         with suppress(EngineUnavailable):
             presence = own()
@@ -60,7 +60,7 @@ class _Sighting:
 
 
 class Survey:
-    """One reader's observation of all items. Each `look` adds to it."""
+    """Watches the servers' presence items to see which still change. Call `look` repeatedly."""
 
     def __init__(self, engine: LogConnection, lease_s: float) -> None:
         self._engine, self._silence_s = engine, SILENT_LEASES * lease_s
@@ -73,7 +73,11 @@ class Survey:
         self._dead: list[str] = []
 
     async def look(self) -> None:
-        """Raises `EngineUnavailable`, and starts anew: the outage may have silenced the others."""
+        """Read the items once.
+
+        On `EngineUnavailable` the survey starts over, because the outage may have kept live servers
+        from writing.
+        """
         try:
             await self._look()
         except EngineUnavailable:
@@ -100,21 +104,22 @@ class Survey:
         self.is_complete = len(self.alive) == len(recent)
 
     async def finish(self, is_enough: Callable[[Presence], bool] = lambda _: False) -> None:
-        """Look until the survey is complete, or a living process `is_enough`.
+        """Watch until each process is known as alive or dead, or `is_enough` accepts a live one.
 
         That takes half a lease if all are alive, and `SILENT_LEASES` if one is dead. Raises
         `EngineUnavailable`.
         """
         for looks in itertools.count(1):
             await self.look()
-            # What has stalled this reader may have stalled the writers too, so time is no proof.
+            # Require several looks before calling a process dead, not just elapsed time. Whatever
+            # stalled this reader may have stalled the writers too.
             is_sure = self.is_complete and (looks > _LOOKS or not self._dead)
             if is_sure or any(map(is_enough, self.alive)):
                 return
             await asyncio.sleep(self._pause_s)
 
     async def delete_dead(self) -> None:
-        """Delete the items of dead processes. One that was only paused writes its item again."""
+        """Delete the items of dead processes. A process that was only paused rewrites its item."""
         for key in self._dead:
             await self._engine.delete(key)
 

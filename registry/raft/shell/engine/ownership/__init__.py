@@ -1,6 +1,6 @@
-"""Which cluster, and which data directories, may use a log.
+"""Keeps two clusters, or two copies of one server, from using the same log in an engine.
 
-`names` leads from a cluster's name to its log, and `bindings` ties each server id to one directory.
-Blank servers start in `founding`, which creates a log or performs a `takeover`. After a manual
-recovery, `abandoning` closes the former log.
+`names` maps a cluster's name to its log, and `bindings` ties each server id to one data directory.
+Servers without data start in `founding`, which creates a log or performs a `takeover` of an
+existing log. After a manual recovery, `abandoning` closes the former log.
 """

@@ -1,6 +1,7 @@
-"""Closes the log that a cluster has left by a manual recovery, which writes no seal.
+"""Marks an engine's log as abandoned after a manual recovery has moved the cluster to Raft.
 
-Blank servers, or a single server that the recovery has left out, would otherwise continue that log.
+Unlike a migration, a recovery leaves no trace in the old log. Without the mark, new servers or a
+server that was left out would continue that outdated log.
 """
 
 from __future__ import annotations
@@ -61,7 +62,11 @@ async def abandon(parts: ShellParts, core: RaftCore, left: LeftLog) -> None:
 async def _mark(
     engine: LogConnection, parts: ShellParts, left: LeftLog, owner: Owner, lease_s: float
 ) -> bool:
-    """A recovery of a copy, or beside running servers, must not stop the original cluster."""
+    """Mark the log as abandoned, and return whether it is marked.
+
+    It is left alone if this server is a copy or other servers still use the log, because recovering
+    a copy must not stop the original cluster.
+    """
     former, version = await engine.get_json(OWNER_KEY, Owner)
     if former is not None and replace(former, earlier=()) == owner:
         return True

@@ -1,14 +1,16 @@
 """Keeps copies and replaced servers away from a log.
 
-A copy of a data directory has the ids of its original, so the log has two more kinds of items:
+A copy of a data directory has the same ids as its original, and could act in its place. So the
+engine stores a *binding* for each server, and the log's owner:
 
     bindings/<id>   which directory is the server with this id, and how far its log has reached
     owner           the last takeover; it voids all earlier bindings
 
-A server uses the log only while its binding matches. Otherwise it answers nothing, and only reads
-its binding. It gets the binding back from a leader's heartbeat or from the operator.
+A server uses the log only while it matches its binding. Otherwise it refuses all requests, until a
+leader's heartbeat or an operator lets it take the binding.
 
-A restored backup may have an earlier owner, or none. So each server notes the last one on its disk.
+Restoring the database may bring back an earlier owner, so each server also keeps the latest owner
+on its disk.
 """
 
 from __future__ import annotations
@@ -37,24 +39,25 @@ logger = logging.getLogger("registry.raft")
 
 OWNER_KEY, _BINDINGS = "owner", "bindings/"
 
-#: A bound server reads its binding once in this many leases. Others look this often per lease.
+#: A server checks its binding every `_RENEWAL_LEASES` lease periods. While it does not match, it
+#: checks `_LOOKS` times per period.
 _RENEWAL_LEASES, _LOOKS = 2, 8
 
 _CAUSE = "binding"
 
-#: The term of an owner that no leader may succeed: no heartbeat has a higher one.
+#: A term above all real terms. An owner with this term locks out all former servers.
 FINAL_TERM = 1 << 62
 
 _EARLIER_MAX = 64
 
 
 class Binding(msgspec.Struct, frozen=True):
-    """Stored as JSON."""
+    """Identifies the data directory that may act as a server id. Stored in the engine as JSON."""
 
-    owner_term: int  # 0 if there was no takeover
+    owner_term: int  # the term of the last takeover; 0 if there was none
     born_at: int
     address: str
-    index: int  # durable in the server's own log
+    index: int  # the last index that is durable on the server's disk
 
 
 class Mismatch(enum.Enum):
@@ -65,7 +68,7 @@ class Mismatch(enum.Enum):
     DUPLICATE = (
         "its data directory is a copy or was replaced by one, and it has seen the other running"
     )
-    MOVED = "it has another address"  # so it waits until it knows that no original is running
+    MOVED = "it has another address"  # allowed once the original is known not to run
 
 
 _REMEDY = (
@@ -94,13 +97,13 @@ def mismatch(
 
 
 def succeeding(former: Owner | None, owner: Owner) -> Owner:
-    """`owner`, with the list of the takeovers up to `former`."""
+    """Return `owner` with `former` and its predecessors listed in `earlier`."""
     ids = (*former.earlier, former.id) if former else ()
     return replace(owner, earlier=tuple(filter(None, ids))[-_EARLIER_MAX:])
 
 
 def is_outdated(stored: Owner | None, known: Owner | None) -> bool:
-    """Whether the engine's owner is from before the takeover that a server knows."""
+    """Whether the owner `stored` in the engine is older than the owner `known` to this server."""
     return known is not None and (stored is None or stored.id in known.earlier)
 
 
@@ -114,7 +117,7 @@ def own_binding(parts: ShellParts, owner: Owner | None, index: int) -> Binding:
 
 
 class BindingKeeper:
-    """Takes and renews the binding of one server. While that leads, it also keeps the name."""
+    """Takes and renews this server's binding. On the leader it also maintains the name record."""
 
     def __init__(
         self,
@@ -128,9 +131,9 @@ class BindingKeeper:
         """`sync` starts a sync of the disk."""
         self._engine, self._parts, self._core, self._health = engine, parts, core, health
         self._lease_s = parts.seconds(core.engine_lease_ticks)
-        self._survey: Survey | None = None  # while the binding does not match
-        #: The renewals that another process with this id has made meanwhile, up to two. A single
-        #: one may be a late call of this server's previous run.
+        self._survey: Survey | None = None  # watches the other servers while we have no binding
+        #: Up to two signs of life from another process with our id. One alone proves nothing: it
+        #: may be a delayed write from our own previous run.
         self._duplicate_signs: list[Presence] = []
         self._mismatch: Mismatch | None = None
         self._generations, self._sync = generations, sync
@@ -150,24 +153,25 @@ class BindingKeeper:
     async def keep(self) -> None:
         """Return once this server has lost its binding."""
         while not await is_set_within(self._lost, _RENEWAL_LEASES * self._lease_s):
-            with suppress(EngineUnavailable):  # the other calls report it
+            with suppress(EngineUnavailable):  # other calls report the outage
                 await self.renew()
 
     async def renew(self) -> bool:
-        """Return whether this server has its binding. Raises `EngineUnavailable`."""
+        """Check and update our binding; return whether we hold it. Raises `EngineUnavailable`."""
         core, key = self._core, binding_key(self._core.id)
         owner, _ = await self._engine.get_json(OWNER_KEY, Owner)
         stored, version = await self._engine.get_json(key, Binding)
         notes = self._parts.log.engine_notes
-        # A replaced server that has a leader again has seen the takeover of another database.
+        # If the engine has forgotten a takeover, trust our notes. The exception is a replaced
+        # server that has a leader again: the takeover that it saw was in another database.
         if is_outdated(owner, notes.owner) and not (notes.is_replaced and self._has_other_leader):
             owner = notes.owner
         if owner and owner == notes.owner and not (stored and stored.owner_term == owner.term):
-            stored = None  # the binding is void, but this server knows what the takeover did to it
+            stored = None  # the binding predates the takeover, so go by our notes
             self._mismatch = Mismatch.REPLACED if notes.is_replaced else self._mismatch
         own = own_binding(self._parts, owner, core.durable_index)
         found = mismatch(own, stored, owner, core.id, core.config.cluster_id)
-        if stored is None:  # a copy stays one if the database is emptied
+        if stored is None:  # emptying the database must not clear an earlier mismatch
             found = found or self._mismatch
         if found is not None or own != stored:
             await self._generations.validate()  # a former primary has outdated bindings
@@ -199,7 +203,7 @@ class BindingKeeper:
     async def _judge(
         self, found: Mismatch, owner: Owner | None, stored: Binding | None
     ) -> Mismatch | None:
-        """Return None if the server may take the binding although it does not match."""
+        """Decide whether a mismatch stands. None means that we may take the binding anyway."""
         core = self._core
         self._survey = survey = self._survey or Survey(self._engine, self._lease_s)
         await survey.look()
@@ -217,16 +221,17 @@ class BindingKeeper:
             return Mismatch.DUPLICATE
         if duplicate or len(self._duplicate_signs) == 2:
             return found
-        # A copy elsewhere may belong to a drill. A blank server with the same id is no copy.
+        # Never accept a copy at another address: it may be a restore test beside the original. A
+        # server that never used this log is not a copy.
         is_elsewhere = stored is not None and stored.address != address
         if found is Mismatch.COPY and is_elsewhere and self._parts.log.engine_notes.was_bound:
             return found
-        # A leader has a binding itself, and sends its heartbeats to one process for each id.
+        # Heartbeats vouch for us: the leader is bound itself, and sends them to one process per id.
         is_led = self._has_other_leader and core.term > (owner.term if owner else 0)
         return None if is_led or (found is Mismatch.MOVED and survey.is_complete) else found
 
     async def lead(self) -> None:
-        """Keep the name pointing to this log, and delete the bindings of removed servers.
+        """While leading, keep the cluster's name record, and delete removed servers' bindings.
 
         A failover may lose the record of the name.
         """
@@ -239,13 +244,13 @@ class BindingKeeper:
                 if conflict := await self._take_name(own):
                     return logger.error("new servers could not take over: %s", conflict)
                 await asyncio.sleep(self._parts.settings.compaction_interval_ms / 1000)
-            except EngineUnavailable:  # the other calls report it
+            except EngineUnavailable:  # other calls report the outage
                 await asyncio.sleep(self._lease_s)
 
     async def restore_owner(self) -> None:
-        """Write this cluster's takeover again, for the former servers that have not seen it.
+        """Rewrite our takeover record if the engine lost it, so that replaced servers stay out.
 
-        The caller has found no other history in the engine. Raises `EngineUnavailable`.
+        Call it only if the engine's log has not diverged from ours. Raises `EngineUnavailable`.
         """
         known = self._parts.log.engine_notes.owner
         if known is not None and known.cluster_id == self._core.config.cluster_id:

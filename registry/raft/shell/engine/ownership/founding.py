@@ -1,4 +1,6 @@
-"""What blank servers do with a log engine, after they have elected a leader on Raft.
+"""Starts servers without data on a log engine: creates a new log, or takes over an old one.
+
+The servers first elect a leader with Raft. It looks up the cluster's name in the engine:
 
     the name leads to    no log             create one, take the name, and append the seal
                          living servers     wait, and say so
@@ -42,7 +44,7 @@ logger = logging.getLogger("registry.raft")
 #: started to replace it, so they must not take over when its servers restart.
 STRANGER_LEASES = 5
 
-#: The item with the cluster ids of the latest strangers, which so stay strangers after a restart.
+#: The item that lists the cluster ids of recent strangers, so that a restart does not clear that.
 _STRANGERS_KEY, _STRANGERS_MAX = "strangers", 64
 
 _RETRIES_PER_LEASE = 4
@@ -56,7 +58,7 @@ class TakeoverWaits(EngineUnavailable):
 
 
 async def has_cluster(parts: ShellParts, engine: str) -> bool:
-    """Whether the name leads to a log that its cluster has not left. Raises `EngineUnavailable`."""
+    """Whether our cluster's name points to a log that is in use. Raises `EngineUnavailable`."""
     async with aclosing(ClusterName(parts, engine, LIMIT_S)) as name:
         if (record := await name.read()) is None:
             return False
@@ -66,7 +68,7 @@ async def has_cluster(parts: ShellParts, engine: str) -> bool:
 
 
 class Founding:
-    """Brings a new cluster to the engine that its first entry names."""
+    """Creates or takes over the log for a new cluster that is configured with an engine."""
 
     def __init__(self, parts: ShellParts, core: RaftCore, loader: SnapshotLoader) -> None:
         self._parts, self._core, self._loader = parts, core, loader
@@ -113,7 +115,7 @@ class Founding:
         await takeover.perform(manifest.meta.configuration.segment, manifest, servers)
 
     async def _find_or_create(self) -> bool:
-        """Return True if the name leads to a new log, for which `_seal` is to be appended."""
+        """Take over the log under our name, or create one. True means: now append `_seal`."""
         async with aclosing(ClusterName(self._parts, self._engine, LIMIT_S)) as name:
             record = await name.read()
             if record is not None and self._seal is not None and record.log == self._seal.name:
@@ -130,7 +132,7 @@ class Founding:
     async def _has_data(self, engine: LogConnection, record: NameRecord, name: str) -> bool:
         length = await length_up_to_two(engine)
         if length == 1 and record.cluster_id != self._cluster_id:
-            await self._validate_dead(engine, name)  # its founders may be about to use it
+            await self._validate_dead(engine, name)  # another new cluster may be about to use it
             length = await length_up_to_two(engine)
         return length > 1
 

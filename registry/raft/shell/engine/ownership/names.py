@@ -1,8 +1,8 @@
-"""The names of clusters in an engine. A name leads a blank server to its cluster's present log.
+"""Maps cluster names to logs, so that a server without data can find its cluster's log.
 
-All names are items of the log `names`, which has no entries. A record only points to a log. Whether
-that log is still in use is read from the log itself, so no crash can leave a record that revives a
-log which its cluster has left. All calls raise `EngineUnavailable`.
+The records are items of the special log `names`. A record only points to a log; whether that log is
+still in use is read from the log itself. So an outdated record cannot revive a log that its cluster
+has left. All calls may raise `EngineUnavailable`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NAMES_LOG = "names"
 
 
 class NameRecord(msgspec.Struct, frozen=True):
-    """Stored as JSON."""
+    """The log and the cluster that a name points to. Stored in the engine as JSON."""
 
     log: str
     cluster_id: str
@@ -32,7 +32,7 @@ class NameRecord(msgspec.Struct, frozen=True):
 
 
 class _AnyNameRecord(NameRecord, frozen=True):
-    """A record as it is read: those of earlier builds have no format."""
+    """A `NameRecord` for decoding: a record from an earlier build has no format, and gets 0."""
 
     format: int = 0
 
@@ -48,7 +48,7 @@ class LogEnd(msgspec.Struct, frozen=True):
 async def read_end(
     engine: LogConnection, manifest: Manifest, known: LogEnd | None = None
 ) -> LogEnd:
-    """Read a log from its snapshot on, or from an earlier end."""
+    """Find the end of a log, reading from its snapshot or from the `known` earlier end."""
     try:
         if known is None:
             found = await engine.read(manifest.position)
@@ -78,7 +78,7 @@ async def length_up_to_two(engine: LogConnection) -> int:
 
 
 async def is_in_use(engine: LogConnection) -> bool:
-    """Whether the log has entries, and no seal has ended it."""
+    """Whether the log has entries, and its cluster has not migrated away from it."""
     if await length_up_to_two(engine) < 2:
         return False
     if (manifest := await read_manifest(engine)) is None:
@@ -88,7 +88,7 @@ async def is_in_use(engine: LogConnection) -> bool:
 
 
 class ClusterName:
-    """The name that this server is configured with, in one engine. Use it with `aclosing`."""
+    """Reads and writes the record of our cluster's name in one engine. Use it with `aclosing`."""
 
     def __init__(self, parts: ShellParts, engine: str, limit_s: float) -> None:
         self._parts, self._engine, self._limit_s = parts, engine, limit_s
@@ -101,7 +101,7 @@ class ClusterName:
         return aclosing(LogConnection(self._parts.open_log, self._engine, log, self._limit_s))
 
     async def read(self) -> NameRecord | None:
-        """Raises if the cluster with this name has another format, so that nobody takes it over."""
+        """Return the record, or None. Raises if its cluster has an incompatible format."""
         found, self._version = await self._names.get_json(self._key, _AnyNameRecord)
         if found and (error := format_error(found.format)):
             raise self._names.error(f'choose another log_engine_name: "{self.text}" {error}')
@@ -113,7 +113,7 @@ class ClusterName:
             raise self._names.error(f'another server has just taken the name "{self.text}"')
 
     async def conflict(self, record: NameRecord | None, cluster_id: str) -> str:
-        """Why a cluster that has its own data must not replace this record; "" if it may."""
+        """Why a migrating cluster must not take over the name from `record`; "" if it may."""
         if record is None or record.cluster_id == cluster_id:
             return ""
         async with self.connect(record.log) as engine:

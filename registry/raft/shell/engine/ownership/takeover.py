@@ -1,4 +1,4 @@
-"""Gives a log to other servers, after its own ones were lost.
+"""Hands an engine's log to new servers, after the cluster's servers were lost.
 
 A takeover happens in the engine alone: it claims the log, appends a list of servers, and names the
 new owner. The new servers then load the snapshot and follow the log like any server that is behind,
@@ -35,7 +35,8 @@ from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")
 
-#: A leader notices within two leases that it has lost its binding, and its claim lasts another one.
+#: How many lease periods a takeover tries to get the lease, and how often in each. An evicted
+#: leader needs up to two periods to notice, and its lease lasts one more.
 _CLAIM_LEASES, _ATTEMPTS_PER_LEASE = 5, 8
 
 _OVERTAKEN = "another server has claimed the log during the takeover"
@@ -87,8 +88,9 @@ class Takeover(msgspec.Struct, frozen=True):
     async def perform(
         self, segment: Segment, manifest: Manifest | None, successors: tuple[Peer, ...] = ()
     ) -> Owner:
-        """Give the log to these blank servers. Without any, make sure that this one is a voter."""
-        end = await self.read_unsealed(manifest) if manifest else None  # may outlast a claim
+        """Make `successors` the log's servers. Without any, ensure that this server is a voter."""
+        # Read most of the log before claiming the lease, because that may take longer than a lease.
+        end = await self.read_unsealed(manifest) if manifest else None
         holder = new_holder_name(self.parts)
         epoch = await self._claim(holder)
         term = segment.first_term + epoch
@@ -132,14 +134,18 @@ class Takeover(msgspec.Struct, frozen=True):
 async def take_over_with_data(
     engine: LogConnection, parts: ShellParts, core: ExternalLogCore, *, force: bool
 ) -> None:
-    """Take over for a copy, a replaced server or a learner. Also raises `Rejected`."""
+    """Take over as a server with data: a copy, a replaced server or a learner.
+
+    Raises `Rejected` or `EngineUnavailable`.
+    """
     if core.is_diverged:
         raise Rejected("this server has a different history than the engine; see its log")
     lease_s = parts.seconds(core.engine_lease_ticks)
     takeover = Takeover(engine, parts, core.config.cluster_id, lease_s)
     await engine.validate_exists()
     await takeover.evict(force=force)
-    # A list of servers in the place of entries that the engine has lost would be another history.
+    # If the engine has lost entries, append no list of servers: it would take a lost entry's index,
+    # and the logs would diverge.
     manifest = None if await _lacks_entries(engine, core) else await read_manifest(engine)
     owner = await takeover.perform(core.config.segment, manifest)
     await engine.put_json(binding_key(core.id), own_binding(parts, owner, core.durable_index))

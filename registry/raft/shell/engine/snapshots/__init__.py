@@ -1,5 +1,5 @@
-"""The snapshot in the engine, which makes a server's disk a cache.
+"""Keeps a snapshot of the state in the engine, so that servers can start without any local data.
 
-`items` is its format, `trimming` is the leader's side, and `loading` that of a server that is
-behind.
+`items` has the format. The leader stores snapshots in `trimming`, and other servers read them in
+`loading`.
 """

@@ -30,7 +30,8 @@ T = TypeVar("T")
 MANIFEST_KEY = "snapshot"
 PIECES = "pieces/"
 
-#: Before compression. Half of an item's limit: appends wait while the engine syncs a piece.
+#: The size of a piece before compression. It is kept small because appends wait while the engine
+#: syncs a piece.
 _PIECE_BYTES = 512 << 10
 
 
@@ -39,7 +40,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     cluster_id: str
     meta: SnapshotMeta
-    epoch: int  # of the leader that wrote it
+    epoch: int  # the lease epoch of the leader that wrote the snapshot
     pieces: int
 
     @property
@@ -106,7 +107,7 @@ def _decompressed(piece: bytes) -> bytes:
 async def write_pieces(
     engine: LogConnection, parts: ShellParts, cluster_id: str, epoch: int
 ) -> Manifest | None:
-    """Write the applied state, and return the manifest for it; None if the epoch is over."""
+    """Write the applied state in pieces, and return its manifest; None if we lost the lease."""
     meta, view = applied_meta(parts), parts.store.snapshot()
     digest, size, count = hashlib.sha256(), 0, 0
 
@@ -124,7 +125,7 @@ async def write_pieces(
                 return None
             count += 1
     finally:
-        parts.executor.submit(view.close)  # after the piece that the thread may still be reading
+        parts.executor.submit(view.close)  # in the same thread, which may still be reading it
     meta = msgspec.structs.replace(meta, size=size, checksum=digest.hexdigest())
     return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, pieces=count)
 

@@ -22,7 +22,7 @@ class SnapshotLoader:
 
     def __init__(self, parts: ShellParts, install: Install) -> None:
         self._parts, self._install = parts, install
-        self._damaged: Manifest | None = None  # so that it is not downloaded again and again
+        self._damaged: Manifest | None = None  # remembered, so that it is not downloaded again
 
     async def find(self, engine: LogConnection) -> Manifest:
         """Return the manifest of a snapshot from which the engine's log continues."""
@@ -35,7 +35,7 @@ class SnapshotLoader:
         return manifest
 
     async def load(self, engine: LogConnection, manifest: Manifest) -> None:
-        """Replace the local state and log."""
+        """Download the snapshot, and replace the local state and log with it."""
         meta = manifest.meta
         if manifest != self._damaged:
             logger.info("loading a snapshot from the log engine; index=%d", meta.index)

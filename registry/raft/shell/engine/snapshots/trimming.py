@@ -1,11 +1,12 @@
-"""The leader's upkeep of an engine: it stores snapshots, and deletes what they make unnecessary.
+"""The leader stores snapshots in the engine, and deletes the entries that they replace.
 
     read the manifest ──> delete other pieces, trim below it ──> wait ──> store a snapshot if due
            ^                                                                       │
            └───────────────────────────────────────────────────────────────────────┘
 
-`delete` and `trim` name no epoch, so they must be harmless however late they arrive. They rely only
-on a manifest that was read back, and spare the pieces of later epochs.
+The engine also accepts `delete` and `trim` from a deposed leader, so these calls must be harmless
+however late they arrive. They rely only on a manifest that was read back, and never delete the
+pieces of later leaders.
 """
 
 from __future__ import annotations
@@ -36,15 +37,15 @@ from registry.values.recorder import timed
 
 logger = logging.getLogger("registry.raft")
 
-#: A snapshot is at most this many times as large as the entries that it replaces. So its cost is
-#: proportional to the writes, however large the state is.
+#: Store a snapshot only after entries of at least 1/n of its size were written. So the cost of
+#: snapshots is proportional to the writes, however large the state is.
 _AMPLIFICATION_MAX = 2
 
-#: A log that begins this early belongs to a new cluster, whose snapshot takes milliseconds.
+#: A cluster that reaches its engine within this many entries is new, and has a tiny snapshot.
 _NEW_CLUSTER_ENTRIES = 32
 
-#: The leader reads the stored snapshot again after this many intervals, to find damage while it can
-#: still replace that snapshot.
+#: The leader verifies the stored snapshot after this many compaction intervals, to find damage
+#: while it can still write a new snapshot.
 _INTERVALS_PER_CHECK = 120
 
 #: The first pause after a failure. It doubles, because each attempt may write the whole state.
@@ -52,7 +53,10 @@ _RETRY_S = 0.1
 
 
 class Trimming:
-    """Runs during one leadership. `until` waits for a condition, checked after each step."""
+    """Stores snapshots and trims the engine's log during one leadership.
+
+    `until` waits for a condition, which the Raft loop checks after each step.
+    """
 
     def __init__(
         self,
@@ -66,11 +70,11 @@ class Trimming:
         self._engine, self._parts, self._core, self._holder = engine, parts, core, holder
         self._epoch, self._until = epoch, until
         self._stored: Manifest | None = None  # None if the engine has no usable snapshot
-        self._former_index = 0  # of the snapshot before that one
+        self._former_index = 0  # the index of the previous snapshot
         self._bytes_before = 0  # the local log's `bytes_written` at the stored snapshot
         self._is_tidy = False
-        self._checked: Manifest | None = None  # the last one that was intact
-        self._looks = 0  # since that check
+        self._checked: Manifest | None = None  # the last snapshot whose checksum was verified
+        self._looks = 0  # calls of `_look` since the checksum was verified
         #: Set once entries may be appended. A new cluster acknowledges nothing before its snapshot.
         self.may_append = asyncio.Event()
         if not core.last_index == core.config.segment.seal.index <= _NEW_CLUSTER_ENTRIES:
@@ -84,7 +88,8 @@ class Trimming:
             health.snapshot_error = ""
 
     async def _work(self, health: EngineHealth) -> None:
-        # Earlier leaders may have trimmed up to here, so an older state would be of no use.
+        # First apply all entries of earlier leaders. They may be trimmed already, and the log could
+        # not continue an older snapshot.
         await self._until(lambda: self._core.applied_index >= self._holder.noop_index - 1)
         interval_s, retries = self._parts.settings.compaction_interval_ms / 1000, 0
         while not self._core.is_sealed:
@@ -132,15 +137,17 @@ class Trimming:
         return True
 
     async def _tidy(self, stored: Manifest) -> None:
-        """Delete all other pieces, and the entries that no server should need."""
+        """Delete the pieces of other snapshots, and the entries that no server should need."""
         if self._is_tidy:
             return
         await self._delete_pieces_but(stored)
         settings = self._parts.settings
         tail = self._parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
-        # A slow server holds the log back by one snapshot at most: it may be loading that one.
+        # Keep entries for a slow server, but only back to the previous snapshot, which it may be
+        # loading.
         index = min(stored.meta.index, tail, max(self._holder.slowest_index(), self._former_index))
-        to = stored.position - (stored.meta.index - index) - 1  # a server compares its last entry
+        # Keep one more entry, which a server needs to compare its log.
+        to = stored.position - (stored.meta.index - index) - 1
         if to > 0:
             await self._engine.trim(to)
         self._is_tidy = index == min(stored.meta.index, tail)
@@ -188,10 +195,12 @@ class Trimming:
         return True
 
     async def _publish(self, manifest: Manifest, version: int) -> None:
-        """Repeat the call until it has an answer. No lost attempt can take effect after that, which
-        it otherwise could when its pieces have been deleted."""
+        """Write the manifest, retrying until the engine answers.
+
+        If we gave up, an unanswered attempt could still take effect after its pieces were deleted.
+        """
         while True:
-            with suppress(EngineUnavailable):  # the renewals of the lease report it
+            with suppress(EngineUnavailable):  # the lease renewals report an outage
                 await self._engine.put_json(
                     MANIFEST_KEY, manifest, version=version, epoch=self._epoch
                 )
