@@ -38,7 +38,7 @@ _TERMS = (
     switch("now", "Skip the rollout: all instances get it at once, and nothing takes it back."),
     Flag(
         "steps",
-        "Such as 3, 25%, tag:NAME, zone:NAME, profile:NAME or id:NAME; default 1,25%,all.",
+        "Such as 3, 25%, tag:NAME, zone:NAME or id:NAME; default 1,25%,all.",
         default=None,
     ),
     *(Flag(name, about, duration, None, metavar="duration") for name, about in _DURATIONS.items()),

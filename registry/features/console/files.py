@@ -64,7 +64,7 @@ _FOREVER = "public, max-age=31536000, immutable"
 _BASE = b'<base href="/ui/">'
 
 #: Placeholders in the page of Consul's own UI: the path, and whether access control, single sign-on
-#: and namespaces exist. This registry has none of them.
+#: and namespaces exist. The three switches are always filled with "false".
 _TEMPLATE = re.compile(rb"\{\{ ?if \.\w+ ?\}\}.*?\{\{ ?end ?\}\}|\{\{ ?\.(\w+) ?\}\}")
 
 NOT_BUILT = f"The web UI is not built: there is no {PAGE} in registry/ui/built. Run `make ui`."

@@ -400,7 +400,7 @@ def test_a_diff_with_hidden_changes_does_not_deny_them(
     [
         *(
             (f"-steps={each}", "is not a valid step")
-            for each in ("0", "0%", "101%", "0.5", "all,1")
+            for each in ("0", "0%", "101%", "0.5", "all,1", "profile:staging")
         ),
         *((f"-steps={each}", "takes a list") for each in ("", "1,")),
         ("-bake=25h", "between 1ms and 24h"),

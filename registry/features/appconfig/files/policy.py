@@ -15,7 +15,7 @@ STEPS_MAX, SERVICES_MAX = 16, 32
 _NAME_CHARACTERS_MAX: Final = 512
 _DURATION_MS_MAX: Final = 24 * 3_600_000
 
-_STEP: Final = re.compile(r"[1-9][0-9]{0,5}|[1-9][0-9]?%|(?:tag|zone|profile|id):[^\0- ]{1,256}")
+_STEP: Final = re.compile(r"[1-9][0-9]{0,5}|[1-9][0-9]?%|(?:tag|zone|id):[^\0- ]{1,256}")
 
 
 class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -49,7 +49,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             if not _STEP.fullmatch(step):
                 raise InvalidInput(
                     f"{step[:64]!r} is not a valid step: use a number, a share such as 25%, "
-                    "tag:NAME, zone:NAME, profile:NAME or id:NAME, and all only at the end"
+                    "tag:NAME, zone:NAME or id:NAME, and all only at the end"
                 )
         if self.steps[-1:] not in ((), ("all",)):
             raise InvalidInput("the last step of a rollout must be all")

@@ -113,14 +113,13 @@ def _candidate(
         is_attested=has_checks and (has_agent or service.node == lease_node(service.name)),
         is_new=service.create_index > rollout.began_index,
     )
-    labels = frozenset(_labels(found, report))
+    labels = frozenset(_labels(found))
     return Candidate(instance, own_health(found.checks), labels, service.create_index)
 
 
-def _labels(found: InstanceHealth, report: Report | None) -> Iterator[str]:
+def _labels(found: InstanceHealth) -> Iterator[str]:
     service, node = found.service, found.node
     yield from (f"id:{service.id}", f"id:{service.node}/{service.id}")
     yield from (f"tag:{each}" for each in service.tags or ())
-    yield from (f"profile:{each}" for each in (report.profiles if report else ()))
     if zone := locality_of(node, service).zone:
         yield f"zone:{zone}"
