@@ -8,7 +8,9 @@ BIN := $(VENV)/bin
 RUN_ARGS ?=
 # Tests with real agents mostly wait, so there are more workers than the two cores that we assume.
 JOBS ?= 4
-PYTEST_ARGS ?= -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# With a word here, `make test` runs only the tests that have it in their name or path.
+FOR ?=
+PYTEST_ARGS ?= $(if $(FOR),--for '$(FOR)',-n $(JOBS) --dist loadfile --no-loadscope-reorder)
 SCALE ?= 1
 DOCS_PORT ?= 8000
 # Starts a command that gets a core only while nothing else wants it.
@@ -90,7 +92,7 @@ docs: $(VENV)/.docs  ## build the manual as a site, in build/docs/site
 docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl-C)
 	@$(BIN)/python -u -m http.server --bind 127.0.0.1 --directory build/docs/site $(DOCS_PORT)
 
-test: $(VENV)/.test  ## the tests of every package and the recorded conversations; needs only Python
+test: $(VENV)/.test  ## all tests that need only Python; with FOR=drain, the tests of one feature
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
 
 test-all: test  ## also browsers, other languages' clients, engines and long cluster tests

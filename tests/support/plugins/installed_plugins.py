@@ -9,6 +9,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from functools import cache
+from importlib.metadata import entry_points
+from unittest.mock import patch
 
 import pytest
 
@@ -16,6 +19,8 @@ from registry.plugins.discovery import IGNORE_VARIABLE
 from support.plugins.packages import PLUGIN_NAMES, ignore_plugins
 
 FOLDERS_WITH_PLUGINS = ("tests/cluster/", "tests/conformance/", "tests/from_consul/")
+
+_cached_entry_points = cache(entry_points)
 
 
 def pytest_configure() -> None:
@@ -26,5 +31,7 @@ def pytest_configure() -> None:
 def _installed_plugins(request: pytest.FixtureRequest) -> Iterator[None]:
     if request.node.nodeid.startswith(FOLDERS_WITH_PLUGINS):
         del os.environ[IGNORE_VARIABLE]
-    yield
+    # Otherwise each agent in this process reads the metadata of all installed packages again.
+    with patch("registry.plugins.discovery.entry_points", _cached_entry_points):
+        yield
     ignore_plugins(PLUGIN_NAMES)

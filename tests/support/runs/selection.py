@@ -5,13 +5,19 @@
                      and beside these, on idle cores, the slow tests in `tests/simulation`
     make campaign    also those marked `campaign`, in the files of that campaign
 
+`--for drain`, as in `make test FOR=drain`, keeps the tests that have this word in their name or in
+the path of their file. Unlike `-k`, it does not import the other files, which would take longer
+than most selections take to run.
+
 With `REGISTRY_REQUIRE_PROGRAMS=1`, as in CI, a test fails if it is skipped for a missing program.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Generator
+from pathlib import Path
 from typing import TypeVar
 
 import pytest
@@ -24,6 +30,8 @@ REQUIRE_PROGRAMS = "REGISTRY_REQUIRE_PROGRAMS"
 
 #: Every test in these folders is `slow`.
 SLOW_FOLDERS = ("tests/browser/", "tests/engines/", "tests/plugins/")
+
+_SLOW_FILE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.slow\b", re.MULTILINE)
 
 #: Reasons for a skip that no installation removes. Any other reason counts as a missing program.
 ACCEPTED_SKIPS = (
@@ -39,18 +47,44 @@ ACCEPTED_SKIPS = (
 )
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--for", default="", metavar="WORD", help="only tests with this word in their name or path"
+    )
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Leave out a file if its text shows that none of its tests would be selected."""
+    if not collection_path.match("test_*.py"):
+        return None
+    path = os.path.relpath(collection_path, config.rootpath)
+    text = collection_path.read_text("utf-8")
+    is_slow = path.startswith(SLOW_FOLDERS) or _SLOW_FILE.search(text)
+    if is_slow and config.getoption("markexpr") == "not slow":
+        return True
+    if not _has_word(config, path, *re.findall(r"(?:def test_|class Test)\w+", text)):
+        return True
+    return None  # False would overrule `--ignore`
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         if item.nodeid.startswith(SLOW_FOLDERS):
             item.add_marker(pytest.mark.slow)
-    if not IS_CAMPAIGN:
-        config.hook.pytest_deselected(items=[each for each in items if _is_campaign(each)])
-        items[:] = [each for each in items if not _is_campaign(each)]
+    config.hook.pytest_deselected(items=[each for each in items if not _is_wanted(each)])
+    items[:] = filter(_is_wanted, items)
 
 
-def _is_campaign(item: pytest.Item) -> bool:
-    return item.get_closest_marker("campaign") is not None
+def _is_wanted(item: pytest.Item) -> bool:
+    if item.get_closest_marker("campaign") and not IS_CAMPAIGN:
+        return False
+    return _has_word(item.config, item.nodeid.partition("[")[0])
+
+
+def _has_word(config: pytest.Config, *names: str) -> bool:
+    word = config.getoption("--for").lower()
+    return any(word in name.lower() for name in names)
 
 
 @pytest.hookimpl(wrapper=True)

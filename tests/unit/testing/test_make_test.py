@@ -65,10 +65,10 @@ def run(
     (folder / "plugins").mkdir()
     (folder / "tests" / "conftest.py").write_text(CONFTEST)
     (folder / "tests" / file).write_text(tests)
-    inherited = ("MAKE", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
+    inherited = ("MAKE", "FOR", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
     environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
     environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
-    environment["PYTEST_ADDOPTS"] = "-p no:schemathesis -p no:hypothesispytest"  # slow imports
+    environment["PYTEST_ADDOPTS"] = "-p no:hypothesispytest"  # a slow import
     environment["MAKEFLAGS"] = f"BIN={Path(sys.executable).parent}"
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
     return done.returncode == 0, done.stdout + done.stderr
@@ -78,6 +78,15 @@ def test_a_test_that_fails_only_after_another_one_fails_the_run(tmp_path: Path) 
     passed, output = make("test", FAILS_AFTER_ANOTHER, tmp_path)
     assert "1 failed, 1 passed" in output
     assert not passed
+
+
+def test_a_word_selects_tests_and_other_files_are_not_imported(tmp_path: Path) -> None:
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests" / "test_seconds.py").write_text("def test_it(): pass")
+    (tmp_path / "tests" / "test_other.py").write_text("raise ImportError")
+    passed, output = make("test", FAILS_AFTER_ANOTHER, tmp_path, FOR="second")
+    assert "2 passed, 1 deselected" in output
+    assert passed
 
 
 @pytest.mark.slow
