@@ -19,14 +19,12 @@ from registry.raft.replica import Replica
 def is_well_formed(request: AppendRequest) -> bool:
     """Whether the entries follow `prev_index` without gaps, and have terms that are possible for a
     leader in the request's term."""
-    entries = request.entries
-    if not entries:
-        return True
-    return (
-        entries[0].index == request.prev_index + 1
-        and entries[-1].index == request.prev_index + len(entries)
-        and request.prev_term <= entries[0].term <= entries[-1].term <= request.term
-    )
+    term = request.prev_term
+    for index, entry in enumerate(request.entries, request.prev_index + 1):
+        if entry.index != index or not term <= entry.term <= request.term:
+            return False
+        term = entry.term
+    return True
 
 
 def handle_append(replica: Replica, request: AppendRequest) -> None:

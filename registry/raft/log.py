@@ -151,9 +151,15 @@ class RaftLog:
     # -- appending ---------------------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append `entries`, which must continue the log."""
-        assert entries[0].index == self.last_index + 1, "the log has no gaps (I-3)"
-        assert entries[0].term >= self.last_term, "terms never fall along the log (I-3)"
+        """Append `entries`. Raises `InvariantViolated` if they do not continue the log (I-3)."""
+        first = entries[0]
+        if first.index != self.last_index + 1 or first.term < self.last_term:
+            raise InvariantViolated(
+                "the log would get a gap or a falling term",
+                index=first.index,
+                term=first.term,
+                last=self.position,
+            )
         self._tail.extend(entries)
         self.last_index = entries[-1].index
         self.last_term = entries[-1].term

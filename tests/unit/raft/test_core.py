@@ -176,6 +176,13 @@ def test_a_server_in_no_configuration_stays_passive_but_votes() -> None:
             ),
             id="terms that fall",
         ),
+        pytest.param(
+            AppendRequest(
+                sender="b", receiver="a", term=9, prev_index=0, prev_term=0,
+                entries=tuple(log_of(2, 1, 2)),
+            ),
+            id="a term that falls between the first and the last entry",
+        ),
     ],
 )  # fmt: skip
 def test_messages_for_others_and_invalid_messages_are_dropped(message: Any) -> None:
