@@ -125,7 +125,7 @@ class Delegate(Protocol):
         ...
 
     def ping_completed(self, name: str, rtt_ms: float, payload: bytes) -> None:
-        """Called when a node has answered a probe directly, with the round-trip time."""
+        """Called when a node has answered a probe directly and in time."""
         ...
 
 

@@ -186,7 +186,10 @@ class AppendReply(Message, tag="append-reply", frozen=True, kw_only=True):
 
 
 class HeartbeatRequest(Message, tag="heartbeat", frozen=True, kw_only=True):
-    """The leader's periodic sign of life. `commit_index` is capped at what the peer has (R-29)."""
+    """The leader's periodic sign of life.
+
+    Under Raft, `commit_index` is capped at what the peer has (R-29). On a log engine it is not.
+    """
 
     commit_index: int = 0
     round: int = 0

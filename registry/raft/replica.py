@@ -129,7 +129,7 @@ class Replica:
         return self.id in voter_ids(self.configuration_before(latest.index))
 
     def set_hard_state(self, term: int, voted_for: str = "") -> None:
-        """Set term and vote.
+        """Set term and vote. Send any message that relies on them through `promise`.
 
         A higher term also drops unsent votes and acknowledgements, because the data that they vouch
         for may never be written.

@@ -125,7 +125,7 @@ class RpcServer:
         self.notices: dict[str, NoticeHandler] = {}
         self.count = recorder.count
         self.count_request = recorder.counter("rpc.request").add
-        #: Verifies that a caller is the server it claims to be. None skips that check.
+        #: Verifies that a caller is the server it claims to be. With None, no caller is verified.
         self.identify = identify
         self.classify = classify
         #: The budget that all client agents share. Each server has its own, in `_reserves`.

@@ -385,7 +385,7 @@ class Stream:
         return True
 
     def _handle_end(self, request_id: int, unknown: str) -> bool:
-        """Close a request. Returns False if it was closed, as when answer and Cancel cross."""
+        """Close a request. False if it was already closed, as when answer and Cancel cross."""
         if not 0 < request_id <= self._last_id:
             raise RemoteProtocolError(unknown.format(request_id))
         return self._close_request(request_id)

@@ -38,7 +38,8 @@ GROWING_ROUNDS: Final = 4
 #: because senders that back off empty the queue for a moment.
 CALM_S: Final = 1.5
 
-#: An excess up to this size is never overload: one address may have this many requests open.
+#: An excess up to this size starts no overload: by default, one address may have this many requests
+#: open.
 EXCESS_MAX: Final = 256
 
 #: The excess that is tolerated while no client is giving up, as when many clients start up.

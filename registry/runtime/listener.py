@@ -1,13 +1,19 @@
 """Accepts connections for all ports, so that a flood of them cannot lock other clients out.
 
-All ports share one limit, `open_files.connections_max`. A connection is *opening* until it has sent
-a complete greeting or request, and *established* after that. At the limit, a new connection
-*displaces* (closes) a connection of the port, network and address that have the most. Opening
-connections are displaced first, if there are many.
+Each connection takes a file, so all ports share one limit, `open_files.connections_max`. Refusing
+connections at that limit would let one client keep all others out. So a new connection *displaces*
+(closes) an old one instead. To find it, we pick the port with the most connections, then its
+network with the most, then that network's address with the most.
 
-`Listener` calls `accept` itself, because asyncio reports a TLS connection only after its handshake.
-The kernel's backlog is first come, first served, which favours a flood. So a busy port empties it
-quickly into the fair queues of `pacing.admission`, where requests wait unread in their sockets.
+A connection is *opening* until it has sent a complete greeting or request, and *established* after
+that. Opening connections are displaced first if they take more than an eighth of the limit.
+
+`Listener` calls `accept` itself, for two reasons:
+
+- asyncio reports a TLS connection only after its handshake, so stalled handshakes would not count.
+- The kernel's queue of new connections (the backlog) is first come, first served, so other clients
+  would wait behind a flood. A busy port therefore accepts quickly, and lets the connections wait
+  unread in a queue where clients take turns (a *lane* of `pacing.admission`).
 """
 
 from __future__ import annotations
@@ -32,13 +38,14 @@ from registry.runtime.shares import Budget, CallerPath, Claim, Urgency, caller_a
 
 logger = logging.getLogger("registry.runtime.listener")
 
-#: How many connections of one port get a transport per event loop iteration. This takes 2 ms.
+#: How many connections of one port are handed to asyncio per loop iteration, in about 2 ms.
 ACCEPTED_AT_ONCE: Final = 32
 
 #: How many connections a port accepts per iteration, including queued and refused ones: 6 ms.
 _SCREENED_AT_ONCE: Final = 256
 
-#: Input is backed up if the backlog has not been empty for this many iterations.
+#: If the backlog has not been empty for this many iterations, fewer requests are started, so that
+#: the port has time to catch up.
 _BACKED_UP_ITERATIONS: Final = 3
 
 _PACKET_BYTES_MAX: Final = 16 << 10
@@ -49,8 +56,8 @@ _SEND_LAST: Final = _DONT_WAIT | int(getattr(socket, "MSG_MORE", 0))
 #: The poll event for "the client closed its side". Only Linux has `POLLRDHUP`.
 _INPUT_ENDED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
-#: What to do with a new connection: the flow to queue it in (None: refuse it now), and the bytes to
-#: send if it is refused.
+#: What to do with a new connection: (flow, response if it is refused). The flow names the client
+#: and kind of request under which it waits. Without a flow, it is refused at once.
 Verdict = tuple[Flow | None, bytes]
 
 #: Pause after `accept` has failed, as it does when the process has no file left.
@@ -62,8 +69,8 @@ class Screen(NamedTuple):
 
     #: Says whether to queue or refuse the connection. None means to serve it at once.
     verdict: Callable[[CallerPath, bytes], Verdict | None]
-    #: Returns a cheap cache key. While the port is behind, a caller's connections with the same key
-    #: reuse one verdict.
+    #: Returns a rough kind of request, more cheaply than `verdict`. While the backlog is not empty,
+    #: connections with the same address and kind share one verdict per iteration.
     area: Callable[[bytes], bytes | None]
 
 
@@ -75,8 +82,8 @@ class _Connections:
         self.total = open_files.connections_max()
         self.opening = Budget(self.total, "connections without a request")
         self.established = Budget(self.total, "connections")
-        #: `Port.closing` of the port that admitted the last connection. Displaced connections go
-        #: there.
+        #: The `Port.closing` of the port that last admitted a connection. A displaced connection
+        #: adds itself to this set, which slows down the port that displaced it.
         self.closing: set[Accepted] = set()
 
     def make_room(self) -> None:
@@ -103,7 +110,7 @@ class Accepted:
         self._of_agent = Claim(port.shared.opening, (port.name, *self.caller), self.abort)
 
     def establish(self, group: str = "") -> None:
-        """Count the connection as established. A `group` gets its own share, like a port."""
+        """Count the connection as established: for its port, or for `group` if that is given."""
         self._of_agent.release()
         if not self._is_over:
             caller = (group or self._port.name, *self.caller)
@@ -192,7 +199,7 @@ def _refuse(sock: socket.socket, refusal: bytes) -> None:
 
 
 class Port:
-    """Counts the connections of one bound socket. Sockets with one `name` have one share.
+    """Counts the connections of one bound socket. Sockets with the same `name` count together.
 
     `opening_per_address_max` returns how many connections without a request one IP address may
     have; 0 means no limit.
@@ -211,7 +218,8 @@ class Port:
         self.budget = Budget(connections_max, f"connections to the {name} port")
         self._opening_per_address_max = opening_per_address_max
         #: The connections, on any port, that this port has displaced and that are not closed yet.
-        #: Closing takes a few event loop iterations.
+        #: They keep their files for a few loop iterations, so `Listener` stops accepting while
+        #: there are too many.
         self.closing: set[Accepted] = set()
 
     def admit(self, peer: object, close: Callable[[], None]) -> Accepted:
@@ -309,8 +317,8 @@ class Listener(Port):
             if self._needs_handshake(sock):
                 self._queue_handshake(sock, peer, address)
                 continue
-            # Do not screen a lone connection on a quiet port. It may replace one whose close we
-            # have not seen yet, and so only seem to be over a limit.
+            # Skip the verdict for a single connection on a quiet port. Its client may have just
+            # closed another connection that we still count, and would wrongly seem over its limit.
             verdict = self._verdict(sock, address, verdicts) if is_busy or self._attaching else None
             flow, refusal = verdict or (None, b"")
             if verdict is None or (flow and not is_busy):

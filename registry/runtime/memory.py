@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import PurePosixPath
 from typing import Final
 
-#: The sandbox may run one child process for each this many bytes of its budget.
+#: The sandbox's memory budget, divided by this size, gives the number of child processes.
 _CHILD_BYTES: Final = 256 << 20
 _CHILDREN_MAX: Final = 4
 

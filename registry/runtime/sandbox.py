@@ -6,7 +6,7 @@ answers. The functions themselves are trusted: the sandbox does not restrict sys
 
 Jobs are shared fairly among *teams*; a team is a token, or the address of an anonymous caller. Each
 team runs one job at a time. A team whose job was costly is *marked* for a while, and marked teams
-cannot occupy all children.
+leave one child to the others, if there are several.
 
 `memory.py` sets the number of children. Each has its own memory limit, so a job never fails because
 of another job.
@@ -53,7 +53,7 @@ MARKED_S: Final = 60.0
 #: A child ends after this time without a job.
 IDLE_S: Final = 60.0
 
-#: The only environment variables that a child gets. Others may contain secrets.
+#: The only environment variables that a child inherits. Others may contain secrets.
 _INHERITED: Final = ("HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONDONTWRITEBYTECODE")
 
 _ERRORS: Final = {"invalid": InvalidInput, "over-limit": OverLimit, "bug": LocalProtocolError}

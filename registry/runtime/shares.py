@@ -3,7 +3,7 @@
 - `Budget` is for things that are held for long, such as connections, buffers and blocking reads.
   One caller may use all of it. When it is full, a claim of the caller that holds the most is
   *displaced* (ended), so a newcomer always gets in.
-- `CallBudget` is for short calls, which wait for their turn instead.
+- `CallBudget` is for calls. Blocking reads use a `Budget`, and other calls wait for their turn.
 - `FairOrder` chooses which stored entry, such as a lease, is dropped when a store is full.
 
 The main numbers are in troubleshooting.md, "Fair shares".
@@ -150,7 +150,10 @@ class Claim(_Holder):
     def __init__(
         self, budget: Budget, caller: CallerPath, on_displaced: Callable[[], object]
     ) -> None:
-        """`on_displaced` is called if the claim is evicted, and must free the resource soon."""
+        """`on_displaced` is called if the claim is evicted, and must free the resource soon.
+
+        From that call on, the claim holds nothing.
+        """
         self.is_displaced = False
         self.parent, self.name, self.held = None, "", 0
         self._budget, self.caller, self.on_displaced = budget, caller, on_displaced
@@ -300,7 +303,7 @@ class Irrevocable:
 
 
 class Slots:
-    """Limits how many calls run at once. One caller gets at most a quarter; further calls wait."""
+    """Limits the total size of the running calls. A caller waits once it holds a quarter."""
 
     def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX, small_size: int = 0) -> None:
         """A call up to `small_size` never waits if its caller has no other call running."""

@@ -163,9 +163,9 @@ class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class Listener(NamedTuple):
-    """Decorates a function that runs after each successful command, to react to its changes.
+    """Decorates a function that runs after each command that was not refused, to react to it.
 
-    The function shares the command's transaction, so it must be deterministic like `Command.apply`.
+    The function shares the command's transaction, so the rules of `Command.apply` hold for it.
     Listeners run in the order of the schema, even if their feature is disabled.
     """
 

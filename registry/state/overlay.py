@@ -30,7 +30,8 @@ _INSERT_MAX = 16
 class Overlay:
     """A writable layer over a store.
 
-    Reads see the pending changes first, then the store `below`.
+    Reads see the pending changes first, then the store `below`. Writes never reach the store:
+    `batch` returns them.
     """
 
     __slots__ = ("_below", "_changes", "_keys", "_ranges", "_undo_log", "_unsorted")

@@ -85,7 +85,10 @@ class KvOperation(
 
 
 class NodeOperation(msgspec.Struct, frozen=True, kw_only=True, tag="node", omit_defaults=True):
-    """One operation on a node. The verbs cas and delete-cas compare `node.modify_index`."""
+    """One operation on a node.
+
+    Here and for services and checks, cas and delete-cas compare the record's `modify_index`.
+    """
 
     verb: str
     node: Node

@@ -15,8 +15,8 @@ import os
 import struct
 from pathlib import Path
 
-#: The file whose birth time is checked. The default engine never recreates it, and changes it at
-#: every sync, so even a tool that skips unchanged files copies it.
+#: This file's birth time counts as well as the directory's. The default engine never recreates it,
+#: and changes it at every sync, so even a tool that skips unchanged files copies it.
 _LASTING_FILE = "SYNCED"
 
 _AT_FDCWD = -100

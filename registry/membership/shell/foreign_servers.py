@@ -41,8 +41,9 @@ class ForeignServerGuard:
     async def validate_join(self, address: Address) -> Sequence[SwimNode]:
         """Check that joining `address` does not bring our servers together with foreign servers.
 
-        Returns the foreign servers that have stopped but are still listed as alive. Raises
-        `RemoteProtocolError` if a foreign server may still run, or if the address does not answer.
+        If our servers enter that pool for the first time, returns its foreign servers, which have
+        all stopped or failed. Raises `RemoteProtocolError` if a foreign server may still run, or if
+        the address does not answer.
         """
         if (rule := self._rule) is None:
             return ()

@@ -342,7 +342,10 @@ def _is_outdated(message: Alive | Suspect | Dead, entry: NodeEntry) -> bool:
 
 
 def is_newer(incarnation: int, than: int) -> bool:
-    """Whether `incarnation` is newer than `than`, allowing for wrap-around (RFC 1982)."""
+    """Whether `incarnation` is newer than `than`, allowing for wrap-around (RFC 1982).
+
+    Of two numbers exactly half the range apart, each is newer than the other.
+    """
     return 0 < (incarnation - than) % _INCARNATIONS <= _INCARNATIONS // 2
 
 

@@ -158,7 +158,10 @@ class LeaseHolder:
             self._replica.reads.append(ReadState(context, index))
 
     def confirm_reads(self, count: int) -> None:
-        """Confirm the oldest `count` reads: the engine has shown that we have the whole log."""
+        """Confirm the oldest `count` reads.
+
+        A call that began after they arrived must have shown that the engine's log ends with ours.
+        """
         replica = self._replica
         replica.reads += [ReadState(each, replica.log.commit_index) for each in self.reads[:count]]
         del self.reads[:count]

@@ -39,7 +39,7 @@ class DiallingChannel(Channel):
     """The encryption layers of an outgoing connection. `prefix` is sent first, unencrypted.
 
     If `keys` is not empty, both sides must prove that they have `keys[0]`. That key also encrypts,
-    unless TLS has verified both sides.
+    unless TLS 1.3 has verified both sides.
     """
 
     def __init__(self, tls: TlsLayer | None, keys: Sequence[bytes], prefix: bytes) -> None:

@@ -40,8 +40,8 @@ T = TypeVar("T")
 #: The CPU time that one lane may spend on starting requests in one iteration.
 SLICE_S: Final = 0.004
 
-#: The window doubles at most once in this time, because waiting requests look cheaper than they
-#: are.
+#: The window doubles at most once in this time. A request that starts by waiting looks cheap,
+#: because most of its cost comes later.
 _GROWTH_S: Final = 0.02
 
 #: How many requests start per iteration while a port is behind, so that the port can catch up.

@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn
 from registry.runtime.shares import current_caller
 
-#: Smaller steps may overtake a waiting step for one second per this many bytes of its size.
+#: Smaller steps may overtake a waiting step for up to `size / _BYTES_PER_S` seconds.
 _BYTES_PER_S: Final = 10_000
 
 #: A step shorter than this needs no pause after it.

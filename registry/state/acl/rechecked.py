@@ -26,7 +26,7 @@ OVERTAKEN: Final = Refused("another write changed the same record meanwhile; ret
 
 
 class CheckedPermissions(Permissions):
-    """Wraps `permissions`, and records in `writes` each resource and name that it allowed."""
+    """Wraps `permissions`, and records in `writes` each name that it allowed, except keys."""
 
     __slots__ = ("_permissions", "writes")
 

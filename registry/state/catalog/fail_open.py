@@ -5,9 +5,9 @@ answer would make the outage total. An instance opts in with `FAIL_OPEN_KEY` in 
 gives the percentage of instances that must be healthy. The rule depends only on the state, so all
 servers agree on it.
 
-An instance is not kept if it never passed, is in maintenance, or its node or lease has failed. But
-a check's history is lost with its record. So if no instance is known to have passed, any instance
-whose checks have run may be kept.
+An instance is never kept if it is in maintenance, or its node or lease has failed. It must also
+have passed before. But a check's history is lost with its record, so if no instance is known to
+have passed, it is enough that its checks have run.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ def _may_have_worked(row: InstanceHealth) -> bool:
 
 
 def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:
-    """When a critical instance began to fail, in ms since 1970. None if it never worked."""
+    """When a critical instance failed, in ms since 1970. None unless known to have worked."""
     times = []
     for check in row.checks:
         if check.status != CRITICAL:

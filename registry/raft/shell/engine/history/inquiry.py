@@ -20,7 +20,7 @@ from registry.raft.shell.engine.history.generations import Generations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 
-#: How often a question is sent. Counting attempts, not time, keeps a pause from using them all up.
+#: How often a question is sent. A deadline instead could pass while this process is paused.
 _ROUNDS = 8
 
 _CHALLENGE_KEY = "challenge"

@@ -225,8 +225,8 @@ class History:
             is_equal = each.has_lost_entries and each.position == core.log.position
             if each.is_leader or (is_equal and each.sender < core.id):
                 raise loss
-        # If there was no failover, we may just be configured with the wrong database. So all voters
-        # must first prove that they use the same one.
+        # If the log is empty or there was no failover, we may just be configured with the wrong
+        # database. So all voters must first prove that they use the same one.
         is_failover = self._comparison.end and self.generations.is_new
         if not is_failover and (
             absent := self._absent_voters(await self.inquiry.ask(with_challenge=True))

@@ -13,7 +13,7 @@ from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY
 
 logger = logging.getLogger("registry.raft")
 
-#: Placeholder (gap) records are trimmed after each this many, so that they cannot fill the engine.
+#: Trim the log whenever this many gap records were written, so that they cannot fill the engine.
 _GAP_RECORDS_MAX = 1 << 16
 
 

@@ -1,13 +1,15 @@
 """Keeps copies and replaced servers away from a log.
 
-A copy of a data directory has the same ids as its original, and could act in its place. So the
-engine stores a *binding* for each server, and the log's owner:
+Suppose an operator starts a server from a copy of a data directory, or an old server returns after
+new servers took over the log. Both have valid ids, and could acquire the lease and lead. To
+recognize them, the engine stores a *binding* for each server id, and the log's *owner*:
 
     bindings/<id>   which directory is the server with this id, and how far its log has reached
     owner           the last takeover; it voids all earlier bindings
 
-A server uses the log only while it matches its binding. Otherwise it refuses all requests, until a
-leader's heartbeat or an operator lets it take the binding.
+A server uses the log only while it matches its binding. If only its address differs, it waits until
+it knows that no other process has its id. After any other mismatch it refuses requests, until a
+leader's heartbeats vouch for it (`_judge`) or an operator runs `registry operator take-over`.
 
 Restoring the database may bring back an earlier owner, so each server also keeps the latest owner
 on its disk.
@@ -55,7 +57,7 @@ class Binding(msgspec.Struct, frozen=True):
     """Identifies the data directory that may act as a server id. Stored in the engine as JSON."""
 
     owner_term: int  # the term of the last takeover; 0 if there was none
-    born_at: int
+    born_at: int  # when the data directory was created (`registry.storage.birth`)
     address: str
     index: int  # the last index that is durable on the server's disk
 
@@ -117,7 +119,7 @@ def own_binding(parts: ShellParts, owner: Owner | None, index: int) -> Binding:
 
 
 class BindingKeeper:
-    """Takes and renews this server's binding. On the leader it also maintains the name record."""
+    """Checks and renews this server's binding, and stops serving if it no longer matches."""
 
     def __init__(
         self,
@@ -162,12 +164,13 @@ class BindingKeeper:
         owner, _ = await self._engine.get_json(OWNER_KEY, Owner)
         stored, version = await self._engine.get_json(key, Binding)
         notes = self._parts.log.engine_notes
-        # If the engine has forgotten a takeover, trust our notes. The exception is a replaced
-        # server that has a leader again: the takeover that it saw was in another database.
+        # A restored database may lack the last takeover, so prefer the owner on our disk. But if
+        # that takeover replaced us and we have a leader anyway, our cluster still runs here, and
+        # the takeover happened in another database.
         if is_outdated(owner, notes.owner) and not (notes.is_replaced and self._has_other_leader):
             owner = notes.owner
         if owner and owner == notes.owner and not (stored and stored.owner_term == owner.term):
-            stored = None  # the binding predates the takeover, so go by our notes
+            stored = None  # void since the takeover; our disk says whether that replaced us
             self._mismatch = Mismatch.REPLACED if notes.is_replaced else self._mismatch
         own = own_binding(self._parts, owner, core.durable_index)
         found = mismatch(own, stored, owner, core.id, core.config.cluster_id)
@@ -226,14 +229,16 @@ class BindingKeeper:
         is_elsewhere = stored is not None and stored.address != address
         if found is Mismatch.COPY and is_elsewhere and self._parts.log.engine_notes.was_bound:
             return found
-        # Heartbeats vouch for us: the leader is bound itself, and sends them to one process per id.
+        # If a leader elected after the last takeover sends us heartbeats, we are the real server:
+        # that leader has a valid binding, and talks to only one process for each id.
         is_led = self._has_other_leader and core.term > (owner.term if owner else 0)
         return None if is_led or (found is Mismatch.MOVED and survey.is_complete) else found
 
     async def lead(self) -> None:
-        """While leading, keep the cluster's name record, and delete removed servers' bindings.
+        """While leading, delete the bindings of removed servers, and repair two records.
 
-        A failover may lose the record of the name.
+        A database failover may lose the owner, or the record that maps our cluster's name to this
+        log.
         """
         config = self._core.config
         own = NameRecord(config.segment.name, config.cluster_id)

@@ -44,7 +44,7 @@ logger = logging.getLogger("registry.raft")
 #: started to replace it, so they must not take over when its servers restart.
 STRANGER_LEASES = 5
 
-#: The item that lists the cluster ids of recent strangers, so that a restart does not clear that.
+#: The item with the cluster ids of recent strangers, so that they stay strangers after a restart.
 _STRANGERS_KEY, _STRANGERS_MAX = "strangers", 64
 
 _RETRIES_PER_LEASE = 4

@@ -113,7 +113,7 @@ class ClusterName:
             raise self._names.error(f'another server has just taken the name "{self.text}"')
 
     async def conflict(self, record: NameRecord | None, cluster_id: str) -> str:
-        """Why a migrating cluster must not take over the name from `record`; "" if it may."""
+        """Why a cluster with its own data must not take the name from `record`; "" if it may."""
         if record is None or record.cluster_id == cluster_id:
             return ""
         async with self.connect(record.log) as engine:
