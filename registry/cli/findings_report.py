@@ -51,7 +51,11 @@ def _view(place: str, key: str, reason: str) -> dict[str, str | int]:
 
 
 def print_report(findings: Sequence[Finding]) -> None:
-    """Print the report. A pipe gets none if all works, since scripts expect a single line."""
+    """Print the report.
+
+    A pipe gets none if all findings are `WORKS`, or all are `FAILS`: the command's result says that
+    already, and scripts expect only the result.
+    """
     counts = Counter(each.verdict for each in findings)
     if not sys.stdout.isatty() and set(counts) in (set(), {Verdict.WORKS}, {Verdict.FAILS}):
         return

@@ -47,7 +47,7 @@ class Status(NamedTuple):
     error: str = ""
     digest: str = ""  # of the configuration in use
     rejected: int | None = None  # the release that `error` is about
-    kind: str = ""  # the error's type; only this and `setting` are sent to the agent
+    kind: str = ""  # the error's type; the agent gets it and `setting`, never `error`
     setting: str = ""
 
     def with_problem(self, problem: RegistryError | None, offered: int | None = None) -> Status:

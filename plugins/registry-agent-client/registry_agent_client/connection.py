@@ -74,7 +74,7 @@ class Connection:
             raise Forked
 
     def after_fork(self) -> None:
-        """Create a new pool. Reuse the TLS settings, since a worker may not read their files."""
+        """Create a new pool with the loaded TLS files: a worker may have dropped its privileges."""
         forks.inherited.append(self._transport)
         self._create_pool()
         self._pid = os.getpid()

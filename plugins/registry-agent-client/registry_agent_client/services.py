@@ -127,7 +127,10 @@ class Registration:
         return self._next_beat
 
     def leaving_first(self) -> AbstractContextManager[None]:
-        """Deregister before a signal stops the program. Enter it in the application's thread."""
+        """Deregister before a signal stops the program.
+
+        Enter it around `kept`, in the application's thread.
+        """
         if self.service.drain is None:
             return nullcontext()
         return leaving_first(Leaver(self._start_draining, CLEANUP_S + seconds(self.service.drain)))
@@ -203,7 +206,10 @@ class Registration:
         self._on_registered(self.service)
 
     async def _update(self, update: dict[str, str]) -> bool:
-        """Send a heartbeat. Returns False if the agent may have lost the check."""
+        """Send a heartbeat. Returns False if the agent may have lost the check.
+
+        Any error status can mean that, because the status for an unknown check differs by version.
+        """
         try:
             await self._connection.send(
                 "PUT", self._update_path, body=update, timeout_s=self._write_s
@@ -289,10 +295,7 @@ class Registration:
             logger.warning("cannot deregister the service %s: %s", self.service.id, reason)
 
     async def _is_own(self) -> bool:
-        """False if another process has taken over the id.
-
-        A missing check does not count as that.
-        """
+        """False if another process has taken over the id. A missing check is no sign of that."""
         notes = await self._registered_notes() or ""
         return notes == self._notes if notes.startswith(_NOTES_PREFIX) else self._has_registered
 

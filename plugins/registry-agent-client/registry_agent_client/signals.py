@@ -110,7 +110,7 @@ class _Handler:
 
 
 def _is_event_loop(handler: object) -> bool:
-    """Whether an event loop handles the signal. It reads a pipe, so we cannot delay the signal."""
+    """Whether an event loop gets the signal, through a pipe, so that we cannot delay it."""
     is_uvloop = isinstance(getattr(handler, "__self__", None), asyncio.AbstractEventLoop)
     return is_uvloop or getattr(handler, "__module__", "") == "asyncio.unix_events"
 

@@ -42,7 +42,10 @@ CommandFunction = Callable[[Invocation], int | None]
 
 
 def command(name: str, summary: str, *flags: Flag) -> Callable[[CommandFunction], CliCommand]:
-    """Make a function a command. It returns the exit status, and its docstring is the help."""
+    """Make a function a command, with its docstring as the help.
+
+    The function returns the exit status, or None for 0.
+    """
 
     def define(function: CommandFunction) -> CliCommand:
         def configure(parser: ArgumentParser) -> None:

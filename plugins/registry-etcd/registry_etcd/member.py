@@ -38,7 +38,7 @@ _NEEDS_LEADER = ("hasleader", "true")
 #: etcd gives these answers without executing the request, so a second attempt is safe.
 _NEEDS_LOGIN = ("invalid auth token", "revision of auth store is old", "user name is empty")
 
-#: The pause between logins. Checking a password, even a wrong one, costs etcd about 0.1 s of CPU.
+#: The pause after a refused login. Checking even a wrong password costs etcd about 0.1 s of CPU.
 _LOGIN_PAUSE_S = 3.0
 
 #: The time limit of a login, which continues if its caller gives up. On a busy etcd, each new

@@ -78,8 +78,8 @@ class Follower:
         is_new = (wanted.commit, self._repository.path) != (last.commit, last.path)
         commit = f"Commit {wanted.commit[:8]} of {self._name}"
         try:
-            # Only plan a head that was applied before, to see whether a person has released it
-            # meanwhile.
+            # If this head was applied before, only plan it, to see whether a person has released it
+            # since.
             result = await (releases.apply if is_new else releases.plan)(wanted)
         except Unavailable:
             raise

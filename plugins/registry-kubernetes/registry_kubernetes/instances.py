@@ -136,7 +136,7 @@ def _instances(template: Template, source: _Slice) -> Iterator[Instance]:
 
 
 def _named_ports(ports: dict[str, int], default_port: int) -> tuple[ServicePort, ...] | None:
-    """Return the named ports; None for a single port, or without the required default port."""
+    """Return the named ports, or None unless there are several and one is the default port."""
     named = {name: port for name, port in sorted(ports.items()) if name}
     default = next((name for name, port in named.items() if port == default_port), None)
     if len(named) < 2 or default is None:

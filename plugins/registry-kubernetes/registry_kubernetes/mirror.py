@@ -95,10 +95,7 @@ class Mirror:
         self._has_work.set()
 
     async def _watch_catalog(self) -> None:
-        """Watch for foreign writes.
-
-        A change that affects no check shows when the read times out.
-        """
+        """Watch the catalog. A change that affects no check is noticed when the read times out."""
         checks, index = self._api.health.node(self._node.node), 0
         while True:
             try:

@@ -103,10 +103,7 @@ class Watcher:
         self._apply(key, None)
 
     def _note_success(self) -> None:
-        """Reset the failures after a successful watch.
-
-        A list would not prove the right to watch.
-        """
+        """Reset the failures. Only a watch counts: an account may have only the right to list."""
         if self._error:
             self._context.logger.info("resumed watching Kubernetes: %s", self._subject)
         self._error, self._failures = "", 0

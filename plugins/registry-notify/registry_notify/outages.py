@@ -28,7 +28,10 @@ def _is_failure(check: Check) -> bool:
 
 
 async def find_outages(api: Api, starting: Collection[tuple[str, str]]) -> list[Outage]:
-    """Find the services that are down. `starting` has the instances that have never passed."""
+    """Find the services that are down.
+
+    `starting` has the node and id of each instance that has not passed its checks yet.
+    """
     failures = list(filter(_is_failure, await api.health.checks("critical")))
     names = {check.service_name for check in failures if check.service_name}
     for node in {check.node for check in failures if not check.service_id}:

@@ -40,7 +40,7 @@ def reason(error: BaseException) -> str:
 def warnings(
     host: Address, setup: Mapping[str, object], rivals: Sequence[Address]
 ) -> Iterator[str]:
-    """Describe unsafe settings in `statements.SETUP`'s row, and `rivals` that accept writes."""
+    """Yield warnings about the row of `statements.SETUP`, and about other writable hosts."""
     for rival in sorted(set(rivals) - {host}):
         yield f"{rival} accepts writes beside the primary {host}: stop it, or make it a standby"
     if not setup["synchronous_standby_names"]:

@@ -87,10 +87,7 @@ class LocalPostgres:
             raise
 
     def stop(self, crash: bool = False) -> None:
-        """Stop the server.
-
-        With `crash` it ends at once, and the next start recovers from the WAL.
-        """
+        """Stop the server. With `crash` it ends at once, and must then recover from the WAL."""
         if self._process is not None:
             self._process.send_signal(signal.SIGQUIT if crash else signal.SIGINT)
             self._process.wait(_LIMIT_S)

@@ -32,7 +32,7 @@ class Decrypter:
     async def of(
         cls, request: Request, app: str, profiles: Sequence[str], repository: str
     ) -> Decrypter:
-        """Create a decrypter. The token must be allowed the secrets of each profile it names."""
+        """Create a decrypter, which decrypts only if the token may read each profile's secrets."""
         context, permissions = request.state.context, await request.state.api.permissions()
         parts = ["default", *(f"profile/{it}" for it in profiles if it and it != "default")]
         prefixes = (f"config/{app}/{part}/".encode() for part in parts)

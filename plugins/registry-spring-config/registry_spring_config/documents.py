@@ -14,7 +14,10 @@ from .placeholders import Placeholders, text_of
 
 
 def rewritten(body: bytes, format: str, decrypter: Decrypter, *, fills: bool) -> bytes:
-    """Decrypt and fill in a JSON `body`: flat names for "properties", and otherwise a tree."""
+    """Return `body` in `format`, decrypted, and with `fills` its placeholders filled in.
+
+    `body` is JSON: flat names for the format "properties", and otherwise a tree.
+    """
     tree = msgspec.json.decode(body)
     encrypted = dict(_leaves(tree, ""))
     values = decrypter.decrypted(encrypted)

@@ -105,7 +105,7 @@ class Refresher:
                     return
 
     async def _needs_refresh(self, app: str, report: InstanceReport) -> bool:
-        """Whether an instance must refresh. A rollout needs that even if the values are equal."""
+        """Whether an instance must refresh. A canary always must: the rollout awaits its report."""
         served = await self._api.configurations.get(
             app,
             report.profiles,

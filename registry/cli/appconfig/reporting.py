@@ -53,10 +53,7 @@ class Instance:
         return {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
 
     def register(self) -> None:
-        """Register the instance.
-
-        If the agent is down or loses it, the next report does so again.
-        """
+        """Register the instance. If the agent is down or loses it, the next report retries."""
         self._is_wanted = self.service is not None
         try:
             self._keep_registered()
@@ -136,7 +133,7 @@ class Reporter:
         self._changed.notify()
 
     def send_now(self) -> None:
-        """Send the report once, for a caller that does not use `run`."""
+        """Send the report once, in place of `run`. Raises `RegistryError`."""
         self._send(self._report)
 
     def close(self) -> None:

@@ -118,7 +118,8 @@ class Sidecar:
             self._last_good.delete()  # or a later outage would serve it despite the denial
 
     def _say_once(self, consequence: str, error: RegistryError) -> None:
-        # Compare without the error's text, whose URL differs between attempts.
+        # Treat all `AgentUnreachable` errors as one: the URL in their text differs between
+        # attempts.
         cause = "unreachable" if isinstance(error, AgentUnreachable) else str(error)
         if cause != self._said:
             self._said = cause

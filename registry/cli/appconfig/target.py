@@ -33,7 +33,7 @@ _HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
 
 
 class Output(NamedTuple):
-    """A part of the configuration, and the path to write it to; None for standard output."""
+    """A part of the configuration, and its absolute path; None for standard output."""
 
     part: Part
     path: Path | None

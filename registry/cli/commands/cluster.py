@@ -77,7 +77,6 @@ def _version(member: dict[str, Any]) -> str:
 
 
 def _segment_label(tags: dict[str, str], asked: str) -> str:
-    """Return the segment to show. Servers are in all segments."""
     if asked == ALL_SEGMENTS and tags.get("role") == "consul":
         return "<all>"
     return tags.get("segment") or "<default>"

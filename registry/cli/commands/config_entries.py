@@ -109,7 +109,7 @@ def delete(call: Invocation) -> None:
 
 
 def _entry_to_delete(call: Invocation) -> list[str]:
-    """Return the kind and the name of the entry to delete."""
+    """Return the entry's kind and name."""
     if not call["filename"]:
         return _required_flags(call, "kind", "name")
     if call["kind"] or call["name"]:

@@ -40,7 +40,10 @@ def _request(
 
 
 def _keys(call: Invocation, path: str, *others: str) -> tuple[str, bool]:
-    """Return the URL path for the key argument, and whether the key is a prefix."""
+    """Return the URL path for the key argument, and whether the key is a prefix.
+
+    `others` names the further required arguments.
+    """
     names = ("KEY_OR_PREFIX", *others)
     call.validate_argument_count(len(names))
     if len(call.arguments) < len(names):

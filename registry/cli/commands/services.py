@@ -80,7 +80,7 @@ def deregister(call: Invocation) -> None:
 
 
 def _may_exist(call: Invocation, service_id: str) -> bool:
-    """Check that the service exists, since the agent also confirms deregistering an unknown id."""
+    """False if the agent lacks the service. A deregistration would succeed even then."""
     try:
         call.client.get(key_path("/v1/agent/service", service_id))
     except RegistryError as error:

@@ -22,7 +22,10 @@ _CAUSES = {
 
 
 class Blocked(Fact, frozen=True):
-    """A record that an agent cannot sync. `kind` is "agent", "node", "service" or "check"."""
+    """A record that an agent cannot sync.
+
+    `kind` is "agent", "node", "service" or "check". `service` is a name, or "".
+    """
 
     node: str
     kind: str

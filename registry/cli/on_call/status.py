@@ -58,7 +58,7 @@ class Report(Diagnosis, frozen=True):
     comparison_error: str
 
     def exit_status(self) -> int:
-        """Return the exit status for a cluster that had a leader, which may be lost by now."""
+        """Return the exit status. The caller handles a cluster that has no leader."""
         severities = {each.severity for each in self.findings} - {"note"}
         if "critical" in severities:
             return OUTAGE

@@ -93,7 +93,7 @@ def print_forecast(plan: Any) -> None:
 
 
 def print_gaps(rollouts: list[Any]) -> None:
-    """Print why some instances of these rollouts cannot try the release."""
+    """Print why these rollouts do not fully test the release."""
 
     def text(gap: Any) -> str:
         count = f" for {screen.counted(gap['Count'], 'instance')}" if gap["Count"] else ""

@@ -30,7 +30,7 @@ def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
     used = {each["Encrypts"] for each in report["Servers"]}
     used |= {each["Fingerprint"] for each in report["Needed"]}
     if not any(each["Error"] for each in report["Servers"]):
-        used &= loaded  # a key that no server has loaded cannot be overwritten
+        used &= loaded  # the other keys are in no file that a deployment could overwrite
     # Leave out the keys of a key service, which are not in files.
     used = {each for each in used if re.fullmatch("[0-9a-f]+", each)}
     for path in (each / "secrets.keys" for each in servers):

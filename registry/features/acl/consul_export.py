@@ -145,7 +145,10 @@ class _Holders:
         return replace(token, legacy_type="", rules="")
 
     def _stays_legacy(self, token: Token) -> bool:
-        """Whether to export a legacy token as such. Consul requires no links and no identities."""
+        """Whether to export a legacy token as such.
+
+        Consul ignores the type and the rules of a token that has links or identities.
+        """
         if not self._exporter.is_before(*_NO_LEGACY_TOKENS):
             return False
         if token.legacy_type == "management":

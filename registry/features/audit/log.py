@@ -131,7 +131,7 @@ class AuditLog:
     def _omits_refusal(self, is_limited: bool) -> bool:
         """Count a refusal, and return whether to omit it.
 
-        Never omit one with a logged first line.
+        A request that began below the limit has logged its first line, and is never omitted.
         """
         if self._refusals.is_full and not is_limited:
             return False

@@ -57,10 +57,7 @@ class RemoteKeySet:
         raise LoginRefused(f"the {self._field} gave no usable keys; see the log of the leader")
 
     def _renew(self) -> None:
-        """Fetch the keys.
-
-        Runs in a thread, whose event loop limits the time of the whole request.
-        """
+        """Fetch the keys in a thread, whose event loop limits the time of the whole request."""
         try:
             self._keys = keys_of_jwks(asyncio.run(self._fetch_keys()))
             self._fetched_s = self._clock()

@@ -70,7 +70,7 @@ async def redeem_code(
 
 
 async def user_info(provider: Provider, settings: OidcSettings, tokens: Tokens) -> dict[str, Any]:
-    # Httpx would quote an invalid token in its error.
+    # The error of httpx would quote an invalid token.
     if not re.fullmatch(r"[!-~]+", tokens.access_token):
         raise ValueError("the access token is not valid in a header")
     url = _endpoint(provider, "userinfo_endpoint")

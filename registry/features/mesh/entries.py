@@ -204,7 +204,7 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
     uses_subject_index = True
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        """Count an empty answer as filtered too: lookups ignore case, while ACL rules do not."""
+        """An empty answer may hide an entry, since lookups ignore case and ACL rules do not."""
         return is_empty and permissions.hides_some("service")
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

@@ -358,7 +358,7 @@ def _moved(tx: Transaction) -> Iterator[Service]:
 
 
 def _place(node: Node) -> object:
-    """Return where a node runs, and whether `locality` says so, which outranks the metadata."""
+    """Return a node's location. `locality` also counts alone, since it outranks the metadata."""
     return node.locality, locality_of(node)
 
 

@@ -44,7 +44,7 @@ class _Stream:
     deadline: float = math.inf
     call: asyncio.Task[None] | None = None
     query: Request | None = None  # the request of `call`, if it blocks
-    is_closed: bool = False  # whether the client has closed it
+    is_closed: bool = False  # by the client
 
 
 class Streams:

@@ -134,7 +134,7 @@ class Yamux:
             self._send_control(WINDOW_UPDATE, ACK, stream_id)
 
     def _begin_body(self, stream: _Stream | None, length: int) -> None:
-        """Begin a data frame. Skip it if its stream is unknown: we may just have reset that."""
+        """Begin a data frame. Skip it if its stream is unknown, as after our own reset."""
         if length > (stream.receive_window if stream else WINDOW_BYTES):
             raise RemoteProtocolError("it sent more than the window of a yamux stream")
         if stream is not None:

@@ -231,7 +231,10 @@ def bridge_finding(off: Collection[str]) -> Finding:
 
 
 def is_management(token: Mapping[str, Any] | None) -> bool:
-    """Whether this is a management token. A legacy token must be, since it got a snapshot."""
+    """Whether this is a management token.
+
+    A legacy token does not show its rights. It passes, because taking the snapshot tests them.
+    """
     if token is None or token.get("Legacy"):
         return True
     return any(link["ID"] == MANAGEMENT_POLICY for link in token.get("Policies") or ())

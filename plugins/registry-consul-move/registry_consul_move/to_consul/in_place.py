@@ -139,7 +139,7 @@ class InPlace:
                 if any(each != written[0] for each in written):
                     raise CommandError("The servers have written different snapshots.")
             except (CommandError, RegistryError) as error:
-                # Swapped by an earlier run's command.
+                # An earlier run's command may have swapped a server meanwhile.
                 if "consul" in settled_programs(apis).values():
                     return self._write_and_swap(handover)
                 try:
@@ -173,7 +173,10 @@ class InPlace:
         raise CommandError(f"Consul has not answered in time on {some([it.name for it in left])}.")
 
     def _start(self, server: RaftPeer, output: int) -> subprocess.Popen[bytes] | None:
-        """Start the swap command so that it outlives this run. Half a swap leaves no program."""
+        """Start the swap command.
+
+        It outlives this run, because an interrupted swap could leave the server running no program.
+        """
         if not self.swap_command:
             say_now(
                 f"    Now kill the registry on {server.name} ({server.host}), and start Consul."
@@ -211,7 +214,8 @@ def _write(server: Client, handover: Handover, plan: Plan) -> object:
 def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
     """Withdraw Consul's files, end the freeze, and return the outcome as a sentence.
 
-    Consul must be unable to start on any server, or with `is_forced` on enough for a quorum.
+    Raises `Advised` unless all servers run the registry and Consul has run on none. With
+    `is_forced`, it is enough that a quorum runs the registry and no server answers as Consul.
     """
     apis = _apis(handover.ours, plan)
     programs = {name: program_at(api) for name, api in apis.items()}

@@ -36,8 +36,8 @@ def legacy_type_of(token: Token) -> str:
     """
     is_first = token.description in (CONFIGURED, BOOTSTRAPPED)
     is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
-    # Do not show a local or expiring token: the old endpoints would clone it as global and
-    # permanent.
+    # A local or expiring token must not pass for a legacy management token: the old endpoints would
+    # clone it as global and permanent.
     is_limited = token.local or token.expires_ms
     return token.legacy_type or (
         "management" if is_first and is_management and not is_limited else ""

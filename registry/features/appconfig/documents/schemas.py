@@ -94,7 +94,7 @@ def _retype(instance: Any, tree: dict[str, Any], place: _Place) -> None:
 
 
 def _is_unknown(error: Violation, tree: dict[str, Any]) -> bool:
-    """Whether the error may only be due to a secret whose real value is hidden."""
+    """Whether the error might disappear if the hidden secrets had their real values."""
     if error.branches and all(error.branches):
         return any(all(_is_unknown(it, tree) for it in branch) for branch in error.branches)
     _, value = _find(tree, error.path)

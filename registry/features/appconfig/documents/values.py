@@ -162,7 +162,7 @@ def _with_boxed_keys(value: Any) -> Any:
 def _to_extension(value: Any) -> Any:
     if isinstance(value, _Box):
         value = value.key
-    # Secrets are encoded only for digests, as bytes, which no other value is.
+    # Only a digest encodes secrets. No other value is bytes, so the id cannot collide with one.
     if isinstance(value, Secret):
         return value.id.encode()
     if isinstance(value, Scalar):

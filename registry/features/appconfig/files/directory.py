@@ -274,7 +274,7 @@ def _about_whole_files(places: list[Place]) -> Iterator[str]:
 
 
 def _left_out(paths: list[str], unselected: list[str], places: list[Place]) -> Iterator[str]:
-    """Warn about files that look like configuration but are not released."""
+    """Warn of unreleased files that look like configuration, first those beside released files."""
     folders = {posixpath.dirname(each.path) for each in places}
     owners = {name for each in places for name in each.owners}
     scripts = set(scripts_beside(paths, (it.path for it in places if not it.dialect)))

@@ -41,10 +41,7 @@ class Ownership(msgspec.Struct, frozen=True):
     def of(
         cls, old: Repository, claims: Collection[str], asserted: Collection[str], reader: Reader
     ) -> Ownership:
-        """Compute the effect of new `claims`.
-
-        Only `asserted` claims displace another repository.
-        """
+        """Compute the effect of new `claims`. Only `asserted` ones displace other repositories."""
         name, asserted = old.name, set(asserted)
         before = {each.claim: each.repository for each in CLAIMS.scan(reader)}
         others = {claim: holder for claim, holder in before.items() if holder != name}

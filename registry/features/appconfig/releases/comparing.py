@@ -159,7 +159,10 @@ def _whole_files(revision: Revision, profiles: Profiles) -> dict[str, str]:
 
 
 def _configurations(revision: Revision) -> list[Profiles]:
-    """Return the profile sets to check: each profile alone, and none if a default layer exists."""
+    """Return the profile sets to check: each profile alone, and the empty set.
+
+    The empty set is left out if there are profiles but no default layer.
+    """
     if not revision.content.files:
         return []
     single: list[Profiles] = [(name,) for name in revision.profiles]

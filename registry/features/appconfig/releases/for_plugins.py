@@ -70,10 +70,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
         return self._result(outcome.plan, outcome.number)
 
     async def _planned(self, wanted: ReleaseFiles) -> tuple[Proposal, Plan]:
-        """Plan a release.
-
-        Send only the files that the servers ask for, so a directory may be large.
-        """
+        """Plan a release, sending only the files that the servers need and lack."""
         actor, files = self._actor, dict(wanted.files)
         unreadable = dict(wanted.unreadable)
         if not (files or unreadable) or not all(

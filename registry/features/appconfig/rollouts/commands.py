@@ -219,10 +219,7 @@ class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, k
 
 
 class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
-    """Apply an `Advance`: change the step, the phase or the trials.
-
-    A `reason` holds the rollout.
-    """
+    """Change a rollout's step, phase or trials, as in `Advance`. A `reason` holds the rollout."""
 
     step: Unsigned
     phase: str
@@ -233,10 +230,7 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
     gaps: tuple[Gap, ...] = ()
 
     def fits(self, rollout: Rollout) -> bool:
-        """Whether the rollout may enter this phase.
-
-        After its verdict, it can begin no new phase.
-        """
+        """Whether the rollout may enter this phase. After its verdict, no new phase begins."""
         if rollout.state is State.RUNNING:
             return self.phase in (STARTING, BAKING, CONFIRMING)
         return self.phase in (rollout.phase, "")

@@ -301,7 +301,10 @@ def _await_judges(rollout: Rollout, judgement: Judgement, watch: Stopwatch) -> A
 
 
 def _hold(rollout: Rollout, reason: str) -> Advance | None:
-    """Hold the rollout. The step bakes again afterwards, since its confirmations get outdated."""
+    """Hold the rollout, or end the hold if `reason` is "".
+
+    A step that was confirming bakes again, since its confirmations get outdated during the hold.
+    """
     if reason == rollout.held:
         return None
     phase = BAKING if reason and rollout.phase == CONFIRMING else rollout.phase

@@ -110,7 +110,7 @@ def end_activity(tx: Transaction, app: str) -> None:
 
 
 def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: list[Trial]) -> None:
-    """Begin trials for these instances. An earlier trial passes on its recorded health."""
+    """Begin trials for these instances, keeping `is_starting` and `has_served` of earlier ones."""
     number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
     taken = _taken_over(tx, trials, instances, number, rollout.step)
     served = current_of(tx, rollout.app).number
@@ -217,7 +217,7 @@ def _without_rollout(current: Current) -> Current:
 
 
 def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
-    """Mark the releases after a rollback's target as withdrawn, except rollbacks to the target."""
+    """Withdraw the published releases after `number`, except rollbacks to it or further back."""
     for each in rollouts_of(tx, app):
         is_later = (each.rollback_of or each.number) > number
         if is_later and each.state.is_published and not each.is_withdrawn:
@@ -269,7 +269,10 @@ def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
 
 
 def _begin_return(tx: Transaction, rollout: Rollout, trials: list[Trial], number: int) -> Rollout:
-    """Begin to return instances to release `number`. Instances that are down get it at once."""
+    """Begin to return instances to release `number`.
+
+    Instances that serve with their trial's release wait for their turn. The others return at once.
+    """
     following = [each for each in trials if each.instance.follows]
     if not following:
         end_activity(tx, rollout.app)

@@ -89,7 +89,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     error: str = ""  # why it has rejected the release
     health: str = PASSING
     is_starting: bool = False  # it has not served since it has registered, or left maintenance
-    # During this step. Only then does the rollout lose evidence if the instance leaves.
+    # Whether it has served in this step. Only then does the rollout lose evidence if it leaves.
     has_served: bool = True
     failures: int = 0  # how often it has turned critical
     problem: str = ""  # its last failure

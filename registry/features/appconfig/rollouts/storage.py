@@ -103,7 +103,7 @@ def asked_topic(node: str) -> Topic:
 
 
 def place_hash(node: str, instance: str) -> int:
-    """Hash an instance's node and id, so that a token that may not read them learns nothing."""
+    """Hash an instance's node and id, for answers to tokens that may not read these names."""
     return int.from_bytes(hashlib.sha256(fold(f"{node}\0{instance}").encode()).digest()[:8]) >> 1
 
 
@@ -215,7 +215,6 @@ def _hashes(trials: Iterable[Trial]) -> tuple[int, ...]:
 
 
 def note_rollout(tx: Transaction, rollout: Rollout, action: str, reason: str) -> None:
-    """Add an entry about a rollout to the timeline."""
     name, prefix = f"release {rollout.number}", folder_of(rollout.app)
     tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))
 

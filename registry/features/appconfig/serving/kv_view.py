@@ -146,9 +146,9 @@ async def _stored(request: ApiRequest) -> ApiResponse:
 
 
 def _spring_keys(folder: str, kind: str, rest: str) -> tuple[str, _Keys]:
-    """Return the keys and the context that Spring asks for.
+    """Return the context that Spring asks for, and its keys.
 
-    The context is "" for the further file suffixes that Spring tries.
+    The context is "" for a file whose suffix is not "properties".
     """
     form = _SPRING_FORMS[kind]
     if kind == "spring-files":

@@ -86,7 +86,6 @@ def touch_release(tx: Transaction, number: int) -> None:
 
 
 def note_release(tx: Transaction, release: Release, action: str, reason: str) -> None:
-    """Add an entry about a whole release to the timeline."""
     apps = release.applications
     prefix = folder_of(apps[0]) if len(apps) == 1 else ROOT
     name = f"release {release.number}"

@@ -87,7 +87,7 @@ def head_of(reader: Reader, repository: str) -> Tree:
 
 
 def put_repository(tx: Transaction, new: Repository) -> None:
-    """Store a repository, or delete it if it has no claims. First `retain` its tree."""
+    """Store a repository, or delete it if it has no claims. The caller has retained its tree."""
     old = get_repository(tx, new.name)
     discard(tx, old.tree)
     if new.claims:

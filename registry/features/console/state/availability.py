@@ -153,10 +153,7 @@ def _count_older(tx: Transaction, name: str, record: ServiceHistory) -> ServiceH
 
 
 def _record_removal(tx: Transaction, name: str) -> int:
-    """Record that a service has no instance left, replacing the oldest record.
-
-    Return its number.
-    """
+    """Record a service's removal and return its number. Only the last `REMOVALS_MAX` are kept."""
     last = _REMOVALS.get(tx, "last")
     number = last.number + 1 if last else 1
     place = str(number % REMOVALS_MAX)

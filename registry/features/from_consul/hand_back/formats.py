@@ -61,9 +61,9 @@ _FAMILIES = {"lan_ipv4": 4, "wan_ipv4": 4, "lan_ipv6": 6, "wan_ipv6": 6}
 
 @cache
 def _lacking(version: Version) -> frozenset[str]:
-    """Return the fields that this version's agent lacks. It skips a file that has any of them.
+    """Return the fields that this Consul's agent lacks. Consul skips a file that has any of them.
 
-    `Body` is an exception: Consul's agent had it before its catalog did.
+    `lacking_fields` describes the catalog, which got `Body` later than the agent did.
     """
     of_the_agent = {"CheckSpec.FailuresBeforeWarning"} if version < (1, 11) else set()
     return lacking_fields(version) - {"CheckSpec.Body"} | of_the_agent
@@ -114,7 +114,8 @@ def check_file(check: LocalCheck, node: str, version: Version) -> File:
 
 
 def state_file(check: LocalCheck, expires: int) -> File:
-    """Return a TTL check's state file, which Consul accepts until `expires` (Unix time)."""
+    """Return a TTL check's state file. Consul uses it if started before the Unix second `expires`.
+    """
     state = {"Status": check.status, "Output": check.output, "Expires": expires}
     return _file(STATES, check.check_id, {"CheckID": check.check_id, **state})
 

@@ -142,7 +142,7 @@ def _of_configuration(
 
 
 def _streams(sources: Sequence[ConfigSource], version: Version) -> bool:
-    """Whether Consul would use streaming. Until it sees a leader, it then gives empty answers."""
+    """Whether Consul would use streaming, which answers empty lists until it has seen a leader."""
     is_on = version >= (1, 10)
     for source in sources:
         is_on = source.written().get(_STREAMING, is_on)

@@ -87,10 +87,7 @@ def _container_id() -> str | None:
 
 
 def _is_script(path: str) -> bool:
-    """Whether the file is a script.
-
-    A script named `consul` may run the registry, as in our image.
-    """
+    """Whether the file is a script. In our image, the script `consul` runs the registry."""
     with open(path, "rb") as file:
         return file.read(2) == b"#!"
 

@@ -92,7 +92,7 @@ class Meeting:
             return getattr(error, "reason", str(error)) or "no answer"
 
     async def configured_addresses(self) -> set[str]:
-        """Return the addresses in the join settings, for servers that have left their old one."""
+        """Return the server port of each host to join. A new container may have a new address."""
         entries = (*self._config.retry_join, *self._config.start_join)
         return set().union(*await asyncio.gather(*map(self._resolve, entries)))
 

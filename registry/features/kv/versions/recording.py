@@ -168,7 +168,7 @@ def _due_ms(status: Status, row: bytes, head: Head | None) -> int:
 
 
 def _is_oldest(row: bytes, head: Head) -> bool:
-    """Whether a row of the queue is for the key's oldest version. Only a restore breaks that."""
+    """Whether a row of the queue is for the key's oldest version. A restored row may not be."""
     return len(head.moments) > 1 and row[:8] == encode_u64(head.moments[1].index)
 
 

@@ -83,7 +83,8 @@ class _Subscription:
         index, events = await self._read()
         self._has_sent = True
         if index == self._index and not self._is_filtered:
-            # The client's list is current and nothing is hidden from it, so it needs no reset.
+            # No reset is needed: at this index, the client can have no instance that must be
+            # removed.
             await self._send(list(_batches(events, index, index)))
             return
         reset = [event(resets=True)] if self._index else []

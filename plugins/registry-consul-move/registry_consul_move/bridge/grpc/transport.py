@@ -127,10 +127,7 @@ class Transport:
             writing.cancel()
 
     async def _write(self) -> None:
-        """Write the pending frames.
-
-        Only this task does: a cancelled call would leave half a frame.
-        """
+        """Write all frames in this one task: a cancelled call would leave half a frame."""
         while True:
             await self._has_output.wait()
             self._has_output.clear()
