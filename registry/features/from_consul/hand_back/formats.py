@@ -114,8 +114,7 @@ def check_file(check: LocalCheck, node: str, version: Version) -> File:
 
 
 def state_file(check: LocalCheck, expires: int) -> File:
-    """Return a TTL check's state file. Consul uses it if started before the Unix second `expires`.
-    """
+    """Return a TTL check's state file, which Consul accepts until `expires` (Unix seconds)."""
     state = {"Status": check.status, "Output": check.output, "Expires": expires}
     return _file(STATES, check.check_id, {"CheckID": check.check_id, **state})
 
