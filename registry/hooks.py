@@ -9,10 +9,13 @@ The docstring of each hook says when it is called, where it runs, whether it may
 return, and the effect of an exception. In all cases the log, the metrics and `/v1/agent/plugins`
 name a plugin that raises, and the agent continues. Replicated state never depends on a plugin.
 
-No plugin code runs in the agent's main thread, except the storage and log engines in use. Async
-functions run on an event loop that belongs to the plugin. Other functions run in worker threads of
-the plugin and may block. Each call has a time limit. "Once at start" may be later for a plugin with
-required settings: its hooks are called when a reload provides these.
+Plugin code runs outside the agent's main thread, so that a slow plugin cannot stall the agent.
+Async functions run on an event loop that belongs to the plugin. Other functions run in the plugin's
+worker threads, and may block. Each call has a time limit. Only the storage engine and the log
+engine in use run in the main thread.
+
+A plugin with required settings is inactive until the configuration has them. If a reload adds the
+settings, the hooks that are called "once at start" are called then.
 
 If two plugins register the same name (a check type `http`, an API route), the first one keeps it.
 Built-in features come first, then installed plugins by name, then plugin directories.
@@ -55,10 +58,10 @@ PROJECT = "registry"
 _T = TypeVar("_T")
 
 #: The permission that a route or panel needs while access control is on: resource, name and access,
-#: such as `("operator", "", "read")`. The name "{node}" is the agent's node, and "{argument}" the
-#: first parameter in a route's path, the path below a mount, or the subject of a panel. With
-#: "{each}" the agent only rejects unknown tokens: the plugin must then decide for each object, with
-#: the permissions of the request.
+#: such as `("operator", "", "read")`. The name may be a placeholder. "{node}" is the agent's node.
+#: "{argument}" is the first parameter in a route's path, the path below a mount, or the subject of
+#: a panel. With "{each}", the agent only rejects unknown tokens, and your code must check the
+#: request's permissions for each object.
 RequiredPermission = tuple[
     Literal[
         "key", "service", "node", "session", "event", "query", "agent", "operator", "keyring", "acl"
@@ -103,9 +106,11 @@ class CheckRunner(Protocol):
 class CheckField(msgspec.Struct, frozen=True):
     """A field of check definitions that belongs to a type of check.
 
-    `name` is its name in files, in lower case with underscores. Over HTTP, the underscores are
-    omitted; those of a field that `CheckDefinition` does not have may stay. Case never matters. A
-    duration is read as nanoseconds. A field that a definition omits is absent from
+    `name` is the field's name in files, in lower case with underscores, such as "max_age". HTTP
+    clients write it without underscores: "MaxAge". They may also keep the underscores, unless
+    `CheckDefinition` itself has the field. Case never matters.
+
+    A duration arrives as nanoseconds. A field that a definition omits is absent from
     `plugin_settings`, so read it with `get`.
     """
 
@@ -126,14 +131,16 @@ class CheckType(msgspec.Struct, frozen=True, kw_only=True):
     `ValueError` with one clear sentence if the settings are invalid. `type_name` is the value of
     `Type` in the API.
 
-    `fields` declares the fields of definitions that the type reads, with the `key`. Their values
-    are in the definition's own fields if it has them, else in `plugin_settings`, by name. Without
-    `fields`, the key takes any value: an object becomes the `plugin_settings`, and any other value
-    arrives there under the key.
+    In `fields`, declare each field that the type reads, including the `key`. If `CheckDefinition`
+    has an attribute for a field, the value arrives there. All other values arrive in the
+    definition's `plugin_settings`, by name.
 
-    Only built-in types use the last two fields. `selected_by` has the fields of `CheckDefinition`
-    that select the type, if it is not the one named like the key. `schedule` says which times a
-    definition needs: an interval, a TTL, or none, because the type reports changes by itself.
+    Without `fields`, the key accepts any value. For the key "disk", `"disk": {"path": "/"}` gives
+    the `plugin_settings` `{"path": "/"}`, and `"disk": "/"` gives `{"disk": "/"}`.
+
+    Only built-in types use `selected_by` and `schedule`. `selected_by` lists the attributes of
+    `CheckDefinition` that select the type, if they are not named like the key. `schedule` says
+    whether a definition needs an interval, a TTL, or neither.
     """
 
     key: str
@@ -168,8 +175,11 @@ class LogTrimmed(Exception):
 
 
 class Item(msgspec.Struct, frozen=True):
-    """A named value beside a log. `version` is positive, and grows with each `put` of the key,
-    also after a `delete`."""
+    """A named value that an `ExternalLog` stores apart from its entries.
+
+    `version` is positive and grows with each `put` of the key, even if the key was deleted in
+    between.
+    """
 
     value: bytes
     version: int
@@ -192,20 +202,24 @@ class ExternalLog(Protocol):
     Beside its entries, a log has *items*: named values, such as the pieces of a snapshot. Their
     keys consist of lower-case letters, digits and "-./".
 
-    All calls but `wait` are linearizable among all servers, and durable when they return. They run
-    on the agent's event loop, several at a time, and must not block it. The agent cancels a call
-    after a few seconds. After that, and after any exception that is not named here, the outcome
-    counts as unknown; the next call must connect again if necessary.
+    All calls but `wait` must be linearizable among all servers, and durable when they return. They
+    run on the agent's event loop, several at a time, and must not block it.
+
+    The agent cancels a call that takes more than a few seconds. It then assumes that the call may
+    or may not have taken effect, as it does after any exception that is not named here. The next
+    call must reconnect if necessary.
     """
 
     async def claim(self, holder: str, ttl_s: float) -> int:
-        """Take or renew the permission to append, and return its epoch; 0 while another holder has
-        it.
+        """Take or renew the exclusive right to append.
+
+        Returns the claim's *epoch*, or 0 while another holder has the claim. The first holder gets
+        epoch 1, and each new holder the next number. A renewal in time keeps the epoch.
 
         A claim lasts at least `ttl_s` from the start of the call. If it is not renewed, a rival
-        that keeps asking gets it about `ttl_s` after its first attempt, or sooner. A new holder
-        gets the next epoch, beginning with 1. A timely renewal keeps the epoch. With a `ttl_s` of
-        0, the call only ends this holder's claim, if it has one, and returns 0.
+        that keeps calling must get it within about `ttl_s` of the rival's first call.
+
+        A `ttl_s` of 0 gives up this holder's claim, if it has one, and returns 0.
         """
         ...
 
@@ -218,20 +232,26 @@ class ExternalLog(Protocol):
         ...
 
     async def read(self, first: int) -> Sequence[bytes]:
-        """Return entries from this position on: a few MiB at most, and none only beyond the end.
+        """Return the entries from position `first` on, up to a few MiB.
 
-        Raises `LogTrimmed`.
+        The result may be empty only if `first` is beyond the end of the log. Raises `LogTrimmed` if
+        the entry at `first` has been deleted.
         """
         ...
 
     async def wait(self, after: int) -> None:
-        """Return once the log has an entry after this position, perhaps at once. It has no time
-        limit, may return too early now and then, and is often cancelled."""
+        """Wait until the log has an entry after this position, which it may have already.
+
+        An occasional early return is allowed. The call has no time limit, and is often cancelled.
+        """
         ...
 
     async def trim(self, to: int) -> None:
-        """Delete the entries up to this position, which is never the last one. Those that were
-        appended together with a later entry may stay. A cancelled call keeps its progress."""
+        """Delete the entries up to position `to`, which is never the log's last position.
+
+        Entries that were appended in one call with a later entry may stay. If the call is
+        cancelled, the entries deleted so far stay deleted.
+        """
         ...
 
     async def get(self, key: str) -> Item | None:
@@ -243,8 +263,8 @@ class ExternalLog(Protocol):
     ) -> int:
         """Write an item of 1 MiB at most, and return its new version; 0 if a condition fails.
 
-        If given, `version` must be the item's present one, with 0 for a missing item, and `epoch`
-        must be the latest one of `claim`.
+        There are two optional conditions. `version` must equal the item's current version, or be 0
+        for a missing item. `epoch` must be the latest epoch that `claim` has given out.
         """
         ...
 
@@ -269,12 +289,15 @@ class ExternalLog(Protocol):
 class LogEngine(msgspec.Struct, frozen=True, kw_only=True):
     """An engine that keeps the replicated log in place of Raft.
 
-    `log_engine` in the configuration and `registry operator migrate` select it by name. `open`
-    receives the plugin's settings and the name of a log: lower-case letters, digits and dashes. An
-    unknown name is an empty log. `open` runs in a worker thread, so it may import libraries and
-    read certificates, but it does not connect. It raises `ValueError` or `OSError` for wrong
-    settings. After a reload it is called again, and the new object continues the claim of the old
-    one. `registry.testing.log_engine` tests the contract.
+    `log_engine` in the configuration and `registry operator migrate` select the engine by `name`.
+
+    `open` receives the plugin's settings and the name of a log, which has lower-case letters,
+    digits and dashes. A log that does not exist yet is empty. `open` runs in a worker thread, so it
+    may import libraries and read certificates, but it must not connect. For wrong settings it
+    raises `ValueError` or `OSError`.
+
+    After a reload, `open` is called again, and the new object must be able to renew the old
+    object's claim. `registry.testing.log_engine` tests the contract.
     """
 
     name: Annotated[str, msgspec.Meta(pattern="^(?!raft$)[a-z][a-z0-9_-]*$")]  # not "raft"
@@ -296,11 +319,12 @@ class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):
 class ServiceTransform(msgspec.Struct, frozen=True, kw_only=True):
     """Changes service definitions before this agent registers them.
 
-    `transform` receives a definition, in the format of the body of `/v1/agent/service/register`
-    without fields that have their default, and its source: "file" or "http". It returns the
-    definition to register instead. It may block, for 2 seconds at most. If it fails or returns an
-    invalid definition, the original is registered. Several transforms are applied in the order of
-    loading.
+    `transform(definition, source)` returns the definition to register instead. `definition` looks
+    like the body of `/v1/agent/service/register`, without the fields that have their default.
+    `source` is "file" or "http".
+
+    The function may block for 2 seconds at most. If it fails or returns an invalid definition, the
+    original is registered. Several transforms are applied in the order of loading.
     """
 
     name: str
@@ -313,9 +337,9 @@ _CheckSeconds = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
 class SourcedCheck(msgspec.Struct, frozen=True, kw_only=True):
     """A check that the agent runs for a `SourcedService`. Set `http`, `tcp`, `grpc` or `ttl_s`.
 
-    The fields mean the same as in a check definition. There is none for a script or a token,
-    because a source often lists what others have written. For the same reason,
-    `enable_agent_tls_for_checks` does not apply: the check never shows the agent's certificate.
+    The fields mean the same as in a check definition. A source often passes on untrusted input,
+    such as the labels of containers. So the check cannot have a script or a token, and never
+    presents the agent's certificate, even with `enable_agent_tls_for_checks`.
     """
 
     http: str = ""
@@ -334,8 +358,9 @@ class SourcedCheck(msgspec.Struct, frozen=True, kw_only=True):
 class SourcedService(msgspec.Struct, frozen=True, kw_only=True):
     """A service instance in the list of a `ServiceSource`, with the limits of any other service.
 
-    `status` and `output` appear as its check `_source:ID`. An empty `address` is that of the node.
-    A `check` is a second check, `service:ID`, which keeps its state while it is listed unchanged.
+    An empty `address` means the node's address. `status` and `output` appear as the instance's
+    check `_source:ID`. With `check`, the agent also runs a second check, `service:ID`. That check
+    keeps its state as long as the source lists it unchanged.
     """
 
     name: str
@@ -356,16 +381,18 @@ class SourcedService(msgspec.Struct, frozen=True, kw_only=True):
 class ServiceSource(msgspec.Struct, frozen=True, kw_only=True):
     """Lists services that this agent registers on its own node, and owns them.
 
-    `watch` is an async generator function. It receives the `PluginContext` and the services that
-    the source has now, also from before a restart. It yields the complete list, of 4,096 services
-    at most, whenever that may have changed, and continues when the agent has applied it. If it
-    returns, the last list stays. If it raises, the list stays too, and it is restarted like a
-    supervised task.
+    `watch(context, services)` is an async generator. It receives the `PluginContext` and the
+    services that the source already owns, which survive a restart of the agent. Whenever the
+    services may have changed, it yields the complete list, of 4,096 at most. The `yield` returns
+    when the agent has applied the list.
+
+    If `watch` returns or raises, the last list stays registered. After an exception, `watch` is
+    restarted as by `PluginTasks.supervise`.
 
     A service is removed when a list lacks it, and when the plugin is removed, disabled or loses its
-    settings. A service that is invalid, or whose id is listed before or has another owner, is
-    reported and skipped; its last valid version stays. A file or an HTTP client can take an id
-    from the source.
+    settings. The agent reports and skips a service that is invalid, repeats an id of the same list,
+    or has the id of another owner's service. Its last valid version stays registered. A file or an
+    HTTP client that registers the same id takes it from the source.
 
     With access control on, the agent registers the services with its token
     `config_file_service_registration`, else `default`, else `agent`. Only that token limits
@@ -389,8 +416,11 @@ class WatchHandler(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The origin of a write: the address of the HTTP client, its `?reason=` if given, and the
-    accessor of its token if access control is on. `identity` is "plugin:NAME" for a plugin's."""
+    """Who has made a write.
+
+    `client` is the address of the HTTP client, and `reason` its `?reason=`. `accessor` identifies
+    its token if access control is on. If a plugin has made the write, `identity` is "plugin:NAME".
+    """
 
     client: str = ""
     reason: str = ""
@@ -414,11 +444,12 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     | "reset" | "" | None |
     | "complete" | "" | None |
 
-    A `value` of None means that the object was deleted, or that the member left. "reset" means that
-    earlier changes may be missing: the complete state follows as changes with one index, and
-    objects that are not among them no longer exist. It is the first change for a new sink, and
-    follows when the whole state was replaced. "complete" marks the end of the complete state; only
-    sinks that list it in `kinds` receive it.
+    A `value` of None means that the object was deleted, or that the member left.
+
+    A sink receives "reset" when it may have missed changes: when it is new, and after the whole
+    state was replaced. The complete state follows, as changes that share one index. Objects that
+    are not among these changes no longer exist. To learn where the complete state ends, list
+    "complete" in the sink's `kinds`.
     """
 
     index: int
@@ -442,9 +473,11 @@ class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
     """Receives every change, in order and at least once.
 
     `deliver(context, changes)` receives the `PluginContext` and up to `batch_max` changes of the
-    requested `kinds`, and always "reset". It returns once they need not be delivered again, within
-    60 seconds. If it raises, the same changes are delivered again, after a pause that grows up to a
-    minute; `CursorLost` is the exception.
+    requested `kinds`. "reset" is always delivered. Returning acknowledges the changes, and must
+    happen within 60 seconds.
+
+    If `deliver` raises, the same changes are delivered again, after a pause that grows up to a
+    minute. Raise `CursorLost` to get the complete state instead.
 
     With `where="leader"` only the leader delivers, and the next leader continues at the same
     position. With "server" every server delivers on its own.
@@ -485,10 +518,12 @@ class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
     """Validates writes of keys under `prefix` before they are proposed.
 
     `validate` is called once for each request that writes under `prefix`. It receives all KV writes
-    of the request in order: one, or those of a transaction, *including those outside the prefix*.
-    It returns to accept them, and raises `WriteRefused` to refuse them all. It may be async, or
-    block, for 2 seconds at most. `on_failure` decides about writes while the plugin itself fails,
-    or is disabled after too many failures: "allow" accepts them, "refuse" refuses them.
+    of the request in order. For a transaction, that *includes the writes outside the prefix*. It
+    returns to accept the writes, and raises `WriteRefused` to refuse them all. It may be async, or
+    block, for 2 seconds at most.
+
+    `on_failure` says whether writes are allowed or refused while the validator itself fails, or is
+    disabled after too many failures.
     """
 
     name: str
@@ -514,8 +549,8 @@ class KeyService(msgspec.Struct, frozen=True, kw_only=True):
 class HttpRoute(msgspec.Struct, frozen=True):
     """A Starlette `Route`, or a `Mount` with any ASGI application, as a part of the API.
 
-    The rules of the API apply to it. With access control on, the client must have the permission
-    `needs`. A path of the core cannot be taken. The request has, also in a mounted application:
+    With access control on, the client must have the permission `needs`. A route cannot take a path
+    of the core. The agent adds these attributes to each request, also in a mounted application:
 
     | attribute | value |
     |---|---|
@@ -524,25 +559,25 @@ class HttpRoute(msgspec.Struct, frozen=True):
     | `state.context` | the plugin's `PluginContext`, with its `settings` and its `state` |
     | `state.api_request` | the `ApiRequest`, as the core's handlers see it, with its `token` |
 
-    A request waits up to 10 seconds for the start of the plugin, and gets 503 if that fails.
-    A mounted application's lifespan begins after `registry_start`, and ends before `registry_stop`
-    or when a reload removes the plugin's settings. Outside of it, clients receive 503.
+    A request waits up to 10 seconds for the plugin to start, and gets 503 if it does not. A mounted
+    application's lifespan begins after `registry_start`. It ends before `registry_stop`, or when a
+    reload removes the plugin's settings. Outside the lifespan, clients get 503.
 
     A request is cancelled when its client disconnects, and after `limit_s` seconds in which it has
     neither read nor sent anything. A body above `body_bytes_max` gets 413. `operations` describe a
     `Route` for `/v1/openapi.json` (`registry.http.operations`), one for each form of the path.
     Without them, the document has only the endpoint's docstring.
 
-    Set `waits` for long polls and event streams. Such requests are limited like blocking reads, and
-    not like work: 4,096 instead of 512 for each plugin. So they must hold little while they wait.
+    Set `waits` for long polls and event streams. A plugin may have 4,096 of these requests open,
+    but only 512 ordinary requests. So they must hold little memory while they wait.
 
-    Set `cached` for a route that serves discovery, and must answer while the servers are away. For
-    GET and HEAD, `state.api` then has cached reads (`registry.plugin_api`), unless the client asks
-    for `?consistent` or `http_config.use_cache` is off. The token is checked as for `?cached`.
-    The response's `Age` header has the age of the oldest such read, in seconds.
+    Set `cached` for a discovery route that must answer while the servers are unreachable. For GET
+    and HEAD, `state.api` then makes cached reads (see `registry.plugin_api`), and the token is
+    checked as for `?cached`. The response's `Age` header has the age of the oldest read, in
+    seconds. `cached` has no effect with `?consistent`, or if `http_config.use_cache` is off.
 
-    Set `basic_auth` for clients that can only send a password: it then counts as their token.
-    `token_header` names a further header that may have the token.
+    Some clients cannot send a token in the usual ways. With `basic_auth`, the password of HTTP
+    basic authentication counts as the token. `token_header` names a further header to read it from.
     """
 
     route: Route | Mount
@@ -579,8 +614,9 @@ class LoginRefused(Exception):
 class LoginClaims(msgspec.Struct, frozen=True, kw_only=True):
     """The verified facts about a login. Binding rules use them as `value.NAME` and `list.NAME`.
 
-    `subject` names who has logged in. Tokens with the same subject count as one person when a
-    release is approved. Without a subject, logins with equal `values` do.
+    `subject` names who has logged in. Tokens with the same subject count as one person, so that
+    logging in twice does not let an author approve their own release. Without a subject, logins
+    with equal `values` count as one person.
     """
 
     values: dict[str, str] = {}
@@ -591,18 +627,20 @@ class LoginClaims(msgspec.Struct, frozen=True, kw_only=True):
 class LoginType(msgspec.Struct, frozen=True, kw_only=True):
     """A `Type` for `/v1/acl/auth-method`: verifies the bearer tokens of `/v1/acl/login`.
 
-    `value_names` receives the `Config` of an auth method, and returns a list of the names that
-    `LoginClaims.values` can have. It raises `ValueError` with one sentence if the `Config` is
-    invalid. `verify` receives the `Config` and a bearer token. It returns `LoginClaims` or raises
-    `LoginRefused`. Each may be async, or block, for 10 seconds at most. While the plugin fails,
-    logins are refused.
+    `value_names(config)` receives the `Config` of an auth method, and returns a list of the names
+    that `LoginClaims.values` can have. If the `Config` is invalid, it raises `ValueError` with one
+    sentence.
 
-    A type whose values are always the same may describe them with `claims_type`: a `TypedDict` with
-    one key, which holds a `TypedDict` of the values. Binding rules then write `KEY.NAME` for
-    `value.NAME`, and a selector with an unknown name is refused.
+    `verify(config, bearer_token)` returns `LoginClaims` or raises `LoginRefused`. Both functions
+    may be async, or block, for 10 seconds at most. While the plugin fails, logins are refused.
 
-    `probe` receives the `Config`, and raises `LoginRefused` if no login could work now. The
-    self-checks call it on the leader, and wait for 1.5 seconds. A success counts for a minute.
+    If the values always have the same names, you can describe them with `claims_type`. It is a
+    `TypedDict` with a single key, such as "account", whose type is a `TypedDict` of the values.
+    Binding rules then write `account.NAME` instead of `value.NAME`, and a selector with an unknown
+    name is refused.
+
+    `probe(config)` raises `LoginRefused` if no login could work now. The self-checks call it on the
+    leader with a time limit of 1.5 seconds, and remember a success for a minute.
     """
 
     name: str
@@ -619,10 +657,14 @@ class DiscoveryFailed(Exception):
 class DiscoveryProvider(msgspec.Struct, frozen=True, kw_only=True):
     """Finds the agents to join for `provider=NAME key=value …` in `retry_join`.
 
-    Both functions receive the arguments that are not empty, without `provider`, and may raise
-    `DiscoveryFailed`. `discover` returns addresses, with or without a port. It is called for each
-    attempt to join, and may block for 60 seconds. `validate` returns warnings. It is called when
-    the configuration is read, which it refuses by raising, and must not use the network.
+    Both functions receive the `key=value` pairs, without `provider` and without empty values. Both
+    may raise `DiscoveryFailed`.
+
+    `discover` returns addresses, with or without a port. It is called for each attempt to join, and
+    may block for 60 seconds.
+
+    `validate` is called when the configuration is read, and must not use the network. It returns
+    warnings, or raises to reject the configuration.
 
     Arguments with names like "secret", "token" and "password" are hidden in all output.
     """
@@ -635,10 +677,12 @@ class DiscoveryProvider(msgspec.Struct, frozen=True, kw_only=True):
 class PanelRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters for rendering a panel.
 
-    `subject` is the name of the node or service, or the key, whose page shows the panel; "" on the
-    overview. `query` has the other query parameters of the panel's URL, with the first value of
-    each. `permissions` are those of the client's token. `context` is the plugin's, as for a route;
-    only an async `render` may use more of it than the settings.
+    `subject` is the node, service or key whose page shows the panel; "" on the overview. `query`
+    has the first value of each other query parameter in the panel's URL. `permissions` belong to
+    the client's token.
+
+    A `render` that is not async runs in a worker thread, so it may use only the settings of
+    `context`.
     """
 
     context: PluginContext
@@ -650,14 +694,15 @@ class PanelRequest(msgspec.Struct, frozen=True, kw_only=True):
 class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
     """A plugin's part of the web UI, at `/ui/panels/PLUGIN/SLUG`.
 
-    `page` is the page that shows it: "overview", or the page of each "node", "service" or "key".
-    `render` receives a `PanelRequest` and returns HTML, either the content of a body, which is
-    placed in a page with the UI's colours, or a complete document. It may be async, or block, for 5
-    seconds at most, and may return 512 KiB. It must escape foreign data (`html.escape`). Mistakes
-    do no harm, however: a panel is shown in a frame without scripts, forms, links out of the frame
-    and external resources; images and styles must be part of the page. `height_px` is the height of
-    the frame, which scrolls if its content is longer. With access control on, the client must have
-    the permission `needs`.
+    `page` is where the panel appears: on the "overview", or on the page of each "node", "service"
+    or "key". With access control on, the client must have the permission `needs`.
+
+    `render` receives a `PanelRequest` and returns up to 512 KiB of HTML. That is either a complete
+    document, or the content of a body, which then gets the UI's colours. `render` may be async, or
+    block, for 5 seconds at most. Escape foreign data with `html.escape`.
+
+    The panel is shown in a frame of `height_px`, which scrolls. The frame allows no scripts, forms,
+    links out of the frame or external resources, so embed images and styles in the HTML.
     """
 
     slug: str
@@ -718,11 +763,15 @@ class FrontEndServer(Protocol):
 class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
     """A server that starts and stops with the agent, like the one for DNS.
 
-    A plugin's `create` receives its `PluginContext`. The server starts after `registry_start`. It
-    is drained and stopped, in 5 seconds each, before `registry_stop` or when a reload removes the
-    plugin's settings. `configure` is called when these change. If `create`, `start` or `run`
-    raises, the server is stopped, and a new one is created like a supervised task. The agent checks
-    no permissions of its clients: act for one with `context.api.using(token=…)`.
+    A plugin's `create` receives its `PluginContext`. The server starts after `registry_start`, and
+    its `configure` is called when the plugin's settings change. Before `registry_stop`, or when a
+    reload removes the settings, `drain` and then `stop` get 5 seconds each.
+
+    If `create`, `start` or `run` raises, the server is stopped. A new server is created after a
+    pause, as with `PluginTasks.supervise`.
+
+    The agent does not check the permissions of your clients. To act with a client's token, use
+    `context.api.using(token=…)`.
 
     A built-in feature's `create` receives the `AgentFacade`, and its failure ends the agent.
     """
@@ -734,10 +783,12 @@ class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
 class ServerConnection(Protocol):
     """A connection to the server port, after its first byte. Use it on the plugin's event loop.
 
-    Call `start_tls` if the protocol asks for it, and then `establish`, within
+    Call `start_tls` if the protocol uses TLS, and then `establish`, both within
     `limits.rpc_handshake_timeout`. The server ends a connection on which nothing has arrived for 30
-    seconds, unless a `call` is open. The caller has not proved the gossip key, and it is never a
-    server, whatever its certificate says.
+    seconds, unless a `call` is running.
+
+    The caller has not proved that it knows the gossip key. It never counts as a server, whatever
+    its certificate says.
     """
 
     @property
@@ -753,19 +804,27 @@ class ServerConnection(Protocol):
     async def start_tls(self, *, is_applicant: bool = False, authorities: str = "") -> None:
         """Accept a TLS handshake that follows the first byte, with the settings of the server port.
 
-        With `verify_incoming`, the caller needs a certificate of `ca_file`, of `auto_encrypt`, or
-        of `authorities` (PEM text). An applicant needs none, if `auto_encrypt.allow_tls` is set:
-        let it do nothing but ask for one. Raises `Rejected` and `RemoteProtocolError`.
+        With `verify_incoming`, the caller needs a certificate signed by an authority of `ca_file`,
+        of `auto_encrypt`, or in `authorities` (PEM text).
+
+        Set `is_applicant` for a caller that comes to request a certificate. With
+        `auto_encrypt.allow_tls`, it is admitted without a certificate, so allow it no other
+        request.
+
+        Raises `Rejected` and `RemoteProtocolError`.
         """
         ...
 
     async def establish(self) -> None:
-        """End the handshake. Raises `Rejected` if `verify_incoming` requires TLS and there is none,
-        or if the address has `limits.rpc_max_conns_per_client` connections of plugins."""
+        """End the handshake.
+
+        Raises `Rejected` if `verify_incoming` is set and `start_tls` was not called, or if the
+        caller's address already has `limits.rpc_max_conns_per_client` connections to plugins.
+        """
         ...
 
     async def read(self) -> bytes:
-        """Return the next bytes, or b"" if the caller sends no more. It may still read then.
+        """Return the next bytes, or b"" once the caller has finished sending. You can still write.
 
         Raises `ConnectionError`, and `RemoteProtocolError` for TLS. Cancelling may lose bytes.
         """
@@ -787,7 +846,8 @@ class ServerConnection(Protocol):
     ) -> _T:
         """Await `work` for a request of `size` bytes, within the caller's fair share of calls.
 
-        Raises `Overloaded` before `work` starts, or at any time if it `blocks` like a long poll.
+        An overloaded server raises `Overloaded` instead of starting `work`. Set `blocks` for work
+        that waits, like a long poll. `Overloaded` may then also interrupt the work.
         """
         ...
 
@@ -796,10 +856,10 @@ class ServerConnection(Protocol):
         ...
 
     async def ending(self) -> None:
-        """Wait until the server asks to finish the open calls; it soon ends the connection.
+        """Wait until the server is about to end the connection. Finish the open calls then.
 
-        It asks when it stops, and within 15 seconds after the caller's certificate has become
-        invalid or the plugin's settings have changed.
+        That happens when the server stops. It also happens within 15 seconds after the caller's
+        certificate has become invalid, or the plugin's settings have changed.
         """
         ...
 
@@ -807,12 +867,16 @@ class ServerConnection(Protocol):
 class ServerProtocol(msgspec.Struct, frozen=True, kw_only=True):
     """Serves the connections to the server port that begin with `first_byte`.
 
-    The bytes of the agents' own protocol cannot be claimed: 22, 114, and those from 128 on.
-    `serve(context, connection)` receives the `PluginContext` and a `ServerConnection`, which is
-    closed when it returns. It is cancelled when the server ends the connection. To refuse a caller,
-    it raises `Rejected` or `RemoteProtocolError` of `registry.errors`; the server logs the text
-    like `ServerConnection.warn`. `ConnectionError` and `TimeoutError` are no failures of the
-    plugin either. A plugin can have 4,096 connections. The agent checks no permissions of callers.
+    `first_byte` cannot be 22, 114, or 128 and above, which the agents' own protocol uses. A plugin
+    can have 4,096 connections. The agent does not check the permissions of callers.
+
+    `serve(context, connection)` receives the `PluginContext` and a `ServerConnection`. When `serve`
+    returns, the connection is closed. If the server ends the connection first, `serve` is
+    cancelled.
+
+    To refuse a caller, raise `Rejected` or `RemoteProtocolError` from `registry.errors`. The server
+    logs the text like `ServerConnection.warn`. These two, `ConnectionError` and `TimeoutError` do
+    not count as failures of the plugin.
     """
 
     first_byte: int
@@ -852,8 +916,11 @@ class RolloutStep(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StepVerdict(msgspec.Struct, frozen=True):
-    """A judge's answer; "wait" means not yet. Whoever may read any application of the release sees
-    the first 160 characters of `reason`."""
+    """A judge's answer. "wait" means that the judge cannot tell yet.
+
+    Keep secrets out of `reason`: any token that may read an application of the release sees its
+    first 160 characters.
+    """
 
     result: Literal["pass", "fail", "wait"]
     reason: str = ""
@@ -862,14 +929,18 @@ class StepVerdict(msgspec.Struct, frozen=True):
 class RolloutJudge(msgspec.Struct, frozen=True, kw_only=True):
     """Judges the steps of rollouts, in addition to the health checks.
 
-    `judge(context, step)` is async, and returns a `StepVerdict` about a `RolloutStep`, or None for
-    an application that it does not judge. It is called at the start of each bake, every
-    `interval_s`, and after the bake. A fail rolls the release back at once. The step ends only with
-    a pass from a call after its bake.
+    Each step gives the release to more instances, and then watches them for a time: the *bake*. The
+    async `judge(context, step)` is called when the bake begins, every `interval_s`, and after the
+    bake. It receives a `RolloutStep` and returns a `StepVerdict`, or None for an application that
+    it does not judge. "fail" rolls the release back at once. "pass" lets the step end, but only
+    from a call after the bake.
 
-    The rollout is held if the judge raises, needs more than 30 seconds, still says "wait" after the
-    bake and the rollout's timeout, or is missing on a new leader. It continues when the judge
-    passes. A rollout has those judges that the leader had when its release was made.
+    A rollout uses the judges that the leader had when the release was made. The rollout is held,
+    and continues only after a "pass", if a judge:
+
+    - raises, or takes more than 30 seconds,
+    - still says "wait" after the bake and the rollout's timeout, or
+    - is not installed on a new leader.
     """
 
     name: Annotated[str, msgspec.Meta(pattern=r"^[a-z][a-z0-9_-]{0,39}\Z")]
@@ -899,11 +970,16 @@ class LeaderTask(msgspec.Struct, frozen=True, kw_only=True):
 class SelfCheck(msgspec.Struct, frozen=True, kw_only=True):
     """A test of the registry itself, for `registry status`, the web UI, alerts and `ok-to-stop`.
 
-    `run(context)` receives the `PluginContext`, and returns a `Finding` for each problem. It runs
-    on each server, whose name is then the default `node`, or only on the leader. It runs whenever
-    something asks and has 2 seconds, so keep the result of slow work. If it raises or is late, the
-    finding is "unknown". A voter must not stop while all others have a critical finding of a check
-    that it passes. `registry release status` prints the findings of a check named "NAME-releases".
+    `run(context)` receives the `PluginContext`, and returns a `Finding` for each problem. With
+    `where="server"` it runs on each server, whose name is the default for the finding's `node`.
+    With "leader" it runs only on the leader.
+
+    `run` is called on demand and has 2 seconds, so cache the result of slow work. If it raises or
+    times out, the finding is "unknown".
+
+    If one voter passes a check that is critical on all other voters, `ok-to-stop` refuses to stop
+    that voter. If the check's name ends in "-releases", `registry release status` also prints its
+    findings.
 
     A built-in feature's `run` receives the `AgentFacade`, which acts with the server's token.
     """
@@ -916,16 +992,18 @@ class SelfCheck(msgspec.Struct, frozen=True, kw_only=True):
 class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
     """Answers calls that agents send to the leader, or with `where="server"` to any server.
 
-    A plugin sends them with `PluginContext.call`. `request` and `response` are types that msgspec
-    can decode, and each message may have 256 KiB. `answer(context, request, node)` receives the
-    `PluginContext` on the server, the request, and the name of the calling node. It returns the
-    response within 10 seconds, or raises `registry.errors.Rejected` with a text for the caller.
-    Any other error, also `PermissionDenied`, and a response of another type are failures of the
-    plugin.
+    A plugin sends a call with `PluginContext.call`. `request` and `response` are types that msgspec
+    can decode. Each message may have 256 KiB.
 
-    Anyone who reaches the RPC port can send a call. With access control on, its token must have the
-    permission `needs`, in which "{node}" is the calling node. Only such a permission proves the
-    node's name: `("node", "{node}", "write")` admits the tokens of agents.
+    `answer(context, request, node)` receives the `PluginContext` on the server, the request, and
+    the name of the calling node. Within 10 seconds, it returns the response, or raises
+    `registry.errors.Rejected` with a text for the caller. Any other error, even `PermissionDenied`,
+    counts as a failure of the plugin. A response of the wrong type is a failure too.
+
+    Anyone who reaches the RPC port can send a call, under any node name. With access control on,
+    the call's token must have the permission `needs`, in which "{node}" is that name. So trust
+    `node` only if `needs` has "{node}". For example, `("node", "{node}", "write")` admits each
+    agent's token for its own node.
 
     A built-in feature's `request` is a subclass of `Call`, which declares all the rest. Its
     `answer` receives the server's `ReplicatedState` and the call, after the token was checked.
@@ -1070,10 +1148,13 @@ def registry_settings() -> type[msgspec.Struct]:
     `plugins.settings.NAME` in the configuration.
 
     Called once at start and at each reload, on every agent; must not block. The configured values
-    are converted strictly; invalid ones are rejected with an error that names plugin and key. If a
-    field has no default, or `__post_init__` rejects the defaults with `ValueError`, the plugin is
-    inactive while the configuration has no settings for it. If this raises, the plugin has no
-    settings, and a configuration with settings for it is rejected.
+    are converted strictly. An invalid value is rejected with an error that names plugin and key.
+
+    The settings are required if a field has no default, or if `__post_init__` rejects the defaults
+    with `ValueError`. The plugin is then inactive until the configuration has settings for it.
+
+    If the hook raises, the plugin has no settings, and a configuration with settings for it is
+    rejected.
     """
     raise NotImplementedError
 
@@ -1210,11 +1291,12 @@ def registry_change_sinks() -> Iterable[ChangeSink]:
 def registry_kv_validators() -> Iterable[KvValidator]:
     """Return functions that accept or refuse writes of keys.
 
-    Called once at start, on servers. `validate` runs on the leader, for writes that the token
-    allows, before they are proposed: on the plugin's own event loop if it is async, otherwise in a
-    worker thread. It may see a write again that is retried, as after a change of leader. Each
-    server may lead, so the plugin must be on all of them. If the hook raises, this plugin's
-    validators are not available.
+    Called once at start, on servers; install the plugin on each, since any may become the leader.
+    If the hook raises, this plugin's validators are not available.
+
+    `validate` runs on the leader, after the token is checked and before the write is proposed. It
+    runs on the plugin's own event loop if it is async, otherwise in a worker thread. It may see the
+    same write twice, for example when the write is retried after a change of leader.
     """
     raise NotImplementedError
 
@@ -1244,9 +1326,9 @@ def registry_http_routes() -> Iterable[HttpRoute]:
 def registry_login_types() -> Iterable[LoginType]:
     """Return types of the auth methods that exchange bearer tokens for ACL tokens.
 
-    Called once at start, on servers with access control. The functions run on the leader, so the
-    plugin must be on every server: on the plugin's own event loop if they are async, otherwise in a
-    worker thread. If the hook raises, logins with this plugin's types are refused.
+    Called once at start, on servers with access control; install the plugin on each. The functions
+    run on the leader: on the plugin's own event loop if they are async, otherwise in a worker
+    thread. If the hook raises, logins with this plugin's types are refused.
     """
     raise NotImplementedError
 
@@ -1311,8 +1393,8 @@ def registry_rollout_judges() -> Iterable[RolloutJudge]:
     """Return judges of the steps of rollouts.
 
     Called once at start, on servers; install the plugin on each. `judge` runs on the leader, on the
-    plugin's own event loop, after `registry_start`. If the hook raises, new rollouts lack this
-    plugin's judges: name it in `plugins.require`.
+    plugin's own event loop, after `registry_start`. If the hook raises, new rollouts go ahead
+    without this plugin's judges. To prevent that, name the plugin in `plugins.require`.
     """
     raise NotImplementedError
 

@@ -11,24 +11,26 @@ Cancelling a call ends it; a cancelled write may still take effect.
 **Records.** The fields of `Node`, `Service`, `Check` and `InstanceHealth` are in
 `registry.values.catalog`, and those of `Session` in `registry.values.session`.
 
-**Permissions.** `context.api` allows what the plugin has declared in `registry_permissions`, also
-while access control is off. On a server that is enough. On a client agent, and in other
-datacenters, the servers also require the permissions of the agent's token for plugins.
-`request.state.api` has the permissions of the route's client instead. Lists leave out what may not
-be read.
+**Permissions.** `context.api` allows only what the plugin declares in `registry_permissions`, even
+while access control is off. A call from a client agent, or to another datacenter, must also be
+allowed by the agent's token for plugins. `request.state.api` has the permissions of the route's
+client instead. Lists leave out what may not be read.
 
-**Cached reads.** `api.using(consistency="cached")` answers reads of the catalog, of health and of
-keys from the agent's views, like DNS and `?cached`. The servers keep a view current, usually within
-milliseconds, and it outlasts their outage: `Result.last_contact_ms` then tells its age. The first
-read with given arguments and token needs a server. So does each read of a secret, of sessions, of
-the plugin's store and of another datacenter: these are stale reads.
+**Cached reads.** To keep reading the catalog, health and keys while the servers are down, use
+`api.using(consistency="cached")`. As for DNS and `?cached`, the agent then answers from a *view*:
+its own copy of the result, which the servers keep current, usually within milliseconds. In an
+outage, `Result.last_contact_ms` tells the view's age.
+
+The first read with given arguments and token creates the view, so it needs a server. Secrets,
+sessions, the plugin's store and other datacenters have no views. Each read of these is a stale
+read, and needs a server.
 
 **Errors** are those of `registry.errors`: `PermissionDenied`, `Rejected` for invalid arguments and
 refused writes, and `Unavailable` if a retry may succeed. After `OutcomeUnknown`, a write may have
 taken effect. A route that does not catch them answers as the HTTP API would.
 
-**Limits.** 256 calls of `context.api` run at once; further ones wait up to 5 seconds and then raise
-`Overloaded`. Blocking reads do not count. All plugins together can have 16,384 of those.
+**Limits.** 256 calls of `context.api` run at once. A further call waits up to 5 seconds, and then
+raises `Overloaded`. Blocking reads have a separate limit: 16,384 for all plugins together.
 """
 
 from __future__ import annotations
@@ -199,7 +201,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
 
     body: bytes
     release: int
-    digest: str  # of the file, or of the values, which is the same in all formats
+    digest: str  # of the file, or of the values; it does not depend on the format
     has_secrets: bool = False  # whether the body reveals a secret
     repository: str = ""  # the repository from which the files come
 
@@ -223,11 +225,11 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
 
     repository: str
     files: Mapping[str, bytes]  # by their relative paths, with "/"
-    #: Further paths, each with why it cannot be read. That is an error only if the file is needed.
+    #: The files that cannot be read: the reason, by path. Only a needed file causes an error.
     unreadable: Mapping[str, str] = {}
     message: str = ""
     commit: str = ""
-    commit_author: str = ""  # it is only shown. The plugin is the author of the release
+    commit_author: str = ""  # only for display; the plugin is the author of the release
     prune: bool = False  # remove the applications that the directory no longer has
     take_over: bool = False  # take applications from other repositories
     retry: bool = False  # offer changes again that were rolled back
@@ -243,7 +245,7 @@ class ReleasedApplication(msgspec.Struct, frozen=True):
 
 
 class StoppedApplication(msgspec.Struct, frozen=True):
-    """An application that stays on its release, while the others go on."""
+    """An application that does not get the new release. The other applications still do."""
 
     name: str
     kind: Literal["broken", "invalid", "withdrawn", "empty"]
@@ -265,10 +267,13 @@ class ReleaseResult(msgspec.Struct, frozen=True, kw_only=True):
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
     """One change, or the last of `count`, as in `/v1/timeline`.
 
-    The kind "release" has `release` and `application`. Its action is the new state of that release
-    for the application: waiting, running, applied, promoted, untried, failed, unconfirmed, aborted
-    or replaced. Or it is an event: approved, step, held, paused or resumed. The actions made and
-    purged are about a whole release, and have no application if it concerns several.
+    An entry of the kind "release" has `release` and `application`. Its `action` is one of:
+
+    - the release's new state for the application: waiting, running, applied, promoted, untried,
+      failed, unconfirmed, aborted or replaced;
+    - an event in its rollout: approved, step, held, paused or resumed;
+    - an event of the whole release: made or purged. If the release concerns several applications,
+      `application` is then empty.
     """
 
     id: str
@@ -326,9 +331,9 @@ class Keys(Protocol):
         ...
 
     async def transaction(self, operations: Sequence[KeyOperation]) -> Sequence[Entry]:
-        """Run up to 128 operations, or none: then it raises `TransactionFailed`.
+        """Run up to 128 operations atomically. Raises `TransactionFailed` if any of them fails.
 
-        Returns the entries that were read or written; only those that were read have their value.
+        Returns the entries that were read or written. Only entries that were read have their value.
         """
         ...
 
@@ -357,8 +362,9 @@ class PluginStore(Protocol):
 class Catalog(Protocol):
     """The nodes and services of the datacenter. `Health.service` lists the instances of a service.
 
-    Writes need "write" on the node, and on the service that they register. An agent removes from
-    its own node what it does not know, so use `LocalServices` there.
+    Writes need "write" on the node, and on the service that they register. For a node that runs an
+    agent, use `LocalServices` instead: the agent removes records that it does not know from its
+    node.
     """
 
     def nodes(self, *, node_meta: Mapping[str, str] | None = None) -> Read[Sequence[Node]]: ...
@@ -410,12 +416,12 @@ class Health(Protocol):
     def instances(self, *, shared: bool = False) -> Read[Sequence[InstanceHealth]]:
         """The instances of all services, by service name without regard to case.
 
-        Use it for a cached list. With a read for each name in `catalog.services()`, a new service
-        has no view yet, so the list fails in an outage. A view has 8 MiB at most. On a client
-        agent it lags by some seconds while a large catalog keeps changing.
+        For cached reads, prefer this to reading each name in `catalog.services()`. A new service
+        would have no view yet, so its read would fail in an outage. A view holds 8 MiB at most. On
+        a client agent, it lags by some seconds while a large catalog keeps changing.
 
-        With `shared`, the rows are the view's own and not copies, so never change them. A route
-        then gets the same list object for as long as the view stays the same.
+        `shared` returns the view's own rows instead of copies, so never change them. A route then
+        gets the same list object until the view changes.
         """
         ...
 
@@ -429,7 +435,8 @@ class Health(Protocol):
 class Drains(Protocol):
     """Drains keep instances out of discovery, whatever is registered (`registry.values.steering`).
 
-    A write needs "write" on the target's service, else on its node; for a zone, on all nodes.
+    A write needs "write" on the target's service. If the target names no service, it needs "write"
+    on the node, or for a zone on all nodes.
     """
 
     def get(self, target: Target) -> Read[Drain | None]: ...
@@ -492,8 +499,9 @@ class Leases(Protocol):
     ) -> None:
         """Add or replace an instance, which needs an address. If nothing differs, renew it.
 
-        Its check has `status` and `notes`. It is critical after `ttl_s` without a renewal, and the
-        instance goes `remove_after_s` later. `registry.values.leases` names its node and check.
+        The instance's check has `status` and `notes`. After `ttl_s` without a renewal, the check
+        turns critical, and `remove_after_s` later the instance is removed. `registry.values.leases`
+        gives the names of the node and the check.
         """
         ...
 
@@ -519,8 +527,11 @@ class Sessions(Protocol):
         behavior: Literal["release", "delete"] = "release",
         checks: Sequence[str] = ("serfHealth",),
     ) -> Session:
-        """Create a session on this node. It ends with one of `checks`, or if `ttl_s` is set and
-        passes without a renewal. `lock_delay_s` is from 0 to 60."""
+        """Create a session on this node.
+
+        The session ends when one of `checks` turns critical or is removed. With `ttl_s`, it also
+        ends if it is not renewed in time. `lock_delay_s` is from 0 to 60.
+        """
         ...
 
     async def renew(self, session_id: str) -> Session | None:
@@ -548,7 +559,7 @@ class Snapshots(Protocol):
         ...
 
     async def keys_error(self, snapshot: SnapshotInfo) -> str:
-        """Which secrets keys of a verified snapshot the voters lack now; "" if none."""
+        """Name the keys that voters lack to decrypt a verified snapshot's secrets, or return ""."""
         ...
 
 
@@ -577,8 +588,8 @@ class Certificates(Protocol):
 class Configurations(Protocol):
     """What the config server serves. Reads raise `NotFound` if an application or file is missing.
 
-    A plugin declares "read" on the keys `config/APP/`; for a result with
-    secrets also on these secrets; and for `report`, "write" on all services.
+    Declare "read" on the keys `config/APP/`. If a configuration has secrets, also declare "read" on
+    these secrets. `report` needs "write" on all services.
     """
 
     def get(
@@ -594,10 +605,13 @@ class Configurations(Protocol):
     ) -> Read[Configuration]:
         """The merged configuration, or one `file`, as `/v1/appconfig/APP` returns it.
 
-        The further format "spring" is a JSON object with names such as `db.hosts[0]`, and
-        "spring-sources" divides it by file: a list of `{path, document, position, profile,
-        values}`, lowest first. `position` is that of the file's profile among the active ones.
-        Raises `InvalidInput` if the format cannot hold the values. The read is no report.
+        There are two further formats. "spring" is a JSON object with names such as `db.hosts[0]`.
+        "spring-sources" has these values by file, as a list of `{path, document, position, profile,
+        values}` in rising precedence. `position` is the place of the file's profile among the
+        active profiles.
+
+        Raises `InvalidInput` if the format cannot hold the values. Reading does not record that the
+        instance has the configuration: call `report` for that.
         """
         ...
 
@@ -611,10 +625,11 @@ class Configurations(Protocol):
         digest: str,
         follows_meta: str = "",
     ) -> None:
-        """Report that an instance, unless it is "", has fetched a configuration.
+        """Report that an instance has fetched a configuration. Does nothing if `instance` is "".
 
-        The agent sends it soon. It counts only if the token may write the instance's service.
-        Rollouts try the instance if its service has the key `follows_meta` in its metadata.
+        The agent sends the report in the background. It counts only if the token may write the
+        instance's service. If that service has the metadata key `follows_meta`, rollouts assume
+        that the instance reloads its configuration, and may use it as a canary.
         """
         ...
 
@@ -626,8 +641,9 @@ class Configurations(Protocol):
 class Releases(Protocol):
     """Releases the files of a repository, as `registry release plan` and `apply` do.
 
-    A plugin declares a rule for the keys of all that the repository claims, before and after:
-    `config/APP/`, or `config/team-` for `team-*`. `plan` needs "read", and `apply` "write".
+    Declare a rule for the keys of each application that the repository claims, before or after the
+    release: `config/APP/`, or `config/team-` for the claim `team-*`. `plan` needs "read", and
+    `apply` needs "write".
 
     Both raise `Rejected` if nothing can be released, as with a broken manifest. If the directory
     has an application of another repository, that is a `CommandRefused` of the kind "conflict".
@@ -653,8 +669,8 @@ class Timeline(Protocol):
     ) -> Read[TimelineEntries]:
         """The first entries after a cursor or an entry's id; without one, the newest entries.
 
-        Both are equal on all servers. So a leader task that keeps its cursor in `context.store`
-        hears of each entry at least once, also across elections.
+        Cursors and ids are the same on all servers. So a leader task that keeps its cursor in
+        `context.store` sees each entry at least once, even across elections.
         """
         ...
 
@@ -702,8 +718,8 @@ class Api(Protocol):
     ) -> Api:
         """Return a copy with other options. Change sinks and validators see the `reason` of writes.
 
-        A stale or cached value that is older than `max_age_s` is read from the leader instead. A
-        new `consistency` removes that limit.
+        A stale or cached value that is older than `max_age_s` is read from the leader instead.
+        Passing `consistency` clears a `max_age_s` that an earlier call has set.
 
         With `token`, the copy has no more permissions than that token.
         """
@@ -725,9 +741,8 @@ class RelayedRequest(msgspec.Struct, frozen=True):
     token: str = ""
     #: The client's IP address, for `allow_write_http_from`, the audit log and fair shares.
     client: str = ""
-    #: Whether the client is another agent, which has applied its own `block_endpoints`,
-    #: `allow_write_http_from` and filter of unprintable paths. Then those of this agent do not
-    #: apply, as for calls to the server port.
+    #: Set this if the client is another agent, which has already applied its own `block_endpoints`,
+    #: `allow_write_http_from` and filter of unprintable paths. This agent then skips these checks.
     is_from_agent: bool = False
 
 
@@ -756,10 +771,12 @@ class HttpRelay(Protocol):
     """`context.http`: passes the requests of clients to the agent's HTTP API, in process.
 
     A request has the permissions of its token, never those of the plugin. Limits, validators and
-    the audit log apply as on the HTTP port, and errors are responses. The routes of plugins are not
-    served. Cancelling a call is like closing a connection. The plugin must limit the number of
-    requests that its clients make at once, and the responses that they leave unread.
-    The requests of one `client` share a few milliseconds in each iteration of the agent's loop.
+    the audit log apply as on the HTTP port. Errors arrive as responses, not as exceptions. The
+    routes of plugins are not served. Cancelling a call is like closing a connection.
+
+    The plugin must limit how many requests its clients make at once, and how many responses they
+    leave unread. The agent gives the requests of one `client` a few milliseconds in each iteration
+    of its event loop.
     """
 
     async def send(self, request: RelayedRequest) -> RelayedResponse:
@@ -769,8 +786,9 @@ class HttpRelay(Protocol):
     def stream(
         self, request: RelayedRequest
     ) -> AbstractAsyncContextManager[tuple[RelayedResponse, AsyncIterator[bytes]]]:
-        """Give the response without its body, and the body in parts: for snapshots and streams.
+        """Open a long response, such as a snapshot or a stream.
 
-        The parts raise `PermissionDenied` if the token loses its permissions before their end.
+        The context manager gives the response without its body, and an iterator over the body. The
+        iterator raises `PermissionDenied` if the token loses its permissions meanwhile.
         """
         ...
