@@ -308,8 +308,11 @@ class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):
     """A format of configuration and definition files: a file-name suffix and its parser.
 
     `suffix` starts with a dot (".toml"). `load` receives the file's path and text and returns one
-    mapping, with the same keys as the JSON format. It raises `registry.errors.ConfigError`, which
-    names file, line and key.
+    mapping, with the same keys as the JSON format. For an invalid file, it raises
+    `registry.errors.ConfigError("line 3: no port", file=str(path))`. Any exception makes the
+    configuration invalid, so the agent refuses the start or the reload.
+
+    An agent skips files whose suffix it does not know. So list the plugin in `plugins.require`.
     """
 
     suffix: Annotated[str, msgspec.Meta(pattern=r"^\.")]
@@ -407,8 +410,9 @@ class WatchHandler(msgspec.Struct, frozen=True, kw_only=True):
     """An action that a watch can trigger.
 
     `key` is the field of the watch definition that selects it ("args", "http_handler_config").
-    `create` receives the `WatchDefinition` and returns an async function of (index, data as JSON
-    bytes). Each watch makes one call at a time; changes during a call are merged into the next one.
+    `create` receives the `WatchDefinition` and returns a plain or async function of (index, data as
+    JSON bytes). Each watch makes one call at a time; changes during a call are merged into the
+    next call.
     """
 
     key: str
