@@ -81,7 +81,7 @@ class HttpFrontEnd(FrontEndServer, Protocol):
 
 
 class FrontEnds(NamedTuple):
-    """What the agent needs of the layers above it, which it cannot import."""
+    """Parts of the HTTP layer. They are passed in, because the agent cannot import that layer."""
 
     create_http: Callable[[AgentFacade], HttpFrontEnd]
     #: These convert data to the form of the API, for watches and for the change feed.
@@ -118,8 +118,8 @@ class Resources:
                     configured, self.data_dir, startup.loaded, self.plugins.check_types()
                 )
         self.tokens = AgentTokens(config.acl, self.data_dir)
-        #: Set once the catalog no longer shows a check as healthy whose state was lost in the
-        #: restart.
+        #: A restart can lose the states of checks. This is set once the catalog no longer shows
+        #: such a check as healthy.
         self.has_caught_up = asyncio.Event()
         #: Records the use of permissions in the agent and its server, if the configuration asks for
         #: it.

@@ -77,7 +77,7 @@ REBALANCE_S = (120.0, 180.0)
 #: so it does not get too many connections.
 BUSY_REQUESTS, BUSY_WITHIN_S = 200, 10.0
 
-#: Pause before all servers are tried again after each of them failed. A change in gossip ends it.
+#: Pause before a new round after all servers have failed. News from gossip ends the pause early.
 RETRY_S = 0.1
 
 #: Pauses between the retries of a request that was refused by a rate limit.
@@ -91,7 +91,7 @@ _MOVES_PER_S = 1000
 
 
 class _Moved(Exception):
-    """A blocking read must continue at the current server."""
+    """Signals that the agent has switched servers, so a blocking read must be sent again."""
 
 
 class ClientBackend:
@@ -252,8 +252,7 @@ class ClientBackend:
     # Other datacenters: `registry.agent.protocols.Datacenters`
 
     def path(self, name: str) -> Backend:
-        """Return a backend for the datacenter. Its methods raise `NoPath` if servers do not know
-        it."""
+        """Return a backend for a datacenter. Its calls raise `NoPath` if `name` is unknown."""
         return RemoteBackend(name, self.ask)
 
     async def known(self) -> list[DatacenterServers]:
@@ -354,7 +353,7 @@ class ClientBackend:
                         wait.reschedule(now_s + count / _MOVES_PER_S)
 
     async def _back_off(self, server: str, refusal: Overloaded, refusals: int, hold: Hold) -> None:
-        """React to a refusal: try the next server, or pause if that cannot help or all refused."""
+        """After a refusal, switch to the next server. Pause if all refused or no other can help."""
         rounds, rest = refusals, 0
         if not isinstance(refusal, LeaderRateLimited | WaitedTooLong):
             self.servers.failed(server)

@@ -37,7 +37,7 @@ class SnapshotRefused(Rejected):
 
 
 class ConsulImport:
-    # The data directory of a Consul agent, in the order of an agent's start
+    # Methods for Consul's data directory, in the order in which a starting agent calls them.
 
     def directory_error(self, config: AgentConfig) -> ConfigError | None:
         """Return an error if `data_dir` has files of Consul that prevent a start, or None."""
@@ -86,13 +86,13 @@ class ConsulImport:
     # Snapshots
 
     def converter_of(self, agent: AgentFacade) -> ConvertState:
-        """Return the conversion for a restore. It raises `SnapshotRefused`."""
+        """Return a function that converts a Consul snapshot, or raises `SnapshotRefused`."""
         return lambda state, meta, throttle: _refuse_snapshot()
 
     def convert_offline(
         self, state: IO[bytes], meta: dict[str, Any], login_types: Callable[[], Sequence[LoginType]]
     ) -> tuple[IO[bytes], ConsulReport]:
-        """Return a rewound dump of `state.bin`, and what a restore would do with its records.
+        """Convert `state.bin`. Return our dump at offset 0, and a report on its records.
 
         Raises `SnapshotRefused`, `Corrupt` and `StorageError`.
         """
@@ -111,8 +111,10 @@ def _is_imported(source: Path, own: Path) -> bool:
 
 
 def imported_digests(own: Path) -> dict[str, str] | None:
-    """Return `digest_of` each imported file by its path in Consul's directory; None before the
-    first import has ended. Raises `OSError` and `StorageError`."""
+    """Return the digest of each imported file, by its path in Consul's directory.
+
+    Returns None until the first import has finished. Raises `OSError` and `StorageError`.
+    """
     remedy = "then start the agent: Consul's registrations replace those that were made since"
     return read_checksummed(
         own / IMPORTED_FILE, msgspec.json.Decoder(dict[str, str]).decode, remedy

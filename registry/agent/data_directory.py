@@ -1,4 +1,4 @@
-"""Creates the data directory, and refuses one of another format.
+"""Creates the data directory, and refuses an existing directory in another format.
 
 Each agent first creates an empty file whose name has the number of the format, such as `layout-5`.
 So a directory can be judged without opening its store, which would already write to it.

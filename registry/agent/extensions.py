@@ -37,7 +37,7 @@ class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     query_caches: Sequence[Callable[[StateMachine], QueryCache]] = ()
     #: Functions that measure the state. A server runs them when metrics are read after a change.
     state_gauges: Sequence[MeasureState] = ()
-    #: These five create the parts of `api` with their names, for a plugin or its route's client.
+    #: The next five fields create the parts of the plugin API that have the same names.
     configurations: Callable[[Actor], Configurations] | None = None
     releases: Callable[[Actor], Releases] | None = None
     drains: Callable[[Actor], Drains] | None = None

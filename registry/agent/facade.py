@@ -58,9 +58,10 @@ class AgentFacade:
     plugins: Plugins
     #: For PUT /v1/agent/reload, SIGHUP and changed files. Returns a report or raises `ConfigError`.
     reload: Callable[[], Awaitable[ReloadReport]]
-    #: For PUT /v1/agent/leave, with its `restart`. Tells the cluster, then the process ends.
+    #: Leaves the cluster and ends the process. The argument is `?restart` of PUT /v1/agent/leave.
     leave: Callable[[bool], Awaitable[None]]
-    #: For PUT /v1/agent/take-over, with its `force`. Raises `Rejected`, `EngineUnavailable`.
+    #: For PUT /v1/agent/take-over; the argument is `?force`. Raises `Rejected`,
+    #: `EngineUnavailable`.
     take_over_log: Callable[[bool], Awaitable[None]]
     #: This server's own view of the log; None on a client agent.
     own_log_status: Callable[[], LogStatus | None] = lambda: None
@@ -151,9 +152,9 @@ class AgentFacade:
         return self._stale
 
     def acting_as(self, token: str) -> AgentFacade:
-        """Return a facade whose requests carry this token; this one if access control is off.
+        """Return a facade whose requests carry this token, or `self` if access control is off.
 
-        It is a copy that does not follow reloads, so call this for each request.
+        The result is a copy that does not follow reloads, so call this for each request.
         """
         if (bound := self._bound.get(token)) is not None:
             return bound

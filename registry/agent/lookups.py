@@ -1,4 +1,4 @@
-"""How a front end finds service instances by a kind of name that a feature defines.
+"""Lets a feature define a new kind of name by which front ends find service instances.
 
 DNS answers `NAME.query.consul` in this way, and knows nothing of prepared queries. Features offer
 lookups in `AgentExtension.lookups`.

@@ -153,7 +153,7 @@ class AgentNode:
 
     @asynccontextmanager
     async def _agent(self, role: AgentRole) -> AsyncIterator[Reloader]:
-        """Run all parts around the role. They stop when the context ends."""
+        """Run all parts of the agent except `role`, until the `with` block ends."""
         resources, pools, loaded = self.resources, role.pools, self.resources.startup.loaded
         parts = AgentParts(
             resources,
@@ -174,8 +174,8 @@ class AgentNode:
         role.pools_started()
         try:
             async with asyncio.TaskGroup() as group:
-                # Start these before the front ends: a client may ask another agent to join this one
-                # as soon as it gets an answer.
+                # Start the core tasks before the front ends. As soon as a client gets an answer
+                # from this agent, it may ask another agent to join this agent.
                 tasks = [group.create_task(work) for work in parts.core_tasks()]
                 warning = group.create_task(parts.expiries.run())
                 await is_set_within(resources.has_caught_up, OWN_CHECKS_WAIT_S)
@@ -243,7 +243,7 @@ class AgentNode:
         return True
 
     async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:
-        """Join the agents of `start_join`, and return the plans from now on.
+        """Join the agents of `start_join`, and return the plans for later retries.
 
         A stop signal ends the wait.
         """

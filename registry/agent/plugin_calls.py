@@ -68,7 +68,7 @@ class PluginLeaderCall(LeaderCall[bytes], frozen=True, array_like=True, kw_only=
 async def send_call(
     agent: AgentFacade, plugin: str, handler: CallHandler, request: bytes, token: str | None
 ) -> bytes:
-    """Return the response. A `token` of None stands for the one that the agent's plugins have."""
+    """Call a plugin's handler on a server. With `token` None, use the agent's token for plugins."""
     caller = agent.backend.acting_as(
         (agent.server_token or agent.tokens.plugins) if token is None else token
     )

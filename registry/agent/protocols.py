@@ -47,7 +47,7 @@ class Backend(Protocol):
     async def ask(self, call: Call[T]) -> T:
         """Return the answer of a server, or of the leader if only it can answer.
 
-        Raises `NoLeader` if none answers, and the errors that the type of the call names.
+        Raises `NoLeader` if none answers, and the errors that the call's class documents.
         """
         ...
 

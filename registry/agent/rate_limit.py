@@ -1,6 +1,6 @@
 """Rate limits: `limits.rpc_rate` for what an agent sends, `request_limits` for what a server takes.
 
-A server's own tasks, consensus and gossip pass neither of them.
+Neither limit applies to a server's own tasks, to consensus or to gossip.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Operation(NamedTuple):
 
 
 def limited_operation(request: object) -> Operation | None:
-    """Return what a command, query or call counts as; None if it is never limited."""
+    """Return the request's name and whether it is a write, or None if it is never rate limited."""
     if isinstance(request, Command | Query) and request.is_rate_limited:
         return Operation(request.rpc_name or type(request).__name__, isinstance(request, Command))
     if isinstance(request, Call) and request.rpc_name:

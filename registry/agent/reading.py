@@ -1,6 +1,6 @@
-"""How an agent reads: from one of its views if that may answer, otherwise from a server.
+"""How an agent reads: from a view (a cached result) if possible, otherwise from a server.
 
-Front ends call `read`, or `read_shared` if they change nothing. HTTP handlers have
+Front ends call `read`, or `read_shared` if they do not modify the result. HTTP handlers have
 `registry.http.reads`, which builds on this module. `views/DESIGN.md` follows a read to the store.
 
     options = ReadOptions(mode="stale", max_stale_ms=60_000)
@@ -124,7 +124,7 @@ async def answer(
         with suppress(Unavailable, TimeoutError):
             return await _ask_leader(views, view, from_server(replace(options, min_index=0)))
         view = await views.open(query, token)  # the token may have been revoked meanwhile
-        # Without an age, the client would take the view's answer for the leader's.
+        # Report an age, or the client would think that this answer came from the leader.
         if not view.age_s:
             aged = replace(view.result, last_contact_ms=int(AGE_S_MIN * 1000))
             view = View(views, query, token, aged)
@@ -203,7 +203,7 @@ def _shares_calls(query: Query, options: ReadOptions) -> bool:
 
 
 def has_view(agent: AgentFacade, query: Query) -> bool:
-    """Whether a cached read of this query counts as a hit."""
+    """Whether the query has a view, so that a cached read counts as a hit."""
     return agent.views.peek(query, agent.token) is not None
 
 

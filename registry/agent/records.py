@@ -16,7 +16,7 @@ from registry.values.catalog import CRITICAL
 #: The source of a record.
 FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"
 
-#: The type of the always critical check that replaces a stored check that cannot run.
+#: If a stored check cannot run, it is replaced by an always critical check of this type.
 UNUSABLE = "unusable"
 
 
@@ -53,7 +53,7 @@ class CheckProgress(msgspec.Struct):
     successes: int = 0
     failures: int = 0
     extensions: int = 0  # restarts that have extended its TTL since the last report
-    #: When the last run began or heartbeat came; None if it was critical. Lost in a restart.
+    #: The time of the last run or heartbeat, or None if its result was critical. It is not stored.
     passed_at: float | None = None
 
 
@@ -71,14 +71,14 @@ class LocalCheck:
     service_name: str = ""
     service_tags: tuple[str, ...] = ()
     critical_since: float | None = None  # on the clock's monotonic time
-    #: Runs while a changed output is held back from the catalog, because the status is the same.
+    #: Set while a change of only the output, not the status, is held back from the catalog.
     output_timer: ScheduledCall | None = None
     #: Rate limit for output changes: each change moves this time on by about one update interval.
     outputs_written_by: float = 0.0
     progress: CheckProgress = field(default_factory=CheckProgress)
     #: The check was taken over from Consul, and has neither a result nor the catalog's state yet.
     awaits_state: bool = False
-    #: Whether it has had a result since the agent started; before, its status is only assumed.
+    #: Whether the check has had a result since the agent started. Until then its status is a guess.
     has_result: bool = False
     #: Who registered the check. Cleared once it is written to the catalog.
     origin: WriteOrigin | None = None
@@ -86,7 +86,7 @@ class LocalCheck:
     wanted_since: float | None = None
     #: Tells the task of a check with an interval that `wanted_since` has changed.
     wakeup: Wakeup | None = None
-    #: A hash of what the check tests. Its times, thresholds and texts do not count.
+    #: A hash of what the check tests, without its intervals, thresholds and descriptions.
     probe: int = field(init=False)
 
     def __post_init__(self) -> None:
@@ -137,7 +137,7 @@ class LocalCheck:
 
     @property
     def given(self) -> CheckDefinition:
-        """The definition as it was registered; unlike that of a service, it never changes."""
+        """The check's definition as it was registered. A check's definition never changes."""
         return self.definition
 
     @property

@@ -120,9 +120,9 @@ class Reloader:
     async def reload(self, *, only_if_changed: bool = False) -> ReloadReport:
         """Read the configuration again and apply the changes that need no restart.
 
-        A requested reload also renews certificates; one after an edit (`only_if_changed`) only if
-        they are watched and have changed. Raises `ConfigError` that names file, line and key; then
-        nothing has changed.
+        A requested reload always reads the certificates again. An automatic reload after an edit
+        (`only_if_changed`) reads them only if they are watched and have changed. Raises
+        `ConfigError` that names file, line and key; then nothing has changed.
         """
         async with self._reloading:
             with nullcontext() if only_if_changed else self._systemd.reloading():

@@ -23,7 +23,7 @@ class RestartNote(Generic[T]):
         self._path, self._kind = data_dir / name if data_dir else None, kind
 
     def read(self, *, deletes: bool = False) -> T | None:
-        """None if the file is missing or damaged. It blocks, so call it only at the start."""
+        """Return the note, or None if it is missing or damaged. Blocks: call it only at startup."""
         if self._path is None:
             return None
         try:

@@ -66,7 +66,7 @@ class ResultCache:
         self._entries = ViewTable[_Entry](BYTES_MAX, on_drop=lambda entry: None)
         self._fetches = SingleFlight()
         self._tasks: asyncio.TaskGroup | None = None
-        #: For each refresh, the time of the event loop until which readers wait for it.
+        #: For each running refresh, the loop time at which readers stop waiting for its result.
         self._deadlines_s: dict[ViewKey, float] = {}
 
     async def run(self) -> None:

@@ -58,7 +58,7 @@ _PART_BYTES = 1 << 20
 
 _STATE, _META, _SUMS = "state.bin", "meta.json", "SHA256SUMS"
 
-#: Converts Consul's `state.bin`, given its `meta.json`, to a file with our dump, at offset 0.
+#: Converts Consul's `state.bin` and `meta.json` to our dump. The returned file is at offset 0.
 ConvertState = Callable[[IO[bytes], dict[str, Any], Throttle], IO[bytes]]
 #: Like `write_archive`, for another format.
 WriteArchive = Callable[[StateDump, list[dict[str, Any]], Throttle], IO[bytes]]
@@ -237,7 +237,7 @@ def inspect_archive(path: Path, throttle: Throttle, *, restore: bool) -> Snapsho
 
 
 def _restore_on_trial(state: IO[bytes], throttle: Throttle) -> None:
-    """Write a dump to a temporary store as a restore does, open that again, and compare."""
+    """Test a restore: write the dump to a temporary store, reopen the store, and compare."""
     from registry.storage.rocks import RocksStore  # client agents do not load RocksDB
 
     def pairs() -> Iterator[tuple[bytes, bytes]]:

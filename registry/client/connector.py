@@ -49,7 +49,7 @@ class Settings(NamedTuple):
     client_key: str = ""
     tls_server_name: str = ""
     datacenter: str = ""
-    namespace: str = ""  # passed on to the agent, which has no namespaces
+    namespace: str = ""  # sent to the agent, although the agent does not support namespaces
     stale: bool = False
 
 
@@ -72,7 +72,7 @@ class Connector:
         body: bytes | BinaryIO | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Iterator[http.client.HTTPResponse]:
-        """Yield the response on a new connection. Raises `AgentUnreachable`, also for its body."""
+        """Yield the response on a new connection. Raises `AgentUnreachable`, even while reading."""
         with closing(self._connection(timeout)) as connection:
             try:
                 all_headers = {**self._headers, **(headers or {})}
@@ -129,7 +129,7 @@ def _parse_address(address: str) -> tuple[str, str]:
 
 
 def token_of(settings: Settings) -> str:
-    """Return the token that requests have, or "". Raises `ConfigError`."""
+    """Return the token to send with requests, or "". Raises `ConfigError`."""
     token_file = settings.token_file or environment("HTTP_TOKEN_FILE")
     token = settings.token or environment("HTTP_TOKEN")
     if token_file:
@@ -193,7 +193,7 @@ def _tls_context(settings: Settings) -> Any:
 
 
 class _TlsConnection(http.client.HTTPSConnection):
-    """HTTPS to an agent whose certificate may be for another name than its address."""
+    """An HTTPS connection that can verify the certificate against a name other than the host."""
 
     def __init__(self, address: str, timeout: float | None, settings: Settings) -> None:
         self._tls = _tls_context(settings)

@@ -93,10 +93,11 @@ class ApiRequest(msgspec.Struct, frozen=True):
     agent: AgentFacade
     method: str
     path: str  # decoded, without the query
-    argument: str  # key, name or id: the rest of the path if the route's pattern ends in "/"
+    # the key, name or id in the path: the text after a route pattern that ends in "/"
+    argument: str
     query: Parameters
     headers: Mapping[str, str]  # names in lower case
-    read_body: Callable[[int | None], Awaitable[bytes]]  # takes a limit in bytes; 413 beyond it
+    read_body: Callable[[int | None], Awaitable[bytes]]  # raises 413 above the given bytes
     client: tuple[str, int] = ("", 0)
     pattern: str = ""  # the pattern of the route that matched
     read_parts: Callable[[int], AsyncIterator[bytes]] | None = None
@@ -112,13 +113,14 @@ class ApiRequest(msgspec.Struct, frozen=True):
     finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] = _leave_unfinished
     #: The path and the query string as the client sent them.
     raw_target: tuple[bytes, bytes] = (b"", b"")
-    #: What the request touches (`registry.http.subjects`). None if no block or audit needs to know.
+    #: What the request touches (`registry.http.subjects`). None if neither `block_endpoints` nor
+    #: the audit log needs it.
     subjects: Subjects | None = None
-    #: The agent of the local datacenter, once `agent` has been replaced by that of another.
+    #: The local datacenter's agent. Set only if `agent` points to another datacenter.
     home: AgentFacade | None = None
 
     def shows_key(self, name: str | bytes) -> bool:
-        """Whether a list of key names may show this key, which `block_endpoints` can forbid."""
+        """Whether `block_endpoints` allows this key to appear in a list of key names."""
         return self.subjects is None or self.subjects.allows_key(name)
 
     def declare(self, subjects: Iterable[Subject]) -> None:
@@ -146,7 +148,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
         return await self.read_body(limit)
 
     async def body_parts(self, limit: int) -> AsyncIterator[bytes]:
-        """Yield the body in parts, if it is too large for memory. Raises like `body`."""
+        """Yield the body in parts, for bodies too large for memory. Raises like `body`."""
         if self.read_parts is None:
             yield await self.read_body(limit)
             return
@@ -163,9 +165,9 @@ class ApiResponse(msgspec.Struct):
     headers: list[tuple[str, str]] = []
     #: Whether `body` is JSON that `?pretty` may re-indent. Set by `json_response`.
     is_json: bool = False
-    #: Replaces `body` if that is long. A handler sets JSON arrays, which together form one array
-    #: (`registry.http.responses.long_responses`). After the pipeline, these are the parts of the
-    #: body.
+    #: A long body, used instead of `body`. A handler puts JSON arrays here. The pipeline merges
+    #: them into one array, and puts the chunks to send here
+    #: (`registry.http.responses.long_responses`).
     pieces: deque[bytes] | None = None
     #: Replaces `body`: chunks to send as they arrive (monitor, snapshot).
     stream: AsyncIterator[bytes] | None = None
@@ -201,7 +203,6 @@ def json_response(
 
 
 def text_response(text: str, status: int = 200) -> ApiResponse:
-    """Return a response with this plain text and status."""
     return ApiResponse(status, text.encode("utf-8", "surrogateescape"), TEXT_TYPE)
 
 
@@ -222,7 +223,7 @@ def index_headers(meta: ReadResult | Result[Any]) -> list[tuple[str, str]]:
 def filter_headers(
     request: ApiRequest, permissions: FilteringPermissions, *resources: str
 ) -> tuple[tuple[str, str], ...]:
-    """Return the headers of a list that the agent has filtered by the rules of these resources."""
+    """Return the headers that tell whether ACL rules for these resources have filtered a list."""
     if is_anonymous(request.token):
         return FILTER_HEADERS[Filtered.MAYBE] if any(map(permissions.hides_some, resources)) else ()
     return FILTER_HEADERS[Filtered.YES] if permissions.has_hidden else ()
@@ -256,7 +257,7 @@ class Routes:
     """
 
     def __init__(self, **common: Any) -> None:
-        """`common` sets fields of every `Operation`."""
+        """`common` has field values that every `Operation` of this table gets."""
         self.table: dict[str, dict[str, Route]] = {}
         self._common = common
 

@@ -1,4 +1,4 @@
-"""The front ends of an agent. They are in a higher layer, so the agent cannot import them."""
+"""Hands the HTTP layer to the agent, which is in a lower layer and cannot import it."""
 
 from __future__ import annotations
 
@@ -12,5 +12,5 @@ from registry.http.watch_data import render_watch
 
 
 def front_ends(sockets: OpenSockets | None = None) -> FrontEnds:
-    """Return what the agent needs of this layer. `sockets` are already listening."""
+    """Return the HTTP server's factory and the JSON renderers. `sockets` are already listening."""
     return FrontEnds(partial(HttpServer, sockets=sockets), render_watch, show_record)

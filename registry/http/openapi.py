@@ -1,9 +1,9 @@
 """`/v1/openapi.json`: the OpenAPI 3.1 document of the API, made from the routes.
 
 Each route describes itself (`registry.http.operations`). This module adds what applies to all
-requests: general errors and authentication. A plugin route without a
-description is listed with the first line of its handler's docstring. A core route without one only
-returns errors and is not listed.
+requests: general errors and authentication. A plugin route without a description is listed with the
+first line of its handler's docstring. A core route without a description is not listed, because it
+only returns errors.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     "X-Consul-Reason": ("The health that the status code stands for.", {"type": "string"}),
 }
 
-#: Errors that the pipeline may return for any request, and for one with an argument in its path.
+#: Errors that the pipeline may return for any request.
 _BY_PIPELINE: Final = (
     ErrorResponse(400, "…"),
     ErrorResponse(403, BLOCKED),
@@ -161,12 +161,12 @@ class _Components:
         self.sections = {"schemas": named, "parameters": {}, "responses": {}}
 
     def schema(self, shape: Any) -> dict[str, Any]:
-        """Return the schema of a type. A schema is returned as it is."""
+        """Return the JSON schema of `shape`, which is a type or already a schema."""
         is_type = not isinstance(shape, Mapping)
         return dict(self._schemas[self._types.index(shape)] if is_type else shape)
 
     def refer(self, section: str, name: str, value: dict[str, Any]) -> dict[str, Any]:
-        """Return a reference to `value`. If its name is taken, add a number to it."""
+        """Return a `$ref` to `value`. If `name` is taken, append a number, as in `name-1`."""
         known = self.sections[section]
         names = (f"{name}-{number}" if number else name for number in count())
         free = next(each for each in names if known.get(each, value) == value)
@@ -184,7 +184,7 @@ def forms_of(endpoints: Iterable[RoutedPattern]) -> Iterator[tuple[str, str, Ope
 
 
 def default_operation(path: str, endpoint: object) -> Operation:
-    """Return a description for a plugin's route that has none. `path` has names in braces."""
+    """Describe a plugin's route that has no `Operation`. `path` is like `/things/{name}`."""
     about = inspect.getdoc(endpoint) or f"Served by a plugin at {path}"
     parts = re.split(r"\{(\w+)\}", path)[1:]  # a name, the text after it, and so on
     rest = [text if at % 2 else argument(text, "Any text.") for at, text in enumerate(parts)]

@@ -82,7 +82,10 @@ class ErrorResponse(msgspec.Struct, frozen=True):
     text: str = ""
 
     def error(self, *details: Any, headers: Iterable[tuple[str, str]] = ()) -> HttpError:
-        """Return the error to raise. Each "…" becomes a detail, escaped if it is in quotes."""
+        """Return the error to raise, with each "…" in the text replaced by the next of `details`.
+
+        Where the placeholder stands in double quotes, its replacement is escaped.
+        """
         left = iter(details)
         text = _GAP.sub(lambda gap: (str if gap[0] == "…" else quote)(next(left)), self.text)
         return HttpError(self.status, text, tuple(headers))
@@ -97,12 +100,12 @@ _UNCLEAR_FLAG: Final = ErrorResponse(400, "Invalid value for ?…: it has to be 
 
 
 def rejections(*texts: str) -> tuple[ErrorResponse, ...]:
-    """Describe errors with status 500 whose texts a lower layer makes."""
+    """Describe errors that a lower layer raises: one response with status 500 for each text."""
     return tuple(ErrorResponse(500, text) for text in texts)
 
 
 class RequestValues(Protocol):
-    """The parts of a request in which a parameter can be."""
+    """The parts of a request that can contain a parameter."""
 
     @property
     def argument(self) -> str: ...
@@ -164,8 +167,8 @@ class QueryFlag(Parameter, frozen=True):
     """A query parameter that is on if it is present, unless its value is false, such as `0`."""
 
     schema: Schema = msgspec.field(default_factory=lambda: FLAG)
-    #: Whether an unclear value is refused. Otherwise it means true, as in Consul.
-    #: Set it for each flag that decides what a request changes.
+    #: Whether a value that is neither true nor false is refused. Otherwise such a value counts as
+    #: true, as in Consul. Set it for each flag that decides what a request changes.
     is_strict: bool = False
 
     def of(self, request: RequestValues) -> bool:
@@ -188,8 +191,8 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
     """A query parameter whose text `parse` converts."""
 
     parse: Callable[[str], T]
-    #: The error if `parse` raises `ValueError`. A quoted "…" becomes the value, a bare one the
-    #: reason.
+    #: The error if `parse` raises `ValueError`. In its text, "…" in quotes is replaced by the
+    #: value, and … without quotes by the reason.
     invalid: ErrorResponse
     #: Whether an empty value is parsed, too. Otherwise it counts as missing.
     parses_empty: bool = False
@@ -286,9 +289,9 @@ OPEN: Final = Requires("", EACH, "")
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
-    """One form of a route.
+    """Describes one form of a route: its path, parameters, body, responses and errors.
 
-    `path` follows a pattern that ends in "/": parameters, and the text between them.
+    If the route's pattern ends in "/", `path` lists the rest: parameters and fixed text.
     """
 
     summary: str
@@ -301,11 +304,13 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     #: Parameters that only some bodies use. The pipeline leaves them to the handler.
     conditional: tuple[Parameter, ...] = ()
     requires: Requires | None = None
-    #: Whether its data has namespaces, partitions or peers in Consul. Such a scope is rejected.
+    #: Whether Consul scopes this data by namespace, partition or peer. If so, a request that names
+    #: such a scope is rejected.
     is_namespaced: bool = False
     #: Whether an id in the path may be a credential, which logs must not show in full.
     has_secret_ids: bool = False
-    #: Whether this pattern lies below another route, which still serves all other methods there.
+    #: Whether this pattern lies below another route's prefix. The other route still serves the
+    #: methods that this pattern lacks.
     is_overlay: bool = False
 
     def path_template(self) -> str:

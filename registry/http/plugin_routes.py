@@ -58,7 +58,7 @@ _AMBIGUOUS_CHARACTER = re.compile(r"[\\\x00-\x1f]")
 
 
 def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
-    """Return the route under the rules of the API. A mount is not part of the API document."""
+    """Wrap a plugin's route so that it passes the pipeline. The API document omits mounts."""
     route, requires = given.route, Requires(*given.needs)
     sources = TokenSources(given.basic_auth, given.token_header.lower())
 
@@ -124,8 +124,7 @@ async def _handle(
 
 
 async def _validate_path(requires: Requires, request: ApiRequest) -> None:
-    """Raise unless the permissions and `block_endpoints` see the path that an application will
-    use."""
+    """Reject a path that the application might read differently than ACLs and `block_endpoints`."""
     if clean_path(request.path) != request.path or _AMBIGUOUS_CHARACTER.search(request.path):
         raise HttpError(400, AMBIGUOUS_PATH)
     if request.argument.endswith("/"):  # `StaticFiles` answers `a/` with the file `a`

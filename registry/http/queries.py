@@ -7,8 +7,8 @@
         result = await keys.fetch(index=options.min_index, wait_s=options.wait_ms / 1000)
         return json_response(result.value, result)
 
-`READ` describes the parameters of `read_options`, for the `operations` of a route. With them, or
-without any `operations`, the client's API follows `?dc=`, `?stale` and `?consistent`.
+`READ` describes the parameters of `read_options`, for the `operations` of a route. If a route
+declares `READ`, or has no `operations`, `caller_api` obeys `?dc=`, `?stale` and `?consistent`.
 """
 
 from __future__ import annotations

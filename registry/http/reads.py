@@ -114,8 +114,9 @@ async def ask(
 ) -> ReadResult:
     """Run a query with the read options of the request. Do not change the value of the result.
 
-    A read that only helps to answer the request has `options` of its own, and its errors have no
-    index headers. `at_once` ignores `?index=`. With `takes_pages`, a long list may be `Pages`.
+    Pass `options` for an auxiliary read that should not use the request's options. Its errors then
+    have no index headers. `at_once` ignores `?index=`. With `takes_pages`, a long list may be
+    returned as `Pages`.
     """
     used = options or request.options
     if takes_pages:
@@ -163,7 +164,7 @@ async def list_response(
 
 
 async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
-    """Like `filter_of`, with the headers of a refused read in its error. Call it before reading."""
+    """Like `filter_of`, but its error has the index headers. Call it before reading."""
     try:
         return await filter_of(request, kind) if kind else None
     except HttpError as error:
@@ -192,7 +193,7 @@ def node_meta(request: ApiRequest) -> dict[str, str]:
 
 
 def node_choice(request: ApiRequest) -> dict[str, Any]:
-    """Return the fields of a query for `?node-meta=`, and for `?near=`, the node to sort by."""
+    """Return `?node-meta=` and `?near=` (the node to sort by) as keyword arguments for a query."""
     given = NEAR.of(request)
     near = request.agent.node_name if given == NEAR_AGENT else given
     return {"node_meta": node_meta(request), "near": near}

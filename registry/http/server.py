@@ -3,9 +3,9 @@
 A `Listener` accepts connections and gives each to an `ApiProtocol`. The event loop's own server
 would accept only one in each iteration, and would not count a connection during its handshake.
 
-uvicorn does both with its own classes if `http_config.protocol` says so. This module starts and
-stops it step by step, because `uvicorn.Server.serve` would take over the agent's signals, wake ten
-times a second and delay every restart.
+If `http_config.protocol` selects uvicorn, uvicorn accepts and serves the connections instead. This
+module starts and stops uvicorn step by step, because `uvicorn.Server.serve` would take over the
+agent's signals, wake ten times a second and delay every restart.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """What a request reads or changes, for `block_endpoints` and the audit log.
 
 A stream, a transaction, the web UI and plugins reach the same data as the plain endpoints. Such an
-operation declares its *subjects*: the paths of the plain endpoints for that data. It is blocked if
-one of them is.
+operation declares its *subjects*: the paths of the plain endpoints for that data. The operation is
+refused if any of these paths is blocked.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _KEYS: Final = "/v1/kv/"
 
 
 class Subject(NamedTuple):
-    """A decoded path. With `is_prefix`, also all paths that start with it."""
+    """The decoded path of an endpoint, or with `is_prefix` all paths with this prefix."""
 
     path: str
     is_prefix: bool = False
@@ -58,7 +58,7 @@ def of_paths(*paths: str) -> list[Subject]:
 
 
 def of_permission(requires: Requires, argument: str) -> list[Subject]:
-    """Return the subjects that follow from the permission that a plugin's route or panel needs."""
+    """Return the subjects of the key, service or node that the permission `requires` names."""
     return of_object(
         requires.resource, {ARGUMENT: argument, EACH: ""}.get(requires.name, requires.name)
     )

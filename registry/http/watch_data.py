@@ -64,7 +64,7 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
 
 
 def filter_error(watch: WatchDefinition) -> str | None:
-    """Return what is wrong with the filter of a watch that has one, or None."""
+    """Return why the watch's filter is invalid, or None. The watch must have a filter."""
     try:
         compile_expression(watch.filter, _FILTERED[watch.type])
     except InvalidFilter as error:

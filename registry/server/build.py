@@ -216,7 +216,7 @@ def build_server(
             of_plugins.run,
         ),
     )
-    # In this order: the leader's tasks end before anything else learns of the change.
+    # The order matters: the leader's tasks must end before other parts learn of a new role.
     core.driver.role_changes.subscribe(leader.role_changed)
     core.driver.role_changes.subscribe(of_plugins.role_changed)
     core.driver.role_changes.subscribe(core.role_changed)
@@ -364,12 +364,12 @@ class _Core:
             self.host.gossip.announce_leader()
 
     def refusal_changed(self, refusal: str) -> None:
-        """Wake waiting requests and drop caches, because this server starts or stops refusing."""
+        """This server starts or stops refusing requests: wake waiting requests, and drop caches."""
         self.forwarding.leader_changed()
         self.machine.topics.publish(frozenset({ALL, LEADERSHIP}))
 
     def _stored_name(self, server_id: str) -> str:
-        """The name of a server in the catalog, which outlasts a restart; else its id."""
+        """Return a server's node name from the catalog, or else its id."""
         if server_id == self.settings.facts.node_id:
             return self.settings.facts.node_name
         node = get_node_by_id(self.machine.reader, server_id)

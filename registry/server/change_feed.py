@@ -175,7 +175,7 @@ class ChangeFeed:
         return Cursor(index, LAST)
 
     async def _follow_leader(self) -> None:
-        """Trim the journal when a cursor of the leader's sinks moves, on every server."""
+        """Trim this server's journal whenever a sink on the leader advances its cursor."""
         while True:
             with self._machine.topics.waiting((TOPIC,)) as moved:
                 self._trim()

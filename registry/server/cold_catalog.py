@@ -35,7 +35,8 @@ from registry.state.topics import ALL, Topic
 #: this long after a blank start or a restore.
 REBUILD_S = 600.0
 
-#: How often a follower polls for the leader's index. Not every log entry would wake it.
+#: How often a follower checks whether it has reached the leader's index. It polls, because some log
+#: entries wake no waiter.
 _BEHIND_S = 0.05
 
 
@@ -117,7 +118,7 @@ class ColdCatalog:
             while self.machine.applied_index < index:
                 with self.machine.topics.waiting((ALL,)) as replaced:
                     await is_set_within(replaced.event, _BEHIND_S)
-            # If an agent has named another cluster meanwhile, the loop asks again.
+            # If an agent has reported another former cluster meanwhile, the loop asks again.
             if self._former_cluster == call.former_cluster:
                 self._former_cluster, self.is_recovered = "", False
                 self._must_ask.clear()
@@ -137,7 +138,7 @@ class ColdCatalog:
                 await asyncio.sleep(OUTAGE.pause_s(next(retries)))
 
     async def check_loss(self, call: CheckLossCall) -> int:
-        """Answer the call on the leader. Raises `NotLeader`."""
+        """On the leader: record a loss of data if the call reveals one. Raises `NotLeader`."""
         await self.consensus.read_barrier(False)
         if self._reveals_rebuild(call.former_cluster):
             await self.propose(MarkCold(cause="rebuild"))

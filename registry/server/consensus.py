@@ -23,8 +23,8 @@ class Consensus(Protocol):
 
     #: Publishes each change of role or leader, before any waiting request learns of it.
     role_changes: Publisher[RoleChange]
-    #: Set while this leader is known to be reachable, so that it may fail silent agents and
-    #: sessions.
+    #: Set while this leader is known to be reachable. Only then may it mark silent agents as
+    #: failed, and expire sessions.
     may_judge: Event
     #: Returns the name of the server with an id, for logs and errors; the id if it is unknown.
     name_of: Callable[[str], str]
@@ -70,11 +70,11 @@ class Consensus(Protocol):
 
 
 class ClusterConsensus(Consensus, Protocol):
-    """Also manages the list of servers and the place of the log, and reports their state."""
+    """`Consensus`, plus changing and reporting the list of servers and the log engine."""
 
     server_id: str
     engine_health: EngineHealth
-    #: By engine, why this blank server cannot look for its cluster there.
+    #: For each log engine, why this server without data could not search it for a cluster.
     search_failures: dict[str, str]
     failures: Publisher[Exception]
 
@@ -141,7 +141,7 @@ class ClusterConsensus(Consensus, Protocol):
 
 
 def log_status(consensus: ClusterConsensus) -> LogStatus:
-    """Where the log is, and whether this server can use it."""
+    """Return which engine holds the log, and whether this server can use that engine."""
     segment, health = consensus.configuration.segment, consensus.engine_health
     error = health.condition.problem
     if consensus.outage and not error:

@@ -24,7 +24,10 @@ SEARCH_S = 1.0
 
 
 def diagnose(cause: Exception, reader: Reader) -> Exception:
-    """Return the error to report: `cause`, or the damage behind it. Blocks for up to `SEARCH_S`."""
+    """Return an error for the damaged row that led to `cause`, or else `cause` itself.
+
+    Blocks for up to `SEARCH_S`.
+    """
     if not isinstance(cause, msgspec.DecodeError | UnicodeDecodeError):
         return cause
     end_s = time.monotonic() + SEARCH_S

@@ -162,9 +162,9 @@ class DatacenterClients:
 
     def _path(self, datacenter: str) -> _Path:
         if datacenter not in self._paths:
-            # The greeting names the expected datacenter, so a server of another one that now has
-            # this address is detected. It has no server id, because this server is not a Raft peer
-            # of that cluster.
+            # The greeting names the expected datacenter, to detect if the address now belongs to
+            # another datacenter. The greeting has no server id, because this server is not a Raft
+            # peer there.
             pool = Pool(Hello(datacenter, self._member_name), self.settings)
             path = _Path(pool, ServerList(random.Random()), CallBudget())
             self._paths[datacenter] = path

@@ -49,7 +49,8 @@ _SMALL_BYTES = 4096
 async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
     """Wait for a large message's turn. Raise `TooLarge` if it has too many values to decode.
 
-    Only a message that `may_write` KV values can use the room of a raised limit.
+    If the size limit for KV values was raised, only a message with `may_write` gets the higher
+    limit.
     """
     if len(message) <= _SMALL_BYTES:
         return
@@ -80,7 +81,7 @@ async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
 
 
 class _OpenDump:
-    """A state dump that is read in threads, piece by piece. Closes when no thread reads it."""
+    """A state dump that threads read piece by piece. Closing is deferred while a read runs."""
 
     def __init__(self, dump: StateDump) -> None:
         self._dump = dump

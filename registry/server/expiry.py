@@ -96,7 +96,7 @@ class SessionTimers:
             self.end_after(session_id, ttl)
 
     def renew(self, session_id: str, ttl: float) -> None:
-        """Start or restart the timer of a session that was created or renewed now."""
+        """Start or restart a session's timer, when the session is created or renewed."""
         self.end_after(session_id, ttl * GRACE_FACTOR)
 
     def end_after(self, session_id: str, seconds: float) -> None:
@@ -111,7 +111,7 @@ class SessionTimers:
             self._deadlines[session_id] = deadline
 
     def forget(self, session_id: str) -> None:
-        """Stop the timer of an ended session. Its heap entry is skipped when it comes up."""
+        """Stop the timer of an ended session. Its heap entry stays, and is skipped when due."""
         self._deadlines.pop(session_id, None)
 
     async def run(self) -> None:

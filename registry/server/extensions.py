@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
 
 
 class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a feature receives of a server, before it runs. Only `authorize` checks a token."""
+    """The parts of a server that a feature may use. Only `authorize` checks a token."""
 
     settings: ServerSettings
     state: ReplicatedState

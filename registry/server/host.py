@@ -38,7 +38,7 @@ class Gossip(MemberPool, Protocol):
         """Whether any agent of this datacenter has answered a probe in the last seconds."""
 
     def fire(self, name: str, payload: bytes) -> None:
-        """Send a user event of another datacenter to the agents of this one."""
+        """Broadcast a user event from another datacenter to the agents of this datacenter."""
 
     def announce_leader(self) -> None:
         """Tell all agents that this server has become the leader."""
@@ -69,9 +69,9 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     limit: RequestLimit
     #: Converts a record to the form in which change sinks receive it.
     show_record: RowView
-    #: Opens a log by the name of its engine and its own name.
+    #: Opens an external log. The arguments are the engine's name and the log's name.
     open_log: Callable[[str, str], Awaitable[ExternalLog]]
-    #: Returns the log engines that have settings, except the one of `log_engine`.
+    #: Returns the log engines that have settings, except the engine chosen by `log_engine`.
     other_engines: Callable[[], Sequence[str]]
     #: Called with each new Raft configuration.
     on_configuration: Callable[[Configuration], None]

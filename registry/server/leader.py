@@ -46,7 +46,7 @@ logger = logging.getLogger("registry.server.leader")
 #: Pause before failed leader work is started again.
 RETRY_SECONDS = 1.0
 
-#: How often expired tombstones are deleted. Consul has the same granularity for their 15 minutes.
+#: How often expired tombstones are deleted. Consul uses the same interval.
 REAP_INTERVAL_SECONDS = 30.0
 
 
@@ -66,9 +66,9 @@ class LeaderTasks:
         first: Task,
         tasks: Sequence[Task],
     ) -> None:
-        """A term runs `on_start`, the barrier, `first` to its end, and then `tasks`.
+        """Each term runs `on_start`, a log barrier, `first`, and when that has finished, `tasks`.
 
-        After a freeze, all but the barrier run again.
+        When a freeze of writes ends, these steps run again, without the barrier.
         """
         self._consensus, self._machine, self._recorder = consensus, machine, recorder
         self._on_start, self._first, self._tasks = on_start, first, tasks
@@ -105,7 +105,7 @@ class LeaderTasks:
                 raise  # a failed store cannot be used again
             except RegistryError as error:
                 if ended.is_set():
-                    continue  # it failed because leadership was lost
+                    continue  # the tasks failed because leadership was lost
                 logger.warning("leader task failed, restarting it: error=%s", error)
                 await is_set_within(ended, RETRY_SECONDS)
 

@@ -30,11 +30,11 @@ _ROWS_PER_LOOK: Final = 32
 
 
 class TakesLong(Exception):
-    """The read did not finish within its first slice."""
+    """The read did not finish within `FIRST_SLICE_S`, its time limit on the event loop."""
 
 
 class FirstSlice:
-    """Reads the current state, for at most one slice per read. Call `begin` before each read.
+    """A state reader that stops a read after `FIRST_SLICE_S`. Call `begin` before each read.
 
     Only scans look at the clock: a read with few scans is short. The limit is for CPU time, not for
     time spent waiting for a processor. CPU time is slower to query, so it is only checked when the

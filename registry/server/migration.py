@@ -29,7 +29,8 @@ from registry.server.peers.peers import Peers
 
 logger = logging.getLogger("registry.server")
 
-#: How far a server may lag at the start of a migration. It catches up in a fraction of a second.
+#: Most log entries that a server may lag behind when a migration starts. It can catch up on them in
+#: a fraction of a second.
 TRAILING_ENTRIES_MAX = 2000
 
 #: How long a server waits for a leader in the new segment.
@@ -38,7 +39,8 @@ MOVE_LIMIT_S = 5.0
 #: How long the report waits for the first snapshot in the engine.
 SNAPSHOT_LIMIT_S = 15.0
 
-#: Time limit for another server's answer. It exceeds that of an engine call, so we learn its error.
+#: Time limit for another server's answer. It is longer than the limit of a call to the engine, so
+#: that the server can still report an engine timeout.
 _ANSWER_LIMIT_S = 8.0
 
 

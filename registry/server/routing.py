@@ -33,7 +33,7 @@ from registry.state.machine import StateMachine
 
 T = TypeVar("T")
 
-#: After a hand-over to Consul's servers, clients need about this long to find them.
+#: After a hand-over to Consul's servers, clients need about this long to find those servers.
 SUCCESSORS_KNOWN_S = 0.3
 
 
@@ -130,7 +130,7 @@ class CallRouter(msgspec.Struct, frozen=True):
     forwarding: Forwarding
 
     async def ask(self, call: Call[T], token: str = "") -> T:
-        """Answer a call, or make the leader answer if only it can.
+        """Answer a call here, or forward it if only the leader can answer.
 
         Raises `NotLeader` if another server has forwarded the call here by mistake.
         """

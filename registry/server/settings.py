@@ -44,7 +44,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     bootstrap_expect: int = 0
     #: Whether this server creates a new cluster alone.
     bootstrap: bool = False
-    #: The log engine of a cluster that this server creates, if no engine has one; "": Raft.
+    #: The log engine for a new cluster; "" is Raft. An engine that already holds the cluster wins.
     first_engine: str = ""
-    #: The name of the cluster in a log engine; "": that of the datacenter.
+    #: The cluster's name in a log engine. If "", the datacenter's name is used.
     cluster_name: str = ""

@@ -30,19 +30,19 @@ from registry.hooks import AppendRefused, EngineDescription, ExternalLog, Item, 
 APPEND_ENTRIES_MAX, APPEND_BYTES_MAX, READ_BYTES_MAX = 256, (11 << 20) // 10, 8 << 20
 ITEM_BYTES_MAX = 1 << 20
 
-_LONG_S = 600.0  # a claim that outlasts the test
+_LONG_S = 600.0  # the TTL of a claim that must outlast the test
 _PATIENCE_S = 20.0  # time limit for an expected event, generous for busy machines
 
 #: Delays after which calls are cancelled, chosen to hit each stage from connecting to answering.
 _CANCEL_AFTER_S = (0, 0.0002, 0.001, 0.002, 0.004, 0.008, 0.016)
 
-#: Opens the test's log for one more server. The argument is a suffix for the name of another log.
+#: Opens the test's log as one more server would. An optional name suffix selects a different log.
 Connect = Callable[..., ExternalLog]
 
 
 @asynccontextmanager
 async def new_log(open_log: Callable[[str], ExternalLog]) -> AsyncIterator[Connect]:
-    """Choose an unused name, as long as a cluster's, and close its connections at the end."""
+    """Yield a `Connect` for a new log with a realistic name. Close its connections at the end."""
     name = f"{uuid.uuid4()}-1-0123456789ab"
     async with AsyncExitStack() as stack:
 
@@ -297,7 +297,7 @@ class LogEngineContract:
 
     async def test_a_wait_at_the_end_waits(self, connect: Connect) -> None:
         log = await _fill(connect(), [b"1", b"2"])
-        for _ in range(2):  # the first time limit may end while it connects
+        for _ in range(2):  # twice, because the first timeout may hit while still connecting
             for _ in range(5):
                 if not await _returns_within(self.ttl_s / 2, log.wait(2)):
                     break

@@ -42,7 +42,7 @@ def wait_until(
 
 
 def _environment() -> dict[str, str]:
-    """Return this environment, with cached bytecode: without it an agent starts half as fast."""
+    """Return the agent's environment. Its bytecode cache is on, which halves the start time."""
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     if environment.pop("PYTHONDONTWRITEBYTECODE", ""):
         cache = Path(tempfile.gettempdir(), f"registry-bytecode-{os.getuid()}")
@@ -83,7 +83,7 @@ class AgentProcess:
         self._log_start = 0
 
     def move(self, address: str, ports: Mapping[str, int] | None = None) -> None:
-        """Use this address, and these or free ports, from the next start."""
+        """From the next start, use this address and `ports`, or free ports if none are given."""
         self.address = address
         free = ports or zip(PORT_NAMES, free_ports(len(PORT_NAMES), address), strict=True)
         self.ports = dict(free)

@@ -60,7 +60,7 @@ def put(store: Store, *pairs: tuple[bytes, bytes]) -> None:
 
 
 def own(pairs: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """Return the pairs without the format version that the engine itself stores."""
+    """Return the key-value pairs, without the format marker that the engine stores for itself."""
     return [pair for pair in pairs if pair[0] != FORMAT_KEY]
 
 
@@ -206,7 +206,8 @@ class StoreContract:
         ][:limit]
         snapshot = store.snapshot()
         for reader in (store, snapshot):
-            # Ask for one more than the limit, since the range may contain the engine's own pair.
+            # Ask for one more than the limit, since the range may contain the engine's format
+            # marker.
             asked = limit and limit + 1
             found = own(reader.scan(start, stop, reverse=reverse, limit=asked))
             assert found[:limit] == expected

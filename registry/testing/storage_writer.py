@@ -56,7 +56,7 @@ def check_whole(store: Reader) -> int:
 
 
 class CrashWriter:
-    """Writes in the calling thread; syncs and acknowledges in a second one."""
+    """Writes batches in the calling thread. A second thread syncs and acknowledges them."""
 
     def __init__(self, store: Store) -> None:
         self.store = store

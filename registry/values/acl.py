@@ -114,13 +114,13 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     node_identities: tuple[NodeIdentity, ...] = ()
     templated_policies: tuple[TemplatedPolicy, ...] = ()
     local: bool = False  # valid only in the datacenter that stores it
-    auth_method: str = ""  # the method whose login made the token
+    auth_method: str = ""  # the auth method that issued the token at a login
     subject: str = ""  # who has logged in
     expires_ms: TimeMs = 0  # 0 = never
     expires_zone_s: _ZoneOffset = 0  # the UTC offset in which the client gave the expiry
     created_ms: TimeMs = 0
     legacy_type: str = ""  # "client" or "management" for a token of the old endpoints
-    rules: str = ""  # of a legacy token, in the old syntax
+    rules: str = ""  # a legacy token's rules, in the old syntax
     consul_hash: bytes = b""  # see `DISPLAY_FIELDS`
     time_details: TimeDetails | None = None
     create_index: Unsigned = 0

@@ -150,7 +150,7 @@ def instance_state(
     """Summarize an instance from `checks`, which include the checks of its node."""
     checks = deciding_first(checks)
     status, since = (checks[0].status, checks[0].since) if checks else (PASSING, None)
-    # A passing instance has passed since the last of its checks began to pass.
+    # An instance has been passing since the moment that its last failing check recovered.
     if status == PASSING:
         is_known = any(each.recovered or not each.is_of_node for each in checks)
         since = max((each.since for each in checks if is_known), key=seconds_of, default=None)

@@ -63,7 +63,7 @@ class ServiceAddress(msgspec.Struct, frozen=True, gc=False):
 
 
 class Weights(msgspec.Struct, frozen=True, gc=False):
-    """DNS weights of an instance, by the status of its checks."""
+    """DNS weights of an instance: one while its checks pass, and one while they warn."""
 
     passing: int = 1
     warning: int = 1

@@ -1,6 +1,6 @@
 """The expiry of a certificate, and the gossip tags with which an agent warns of it.
 
-Gossip needs no certificate, so the warning also arrives after the servers have lost each other.
+Gossip needs no certificate, so the warning arrives even after TLS between the servers has failed.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ class Expiry(msgspec.Struct, frozen=True):
         return f"The {subject} of {self.node} expires in {left}, on {date}"
 
 
-#: The gossip tags by `is_authority`. An agent has a tag only while the expiry is near.
+#: The gossip tags for the agent's certificate (False) and its authority (True). A tag is set only
+#: while the expiry is near.
 EXPIRY_TAGS = {False: "cert_expires", True: "ca_expires"}
 
 

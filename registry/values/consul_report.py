@@ -31,7 +31,7 @@ _NO_LOSS: Final = {
 
 
 class Finding(msgspec.Struct, rename="pascal"):
-    """The records of one kind to which one reason applies. No field has a secret."""
+    """Records of one kind that are reported for the same reason. It never contains secrets."""
 
     kind: str  # a plural, such as "tokens"
     reason: str
@@ -56,7 +56,7 @@ class ConsulReport(msgspec.Struct, rename="pascal"):
     taken: dict[str, int] = {}
     #: Counts of bookkeeping and history records, which the target program does not need.
     not_needed: dict[str, int] = {}
-    #: Records that are taken, but with a loss or a limitation.
+    #: Records that are converted, but with a loss or a limitation.
     warnings: list[Finding] = []
     skipped: list[Finding] = []
     refused: list[Finding] = []

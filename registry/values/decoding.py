@@ -27,7 +27,7 @@ Kind: TypeAlias = "str | Leaf | ListKind | MapKind | ObjectKind | Converted"
 
 
 class Leaf(msgspec.Struct, frozen=True):
-    """A value without parts. `read(value, path)` converts it, and `schema` is its JSON schema."""
+    """A scalar value. `read(value, path)` converts it, and `schema` is its JSON schema."""
 
     read: Callable[[Any, str], Any]
     schema: Mapping[str, Any] = msgspec.field(default_factory=dict)
@@ -41,7 +41,7 @@ class ListKind(msgspec.Struct, frozen=True):
 
 
 class MapKind(msgspec.Struct, frozen=True):
-    """An object with any names, whose values have one kind."""
+    """An object with arbitrary keys, whose values are all of the same kind."""
 
     item: Kind
     null_is: Literal["read", "skipped"] = "read"
@@ -50,9 +50,9 @@ class MapKind(msgspec.Struct, frozen=True):
 class Member(msgspec.Struct, frozen=True):
     """A member of an object."""
 
-    target: str  # the argument of `build` that it fills; "": accepted, but without effect
+    target: str  # the keyword argument of `build`; "" = the member is accepted but ignored
     kind: Kind
-    name: str  # its spelling in schemas and hints
+    name: str  # the member's name as shown in schemas and error hints
 
 
 class ObjectKind(msgspec.Struct):
@@ -80,7 +80,8 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
     """The rules of one source of data."""
 
     kinds: Mapping[str, Kind] = msgspec.field(default_factory=dict)
-    #: Each takes a value and its path, and returns the items or members, or raises.
+    #: These functions take a value and its path. They return its items or members, or raise if it
+    #: has the wrong type.
     as_list: Callable[[Any, str], Sequence[Any]]
     as_map: Callable[[Any, str], Mapping[str, Any]]
     as_object: Callable[[Any, str, ObjectKind], Mapping[str, Any]]

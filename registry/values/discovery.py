@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from registry.redaction import MASK, sounds_secret
 
 _QUOTED = r'"(?:[^"\\]|\\.)*+"'
-#: One `key=value` pair. In `a= b=1`, `a` is empty, as happens when a template leaves it out.
+#: One `key=value` pair. In `a= b=1`, `a` is empty, as happens when a template variable is unset.
 _PAIR = (
     rf"""({_QUOTED}|[^\s="]++)\s*+=(?:(?=\s++\w++=)|\s*+({_QUOTED}|'[^']*+'|[^\s"]*+))(?:\s++|\Z)"""
 )
@@ -25,7 +25,8 @@ _HOW = 'write key=value, or key="value" with \\" and \\\\ for quotes and backsla
 def is_discovery(address: str) -> bool:
     """Return whether a join address names a provider instead of an agent.
 
-    Any text that starts with `key=` counts, so that a misspelt one keeps its credentials hidden.
+    Any text that starts with `key=` counts, so that credentials are hidden even if `provider=` is
+    misspelt.
     """
     return "provider=" in address or re.match(r'\s*"?\w+"?\s*=', address) is not None
 
@@ -80,7 +81,7 @@ def _quoted(value: str) -> str:
 
 
 def _unquoted(word: str) -> str:
-    """Remove quotes. Double quotes have the escapes of Go. Raises `ValueError` for others."""
+    """Remove quotes. In double quotes, decode Go's escapes; a bad escape raises `ValueError`."""
     if word.startswith('"'):
         return re.sub(_ESCAPE, _unescaped, word[1:-1].encode()).decode()
     return word[1:-1] if len(word) > 1 and word[0] == word[-1] == "'" else word

@@ -57,7 +57,7 @@ class ExaminedService(ServiceState, frozen=True):
 
 
 class Harm(Fact, frozen=True):
-    """A service, with the number of instances that it has `lost` in one group."""
+    """A service, and how many of its instances are `lost` to one group of failures."""
 
     name: str
     instances: int
@@ -67,7 +67,7 @@ class Harm(Fact, frozen=True):
 
 
 class FailureGroup(Fact, frozen=True):
-    """Instances that failed together. Critical if a service is left with less than half.
+    """Instances that failed together. Critical if under half of a service's instances are left.
 
     `nodes` lists the first few of `node_count` nodes. The worst service comes first. `since`,
     `check` and `instance` describe the oldest of the worst failures.
@@ -85,7 +85,7 @@ class FailureGroup(Fact, frozen=True):
 
 
 class Diagnosis(Triage, frozen=True):
-    """`failures` group the failing services and nodes. The most harmful group is the first."""
+    """The failing services and nodes, grouped by cause in `failures`, the most harmful first."""
 
     failures: list[FailureGroup]
 
@@ -171,7 +171,7 @@ def _drained_place(check: CheckState) -> tuple[Kind, str] | None:
 
 
 def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) -> dict[str, str]:
-    """Return the zone of each node that failed with most of its zone, unless all zones did."""
+    """Map each failed node to its zone if most of that zone has failed. Empty if all zones have."""
     sizes, down = Counter(zones.values()), defaultdict[tuple[Locality, str], dict[str, float]](dict)
     for each in nodes:
         if each.status == CRITICAL and (place := zones.get(fold(each.node))) and place.zone:
@@ -193,7 +193,10 @@ def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) ->
 
 
 def _rank(group: FailureGroup) -> tuple[float, int, float, float, int, int, str]:
-    """Sort key of a group: first its part in total outages, then the largest share of a service."""
+    """Sort key of a group, by the share of instances that services have lost in it.
+
+    Services without any healthy instance count first, then the largest share of any one service.
+    """
     shares = [each.lost / each.instances for each in group.services]
     return (
         -sum(each.lost / each.instances for each in group.services if not each.healthy),

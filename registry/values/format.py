@@ -1,4 +1,4 @@
-"""The number of the format in which agents store and exchange data.
+"""The version number of the format in which agents store and exchange data.
 
 Data directories, stores, snapshots, logs in PostgreSQL or etcd, gossip tags and connections all
 carry it. An agent refuses data and peers with another number. Releases keep the number, and give

@@ -103,7 +103,7 @@ class Flag(NamedTuple):
 
     @property
     def place(self) -> str:
-        """The key of its value in `ParsedFlags`."""
+        """The key under which `ParsedFlags` stores this flag's value."""
         return self.into or self.name
 
     @property

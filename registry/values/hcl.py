@@ -23,7 +23,7 @@ DEPTH_MAX = limits.EXPRESSION_NESTING.maximum
 
 
 def parse_integer(digits: str) -> int | float:
-    # No key takes longer numbers, and Python refuses to convert very long ones.
+    # Parse very long numbers as floats: no setting needs them, and `int` may refuse them.
     return int(digits) if len(digits) <= 40 else float(digits)
 
 
@@ -137,7 +137,8 @@ class HclReader:
     def _value(self, path: str, depth: int) -> Any:
         token = self._next()
         if not self._finds_lines:
-            # Skip the paths if no lines are wanted: each member would copy a possibly long path.
+            # Track key paths only if line numbers are wanted, because each member would copy its
+            # path, which may be long.
             path = ""
         if depth > DEPTH_MAX:
             self._fail("nested too deeply", token)

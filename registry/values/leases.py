@@ -31,8 +31,8 @@ class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     notes: str = ""
     #: When one of the fields above last changed.
     registered_ms: TimeMs = 0
-    #: The index of the holder's own registration; 0 if an agent has registered it again on its
-    #: behalf.
+    #: The log index at which the instance registered itself; 0 if an agent has registered it again
+    #: on its behalf.
     holder_index: Unsigned = 0
     has_lapsed: bool = False
     modify_index: Unsigned = 0

@@ -6,7 +6,7 @@ field or message declares a feature level, and is used only once the servers hav
     owner: Annotated[str, Since(2)] = ""     # a field, at any depth
     level = 2                                # a command, a query, a call or a member of a union
 
-`registry.state.level` says who compares it with the levels of the servers.
+`registry.state.level` explains where the needed level is compared with the levels of the servers.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def _fields_to_read(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
 def _may_have_need(hint: Any, outer: set[type]) -> bool:
     if not (isinstance(hint, type) and issubclass(hint, msgspec.Struct)):
         return any(_may_have_need(it, outer) for it in get_args(hint))
-    # For a base class such as `Command`, or a recursive type, only the actual value can tell.
+    # For a base class such as `Command`, or a recursive type, the level depends on the value.
     if hint in outer or hint.__subclasses__() or type(getattr(hint, "level", None)) is int:
         return True
     return any(

@@ -51,7 +51,7 @@ CALL_VALUES: Final = Limit("content of a call", 65_536, "values")
 BLOCKING_READ: Final = Limit("blocking read", 64 << 10, "bytes")
 DNS_QUERY: Final = Limit("DNS query", 4096, "bytes")
 
-# Records. Checks get more room, because their default id and name contain the service's.
+# Records. Checks get longer names, because a check's default id and name include its service's.
 NAME: Final = Limit("name or id", 1024, "bytes")
 CHECK_NAME: Final = Limit("name or id of a check", 2048, "bytes")
 KEY: Final = Limit("key", 16 << 10, "bytes")
@@ -139,7 +139,7 @@ def _bytes_of(text: str | bytes) -> int:
 
 
 def shortened(text: str, limit: Limit = QUOTED) -> str:
-    """Return the text within the limit. Both ends stay: an error often ends with its reason."""
+    """Shorten a text to the limit by cutting its middle: an error often ends with its reason."""
     if len(text) <= limit.maximum:
         return text
     gap = f"…({len(text)} characters)…"
@@ -159,5 +159,5 @@ def printable(text: str, limit: Limit = QUOTED, *, keep: str = "") -> str:
 
 
 def escaped_json(line: str) -> str:
-    """Return a line of JSON with escapes also for the control characters that JSON allows."""
+    """Escape the control characters that JSON itself leaves unescaped, in one line of JSON."""
     return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", line)

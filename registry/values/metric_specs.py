@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 
 
 class MetricSpec(NamedTuple):
-    name: str  # without the prefix; a last word in capitals stands for several names
+    name: str  # without the prefix; a final word in capitals is a placeholder
     kind: Literal["gauge", "counter", "summary"]
     unit: str
     meaning: str

@@ -60,7 +60,7 @@ def _proxy_errors(port: int, proxy: Settings, connect: Settings) -> Iterable[str
 
 
 def _upstream_errors(upstreams: Iterable[Settings]) -> Iterable[str]:
-    """The error of each upstream, and upstreams that duplicate another one."""
+    """Yield an error for each upstream that is invalid or duplicates another upstream."""
     keys: set[tuple[Any, ...]] = set()
     addresses: set[str] = set()
     for upstream in upstreams:

@@ -1,7 +1,7 @@
 """The fields of a service's `Proxy` and `Connect`, in the order and spelling of the API.
 
-Bodies are read, settings shown, filters checked and the API described by this one table. A field is
-written `Name:kind`, and is a string if it has no kind. `[kind]` is a list, `{kind}` a map, and a
+This one table is used to parse bodies, show settings, check filters and describe the API. A field
+is written `Name:kind`, and is a string if it has no kind. `[kind]` is a list, `{kind}` a map, and a
 name with a capital is an object from an earlier line. `!` marks fields that are shown even if they
 are not set.
 """
@@ -42,7 +42,7 @@ class Setting(NamedTuple):
     def as_type(
         self, of: Callable[[str], T], list_of: Callable[[T], T], map_of: Callable[[T], T]
     ) -> T:
-        """Describe the field's type, from the description of its kind."""
+        """Build the field's type: apply `of` to its kind, then `list_of` or `map_of` if needed."""
         one = of(self.kind)
         return list_of(one) if self.many == "[" else map_of(one) if self.many else one
 
@@ -72,5 +72,5 @@ PROXY_SETTINGS: Final = parse_settings(_TABLE, {})
 
 
 def folded(name: str) -> str:
-    """Return the form in which names are compared: clients may write `mesh_gateway`."""
+    """Normalize a name for comparison, so that `mesh_gateway` matches `MeshGateway`."""
     return name.lower().replace("_", "")

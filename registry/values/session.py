@@ -36,7 +36,7 @@ class Session(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     modify_index: Unsigned = 0
 
     def outlives_node(self) -> bool:
-        """Whether only its TTL or a request ends the session: it has a TTL and no checks."""
+        """Whether the session can survive its node's removal: it has a TTL and no checks."""
         return bool(self.ttl_ns) and not self.check_ids()
 
     def check_ids(self) -> list[str]:

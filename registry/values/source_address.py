@@ -1,4 +1,4 @@
-"""The local address of connections to other agents, which firewalls and allowed networks check."""
+"""Chooses the source address of connections to other agents, because firewalls may check it."""
 
 from __future__ import annotations
 

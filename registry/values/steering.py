@@ -23,7 +23,8 @@ from registry.values.catalog import (
     fold,
 )
 
-#: A drain's check has this prefix and the instance's id, so that clients treat it as maintenance.
+#: A drain shows as a check whose id is this prefix plus the instance's id. With this prefix,
+#: clients treat the drain as maintenance mode.
 DRAIN_PREFIX: Final = SERVICE_MAINTENANCE_PREFIX + "_drain:"
 
 #: If an error ends with this text, the command line and the web UI offer to force the change.
@@ -54,8 +55,8 @@ class Drain(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     """Keeps a target out of discovery until `expires_ms` since 1970; 0 = for ever."""
 
     target: Target
-    #: Set by programs, as in "eureka:DOWN", so that each ends only its own drains. "" for an
-    #: operator.
+    #: Names the program that set the drain, as in "eureka:DOWN", so that a program ends only its
+    #: own drains. "" if an operator set it.
     label: str = ""
     reason: str = ""
     expires_ms: TimeMs = 0
@@ -99,7 +100,7 @@ def as_registered(service: Service) -> Service:
 
 
 def adjusted(service: Service, by: Adjustment | None) -> Service:
-    """The record with this adjustment in place of its present one."""
+    """Return the service with the drain or weight `by` in place of any earlier adjustment."""
     service = as_registered(service)
     if by is None:
         return service

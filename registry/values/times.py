@@ -26,7 +26,7 @@ def time_of(time_ms: int) -> datetime:
 
 
 def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0, *, digits_min: int = 0) -> str:
-    """Return the time as Go writes it. 0 means that it is not set, and a year has four digits.
+    """Format a time in RFC 3339, as Go does. 0 gives `NO_TIME`, and the year is capped at 9999.
 
     `rest_ns` is the part below a millisecond. Trailing zeros are removed down to `digits_min`.
     """

@@ -36,9 +36,9 @@ def stated_locality(locality: Locality | None, meta: Mapping[str, str] | None) -
 
 
 def locality_of(node: Node, service: Service | None = None) -> Locality:
-    """Where a node or an instance runs. The node supplies what an instance does not state.
+    """Return the region and zone of a node or instance. An instance inherits from its node.
 
-    A `locality` field, also the node's, takes precedence over metadata.
+    The `locality` field of the instance or of the node takes precedence over metadata.
     """
     host = stated_locality(node.locality, node.meta)
     if service is None:
@@ -59,7 +59,7 @@ def is_healthy(instance: InstanceHealth, *, only_passing: bool = False) -> bool:
 
 
 def weight_of(instance: InstanceHealth) -> int:
-    """The weight of a usable instance, by its checks and those of its node."""
+    """Return the instance's passing weight, or its warning weight if any check is not passing."""
     weights = instance.service.weights or _DEFAULT_WEIGHTS
     for check in instance.checks:
         if check.status != PASSING:

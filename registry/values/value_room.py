@@ -47,7 +47,8 @@ class ValueRoom(NamedTuple):
         return math.ceil(5 * self.value_bytes / LARGEST.value_bytes)
 
 
-#: The limits that every version and log engine supports. Commands without KV values never get more.
+#: The limits that every version and log engine supports. Commands without KV values always have
+#: these limits.
 USUAL: Final = ValueRoom(1 << 20)
 
 #: The highest limits that Raft supports. Raising them needs a new feature level.

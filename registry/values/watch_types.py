@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from registry.values.paths import key_path
 
-#: Event ids that a watch remembers: more than an agent lists, and than gossip can send again.
+#: How many event ids a watch remembers. This is more than an agent lists or gossip can resend.
 _SEEN_EVENTS_MAX = 2048
 
 

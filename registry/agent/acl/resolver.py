@@ -137,7 +137,7 @@ class TokenResolver:
         self._followers = TaskSupervisor(self._follow)
         #: The tokens that are being looked up, each with an event that is set at the end.
         self._renewing: dict[str, asyncio.Event] = {}
-        #: Tokens that changed during their lookup, so that its answer may be outdated.
+        #: Tokens that changed during their lookup. The lookup's answer may be outdated.
         self._overtaken: set[str] = set()
         #: Tokens that are being looked up in advance, with no request waiting.
         self._prefetching: set[str] = set()
@@ -238,7 +238,7 @@ class TokenResolver:
         return self.grant_of(token) or self._stored_grant(token)
 
     def known_tokens(self) -> list[str]:
-        """The tokens with a kept grant, the latest first."""
+        """Return the tokens with a cached grant, the latest first."""
         return list(self._kept)[::-1]
 
     def implicit_tokens(self) -> list[str]:
@@ -383,7 +383,7 @@ class TokenResolver:
     # Asking servers
 
     async def _look_up(self, token: str, index: int = 0) -> int:
-        """Read and keep the token's grant after the state is newer than `index`. Return the index.
+        """Block until the state is past `index`, cache the token's grant, and return the new index.
 
         A server's own copy counts as a cache while that server has no leader.
         """
@@ -395,7 +395,7 @@ class TokenResolver:
         grant = found.value
         self._acl_index = max(self._acl_index, found.index)
         try:
-            if self._is_server and grant is None:  # this copy may not have a new token yet
+            if self._is_server and grant is None:  # this server may not have a new token yet
                 grant = (await self._backend.read(query, ReadOptions())).value
         finally:
             self._keep(token, grant)

@@ -43,7 +43,7 @@ class Revalidation:
             async with task_group() as group:
                 following = group.create_task(self._follow(has_asked))
                 await self.has_new_grants.wait()
-                # Let the read run once, or a stream of new tokens would restart it forever.
+                # Let the read run once, or a steady flow of new tokens would keep restarting it.
                 await is_set_within(has_asked, _WAIT_S)
                 await asyncio.sleep(PAUSE_S)
                 following.cancel()

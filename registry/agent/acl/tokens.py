@@ -53,7 +53,7 @@ class AgentTokens:
     default: str
     #: For the agent's own reads and writes. It is the default token if none is set.
     agent: str
-    #: Opens the agent's own endpoints without any server.
+    #: Grants access to the agent's own endpoints, even if no server is reachable.
     agent_recovery: str
     replication: str
     #: For DNS only. It is the default token if none is set.
@@ -93,7 +93,7 @@ class AgentTokens:
         return found
 
     def replaced_kinds(self) -> list[str]:
-        """The kinds whose token was set over HTTP, and is not the configured one."""
+        """Return the kinds of token whose configured value was replaced over HTTP."""
         configured, given = self._acl.tokens, self._from_api
         return [
             kind for kind in KINDS if given.get(kind, "") not in ("", getattr(configured, kind))

@@ -42,7 +42,7 @@ from registry.values.durations import SECOND
 T = TypeVar("T")
 C = TypeVar("C", bound=Command)
 
-#: What a call reaches: a key, all keys with a prefix, a service, a node, or an endpoint's path.
+#: The kind of data that a call accesses: a key, a key prefix, a service, a node, or an API path.
 Subject = Literal["key", "prefix", "service", "node", "path"]
 
 #: Called after an API call has written. The caller cannot read `has_written` instead, because that

@@ -1,4 +1,4 @@
-"""Validates arguments that are used before they are part of a command or query.
+"""Validates the arguments of plugin calls that are needed before a command or query is built.
 
 All functions raise `Rejected`. `Actor` validates the other arguments, by encoding the message.
 """

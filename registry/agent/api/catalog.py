@@ -31,7 +31,7 @@ def _require_read(actor: Actor, resource: Literal["node", "service"], name: str 
 
 
 def require_service_write(actor: Actor, service: Service) -> None:
-    """Require write on each name whose traffic the instance would get."""
+    """Require write access to each service name whose traffic the instance would receive."""
     for name in (service.name, *aliases_of(service.name, service.meta)):
         actor.require("service", name, "write")
     if destination := (service.proxy or {}).get("DestinationServiceName"):
@@ -68,8 +68,8 @@ class AgentCatalog(msgspec.Struct, frozen=True):
     ) -> None:
         actor = self._actor
         actor.reaches("path", "/v1/catalog/register")
-        # This is stricter than the rule for tokens, because only the leader knows whether the write
-        # changes the node.
+        # Always require write on the node. A token needs it only if the node changes, but only the
+        # leader knows whether it does.
         actor.require("node", node.node, "write")
         if service is not None:
             require_service_write(actor, service)

@@ -123,6 +123,6 @@ class AgentServices(msgspec.Struct, frozen=True):
         return LocalPermissions(actor.agent.local, await actor.permissions())
 
     def _sync_token(self) -> str:
-        """Return the token that syncs a record. With ACLs never "", which is the default token."""
+        """Return the token for syncs. With ACLs, avoid "", which means the default token."""
         is_checked = self._actor.agent.config.acl.enabled
         return (self._actor.current_token() or "anonymous") if is_checked else ""

@@ -20,7 +20,7 @@ SETTINGS, PING, GOAWAY = 4, 6, 7
 ACK = 1
 _HEAD = struct.Struct(">BHBBI")  # length in three bytes, type, flags, stream
 _PAYLOAD = b"registry"
-#: Largest frame that a server may send before it receives other settings.
+#: Largest frame that a server may send, unless the client announces another limit.
 _FRAME_BYTES_MAX = 16384
 #: Most frames read before the acknowledgement. Without a limit, our replies could fill the memory.
 _FRAMES_MAX = 1000

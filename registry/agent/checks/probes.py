@@ -40,7 +40,7 @@ YOUNG_S = 0.025
 SLOW_S = 1.0
 #: A result that is delayed by more than this indicates that the agent is overloaded.
 LATE_S = 1.0
-#: After this time without a late check, an overload is over and a new one is logged again.
+#: After this time without a late check, the overload is over. The next overload is logged again.
 CALM_S = 300.0
 
 _NO_BOUND = nullcontext()

@@ -33,8 +33,8 @@ FIRST_RUN_S = (1.0, 2.0)
 FIRST_RUN_PART = (0.05, 1.0)
 #: Checks that start together are spaced by `START_GAP_S`, but wait at most `START_WAIT_S_MAX`.
 START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
-#: Runs begin at multiples of this time to share wake-ups, because a wake-up costs as much as a
-#: probe.
+#: Runs begin at multiples of this time, so that the process wakes once for several runs. A wake-up
+#: costs as much as a probe.
 TICK_S = 1 / 16
 #: A longer wait in the `StartQueue` means that many checks are starting together.
 CROWD_WAIT_S = 0.2
@@ -51,7 +51,7 @@ Job = Callable[[], Coroutine[None, None, None]]
 
 
 def period_s(definition: CheckDefinition) -> float:
-    """Return the longest time for which a result of the check counts."""
+    """Return how long a result of the check stays valid, in seconds."""
     return (definition.ttl_ns or definition.interval_ns) / SECOND or CONFIRM_S
 
 
@@ -181,7 +181,7 @@ def _without_credentials(result: CheckResult, definition: CheckDefinition) -> Ch
 def _first_pause(
     progress: CheckProgress, interval_s: float, now: float, rng: random.Random, starts: StartQueue
 ) -> tuple[float, float]:
-    """Return the time until the first run, and by how much the second one comes early.
+    """Return the delay of the first run, and an offset that moves the second run earlier.
 
     Without that offset, checks that start together would run together at every interval.
     """

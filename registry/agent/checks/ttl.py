@@ -14,7 +14,7 @@ from registry.values.durations import SECOND
 _EXPIRED = "TTL expired"
 _BEFORE_OUTPUT = " (last output before timeout follows): "
 
-#: A timer that is later than this shows that the agent was stalled.
+#: If a timer fires more than this late, the agent was stalled.
 STALL_S = 0.02
 #: After a stall of the agent, the deadline is extended by at least `GRACE_S_MIN`, so that waiting
 #: reports can be read. It is extended at most `GRACES_MAX` times.

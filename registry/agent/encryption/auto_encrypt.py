@@ -36,7 +36,7 @@ logger = logging.getLogger("registry.agent")
 #: The part of the lifetime after which the agent renews; random, to spread the agents' requests.
 RENEW_AFTER = (0.6, 0.7)
 
-#: The pause between two requests. It doubles while they follow each other closely.
+#: The pause between two certificate requests. It doubles if requests come in quick succession.
 BACKOFF = Backoff(0.25, 15.0)
 ANSWER_S = 30.0
 

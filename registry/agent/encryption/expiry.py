@@ -34,12 +34,12 @@ logger = logging.getLogger("registry.agent")
 
 WARNING_S = 30 * DAY_S
 
-#: An `auto_encrypt` certificate causes a warning when only this share of its lifetime is left. It
-#: should have been renewed at a third.
+#: An `auto_encrypt` certificate causes a warning when only this share of its lifetime is left.
+#: Normally it is renewed when a third is left.
 ISSUED_WARNING_PART = 1 / 4
 
-#: A warning is repeated after half of the remaining time, within these limits. The upper one also
-#: bounds the delay after the wall clock was set.
+#: A warning is repeated after half of the remaining time, within these limits. The upper limit also
+#: bounds how late a warning comes after the wall clock was changed.
 REPEAT_S_MIN, REPEAT_S_MAX = 10, DAY_S
 EXPIRED_REPEAT_S = 600
 
@@ -55,7 +55,7 @@ class WatchedCertificate(NamedTuple):
 
 
 def read_certificates(config: AgentConfig) -> list[WatchedCertificate]:
-    """Return the certificate and the authority that end first, of all listeners. Blocks."""
+    """Return the certificate and the authority that expire first, among all listeners. Blocks."""
     first: dict[bool, WatchedCertificate] = {}
     in_use = (name for name in LISTENERS if name != "https" or config.listen_addresses(name))
     found = [each for name in in_use for each in _certificates_of(config, name)]
@@ -67,7 +67,7 @@ def read_certificates(config: AgentConfig) -> list[WatchedCertificate]:
 
 
 def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCertificate]:
-    """Return the certificate of a listener and its authority that ends first, if it has them.
+    """Return a listener's certificate, if any, and the first of its authorities to expire.
 
     Only authorities that the agent depends on count, not others in the same files.
     """
@@ -78,7 +78,7 @@ def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCer
     own = read_certificate_files([own_file])
     trusted: dict[Certificate, Path] = {}
     for place in (settings.ca_file, settings.ca_path):
-        with suppress(OSError):  # it was readable a moment ago; the next reload reports it
+        with suppress(OSError):  # the file was just readable; the next reload reports errors
             trusted |= read_certificate_files(authority_files(place))
     found, authorities = [], []
     if own:
@@ -101,7 +101,7 @@ def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCer
 
 
 class ExpiryWarnings:
-    """Sleeps until the next warning is due. `announce` replaces the tags of `EXPIRY_TAGS`."""
+    """Warns before certificates expire. It calls `announce` with new values for `EXPIRY_TAGS`."""
 
     def __init__(
         self,

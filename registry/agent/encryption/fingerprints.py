@@ -23,7 +23,7 @@ class LoadedFiles:
         settings = config.tls.internal_rpc
         self._own = self._trusted = b""
         self._found: Fingerprints | None = None
-        with suppress(OSError):  # they were readable a moment ago; the next reload reports it
+        with suppress(OSError):  # the files were just readable; the next reload reports errors
             if settings.cert_file and not uses_issued(config, "internal_rpc"):
                 self._own = Path(settings.cert_file).read_bytes()
             files = authority_files(settings.ca_file) + authority_files(settings.ca_path)

@@ -24,7 +24,8 @@ from registry.values.certificate_names import client_name_error
 
 logger = logging.getLogger("registry.agent")
 
-#: Lifetime of an issued certificate. An agent whose token is deleted can connect until it ends.
+#: Lifetime of an issued certificate. An agent whose token is deleted can connect until its
+#: certificate expires.
 LIFETIME = timedelta(hours=72)
 AUTHORITY_LIFETIME = timedelta(days=100 * 365)
 

@@ -75,7 +75,7 @@ class ClusterFile:
             self.id, self._has_former_servers = cluster, True
             self._changed.set()
         elif cluster != self.id:
-            return  # a member of a cluster that this agent has not entered, as during a leave
+            return  # a member of another cluster, as seen during a leave
         elif is_server(member.tags):
             self._note_server(member.name, address)
 

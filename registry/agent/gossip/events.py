@@ -4,8 +4,8 @@ A list of events has no Raft index. Its index is made from the id of the last ev
 be compared for equality (compatibility.md, section 1.1).
 
 The event `NAME` of the HTTP API is the gossip event `consul:event:NAME`; its payload is a map in
-MessagePack. The pool also delivers it to the agent that sent it. That agent therefore stores the
-event once, and in the same order as the others.
+MessagePack. The pool also delivers an event to its sender. That agent therefore stores the event
+once, and in the same order as the others.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ PREFIX = "consul:event:"
 #: The event that a new leader sends, with its node name. It makes agents sync with the catalog.
 NEW_LEADER = "consul:new-leader"
 
-#: The event that `force-leave` sends if the node had announced a restart. It has the node's name.
+#: The event that `force-leave` sends if the node had announced a restart. Its payload is the node's
+#: name.
 FORCED_LEAVE = "registry:forced-leave"
 
 #: How long `fire` waits for gossip to deliver the event back to this agent. That is normally
@@ -195,7 +196,7 @@ class GossipEvents(LocalEvents):
     ) -> None:
         super().__init__(wanted)
         self._send = send
-        self._awaited: dict[str, asyncio.Event] = {}  # by the id of an event sent from here
+        self._awaited: dict[str, asyncio.Event] = {}  # events sent from here, by id
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
         """Send the event, and return it with its id once it is listed here.

@@ -43,7 +43,7 @@ JITTER = 0.2
 #: interval.
 REJOIN_PAUSE_S = 30.0
 
-#: Returns the discovery providers. Plugins are asked only if an address names one.
+#: Returns the discovery providers. Plugins are asked only if an address names a provider.
 Providers = Callable[[], Sequence[DiscoveryProvider]]
 
 
@@ -89,7 +89,7 @@ def join_plans(config: AgentConfig, providers: Providers = tuple) -> tuple[JoinP
 
 
 async def join_at_start(membership: Membership, plan: JoinPlan) -> JoinPlan:
-    """Join once, and return the plan for the time after the start."""
+    """Try `start_join` once, and return the plan for the later retries."""
     if not plan.start:
         return plan
     logger.info("Joining cluster...: cluster=%s", plan.pool)

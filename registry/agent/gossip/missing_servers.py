@@ -26,7 +26,7 @@ class MissingServers:
         self._is_served = is_served
         self._alive: set[str] = set()
         self._failed: set[str] = set()
-        #: Set while a server has failed, none is alive, or this one is blank.
+        #: Set while a server has failed, none is alive, or this agent is a server without state.
         self.noticed = asyncio.Event()
 
     def member_changed(self, member: Member) -> None:

@@ -97,7 +97,7 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
 
 
 def _same_id_remedy(config: AgentConfig, data_dir: Path | None) -> str:
-    """Return advice for two agents with the same node id. Either may be the copy."""
+    """Return advice for two agents with the same node id. We cannot tell which agent copied it."""
     if config.node_id or data_dir is None:
         return "; give each agent its own node_id"
     path = data_dir if config.server else data_dir / identity.FILE_NAME

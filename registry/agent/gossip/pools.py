@@ -103,8 +103,8 @@ class Pools:
     async def announce_restart(self, grace_s: int) -> list[Member]:
         """Ask the servers to keep this node in the catalog for `grace_s`.
 
-        Returns the servers that have received the request. It is a gossip tag, but is sent over
-        TCP: in ordinary gossip the news of the leave would replace it.
+        Returns the servers that have received the request. The request is a gossip tag, but is sent
+        over TCP. In ordinary gossip, the leave message would replace the message with the tag.
         """
         self.announce(RESTART_TAG, str(min(grace_s, RESTART_GRACE_S_MAX)))
         own = self.local_member().name
@@ -145,7 +145,7 @@ class Pools:
                 await pool.leave()
 
     def enter_cluster(self, cluster: str) -> None:
-        """Announce this agent's cluster in its pools."""
+        """Announce this agent's cluster id in the gossip pools."""
         for pool in (self.lan, self.wan):
             if pool is not None and cluster:
                 pool.enter_cluster(cluster)

@@ -85,9 +85,9 @@ CatalogWrite = Callable[[], Awaitable[None]]
 #: tokens are often created a moment after the agent has started.
 AFTER_DENIAL = Backoff(1.0, 30.0)
 #: A write with an unknown outcome may take effect late, as when a frozen server wakes, and undo
-#: newer ones. So this many full syncs follow it at a shorter interval.
+#: newer writes. To repair this, `RECHECKS` extra full syncs follow at a shorter interval.
 RECHECKS, RECHECK_INTERVAL_S = 10, 5.0
-#: Shortest time from the start of a full sync to one that is requested "soon".
+#: Shortest time between the starts of two full syncs, unless a sync is requested at once.
 FULL_SYNC_GAP_S = 1.0
 #: In pools with more nodes than this, full syncs become less frequent.
 UNSCALED_NODES = 128
@@ -120,7 +120,7 @@ class SyncStep(Protocol):
         """Runs before the comparison with the catalog."""
 
     async def after_sync(self) -> None:
-        """Runs when the catalog has the local records."""
+        """Runs after the local records were written to the catalog."""
 
 
 class AntiEntropy:
@@ -168,19 +168,20 @@ class AntiEntropy:
         self._failures, self._logged_failure = 0, ""
         self.is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # number of syncs that no server has answered
-        #: What the servers have denied since the last full sync began: ("service", id) and so on.
+        #: The records that servers have denied since the last full sync began, by kind and id.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
         #: The first few entries of `_denied` at the end of the last sync.
         self.blocked: tuple[BlockedRecord, ...] = ()
         self.blocked_changed = asyncio.Event()
         self._own_records = own_records
-        #: Events to set when a full sync that began after their creation has ended.
+        #: One event for each caller of `next_full`. It is set when that caller's full sync has
+        #: ended.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
         self._rechecks = 0  # extra full syncs still to run; see `RECHECKS`
         self._announce, self._is_outdated = announce, False
-        #: Set once the catalog no longer shows a check as healthy whose state was lost in the
-        #: restart.
+        #: A restart can lose the states of checks. This is set once the catalog no longer shows
+        #: such a check as healthy.
         self.has_caught_up = has_caught_up
 
     def begin(self) -> None:
@@ -223,9 +224,9 @@ class AntiEntropy:
         await ended.wait()
 
     def files_edited(self) -> None:
-        """Start a full sync if the catalog's tags may win over a changed definition.
+        """Start a full sync if a changed service has EnableTagOverride.
 
-        Only a full sync reads those tags. A partial sync writes all other changes.
+        Such a service takes its tags from the catalog, and only a full sync reads them.
         """
         unsynced = self._local.unsynced_services.values()
         if any(each.definition.enable_tag_override for each in unsynced):
@@ -273,7 +274,8 @@ class AntiEntropy:
             if self._rechecks:
                 interval = min(interval, RECHECK_INTERVAL_S)
             interval *= scale_factor(self._cluster_size())
-            # Set before the sync, so that a request that arrives during it is not lost.
+            # Set the due time first, so that a request for another full sync during this one is
+            # kept.
             self._full_began, self._full_due = now, now + interval * self._rng.uniform(1.0, 2.0)
             waiting = len(self._next_full)
             try:
@@ -375,7 +377,7 @@ class AntiEntropy:
 
     @contextmanager
     def _unless_denied(self, kind: str, name: str) -> Iterator[None]:
-        """End the block if the servers refuse a request. A full sync tries again."""
+        """Catch a refusal by the servers. A later full sync retries the record."""
         try:
             yield
         except PermissionDenied as denied:
@@ -417,7 +419,7 @@ class AntiEntropy:
             self.blocked_changed.set()
 
     def _mark_leftovers(self, remote: OwnRecords) -> None:
-        """Mark former records of this agent for removal, also if its token cannot read them.
+        """Mark this agent's former records for removal, even those that its token cannot read.
 
         As in Consul, records that other clients wrote and that the token cannot read are kept.
         """
@@ -635,7 +637,7 @@ class AntiEntropy:
             logger.debug("Synced check: check=%s", check.check_id)
 
     async def _write(self, command: Command, token: str | None = None) -> None:
-        """Write with the token of a service or check, or with the agent token if it is None."""
+        """Write with the `token` of a service or check. None stands for the agent token."""
         backend = self._backend
         if token is not None and self._local.config.acl.enabled:
             backend = backend.acting_as(token)
@@ -703,7 +705,7 @@ def _is_undecided(checks: Sequence[LocalCheck]) -> bool:
     return bool(critical) and all(check.awaits_state for check in critical)
 
 
-# The records as the catalog has them
+# Conversion of local records to catalog records
 
 
 def node_registration(config: AgentConfig, node_id: str) -> Register:
@@ -724,7 +726,8 @@ def _same_node(ours: Register, theirs: Node) -> bool:
     return known == (ours.id, ours.address, ours.tagged_addresses, ours.node_meta, ours.locality)
 
 
-#: The fields that a definition shares with the catalog's record, and their defaults in it.
+#: The fields that a service definition shares with the catalog's record, with the record's
+#: defaults.
 _SHARED_DEFAULTS = {
     name: default
     for name, default in asdict(ServiceDefinition(name="")).items()
@@ -734,7 +737,7 @@ _OPTIONAL_FIELDS = tuple(name for name, default in asdict(Service()).items() if 
 
 
 def catalog_service(service: LocalService) -> Service:
-    """Return the record with the fields that the definition sets."""
+    """Convert a local service to its catalog record."""
     given: dict[str, Any] = {"weights": Weights()}
     for name, default in _SHARED_DEFAULTS.items():
         if (value := getattr(service.definition, name)) != default:

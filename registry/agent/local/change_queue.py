@@ -120,7 +120,7 @@ class ChangeQueue:
         return group
 
     def _records_of(self, request: _Request) -> list[tuple[str, str]]:
-        """Return the records that a request depends on. A service stands for its checks, too."""
+        """Return the records that a request depends on. A service includes its checks."""
         records = [("service", request.service_id)] if request.service_id else []
         for check_id in request.check_ids:
             records.append(("check", check_id))

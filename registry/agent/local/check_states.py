@@ -35,7 +35,7 @@ logger = logging.getLogger("registry.agent")
 
 #: A stored state is trusted until the check's next run is overdue by this time.
 OVERDUE_S_MAX = 60.0
-#: After an announced restart, a program has one TTL to report again, but at most this time.
+#: After an announced restart, an application gets a full TTL to send a heartbeat, up to this limit.
 REPORT_S_MAX = 30.0
 #: How many restarts in a row may extend a TTL. Without a limit, an agent in a restart loop would
 #: keep a dead service healthy.
@@ -83,7 +83,10 @@ def boot_id() -> str:
 
 
 def store_states(data_dir: Path, states: list[CheckState]) -> None:
-    """Replace all stored states by these, as states of this boot, before the agent runs. Blocks."""
+    """Replace all stored check states, marking them as written in this boot of the host.
+
+    Call it before the agent runs. It blocks.
+    """
     boot = boot_id()
     file = _StateFile(data_dir)
     file.write([msgspec.structs.replace(each, boot_id=boot) for each in states])
@@ -111,7 +114,7 @@ class CheckStates:
         return states
 
     def restore(self, check: LocalCheck, state: CheckState) -> None:
-        """Give the check its stored state, or make it critical if that cannot be trusted."""
+        """Give the check its stored state. If the state is untrusted, make the check critical."""
         if state.status == IN_CATALOG:
             check.awaits_state = state.boot_id == self._boot_id
             return

@@ -30,7 +30,7 @@ def demand_passes(local: LocalState, service_id: str, since: float) -> bool:
 
 
 def _with_aliased(local: LocalState, service_id: str) -> Iterator[LocalCheck]:
-    """The checks of a service, and those of the services on this node that it is an alias of."""
+    """Yield the checks of a service, and of each local service that its alias checks point to."""
     left, seen = [service_id], {service_id}
     while left:
         for check in local.checks_of(left.pop()):

@@ -101,7 +101,7 @@ class LocalPermissions:
         if permissions.allows(*need):
             return
         if service_id and not permissions.enforced.would_allow("service", need.name, "read"):
-            # The client sent an id, and must not learn the name behind it.
+            # The client sent only the service's id, and must not learn the service's name.
             hidden = Decision(need._replace(name=HIDDEN), False, permissions.accessor, "", "")
             raise PermissionDenied(decision=hidden)
         raise PermissionDenied(decision=permissions.explain(need))

@@ -35,7 +35,7 @@ R = TypeVar("R")
 
 _DISK_FULL = 28, 122  # ENOSPC, EDQUOT
 
-#: Replaced and removed definitions, with their secrets, leave the disk after this time.
+#: Replaced and removed definitions may contain secrets. They are erased from disk after this time.
 ERASE_AFTER_S = 60.0
 
 REGISTRATIONS_FILE = "registrations"

@@ -50,7 +50,7 @@ def _without_sidecar(connect: dict[str, Any] | None) -> dict[str, Any] | None:
 
 
 def _proxy(proxy: dict[str, Any] | None) -> dict[str, Any] | None:
-    """Return the proxy; upstreams without a type become services."""
+    """Return the proxy settings, with "service" as the default `DestinationType` of upstreams."""
     if proxy is None or not proxy.get("Upstreams"):
         return proxy
     return {
@@ -112,7 +112,7 @@ def listed_check(service: SourcedService, service_id: str) -> CheckDefinition | 
 
 
 def complete_check(definition: CheckDefinition, config: AgentConfig) -> CheckDefinition:
-    """Return the check with its id, and with too small times raised to the minimum."""
+    """Fill in the check's id, and raise durations that are too short to their minimum."""
     with_id = replace(definition, id=definition.id or definition.name)
     complete, warnings = with_minimums(with_id, config)
     for warning in warnings:
@@ -146,7 +146,7 @@ async def plugin_runner(
     find_type: FindCheckType,
     authorize: Callable[[], None] = lambda: None,
 ) -> CheckRunner | None:
-    """Wait until a plugin has created the runner of a complete check. None for built-in types.
+    """Let a plugin create the runner of a check. Returns None for built-in types.
 
     `authorize` is called before the plugin sees the definition. Raises like `prepare_check`.
     """
@@ -168,7 +168,7 @@ def prepare_check(
     find_type: FindCheckType,
     runner: CheckRunner | None = None,
 ) -> LocalCheck:
-    """Return the record of a complete check, with its runner. Installing it cannot fail.
+    """Return the record and runner for a result of `complete_check`. Installing it cannot fail.
 
     A plugin may block while it creates a runner, so callers on the event loop pass the result of
     `plugin_runner`. Raises `Rejected` or `DefinitionRefused` if the check is invalid.

@@ -7,7 +7,7 @@ The file is rewritten with only the current records when it has doubled, so the 
 does not depend on the number of records.
 
 Zeros follow the last line. Only removals may use them up, so that they succeed on a full disk. At
-least one zero remains, so a file without one was truncated.
+least one zero remains, so a file that does not end in a zero was truncated.
 
 The last record of a line has its checksum: `["crc", "CHECKSUM", null]`, or `"crc+"` if the line was
 written together with the line before it. The empty file `NAME.crc` says that the file must exist
@@ -58,7 +58,7 @@ _decode_record = msgspec.json.Decoder(tuple[str, str, msgspec.Raw]).decode
 
 
 def encode_record(kind: str, name: str, value: object) -> bytes:
-    """Return a record as the file has it. The value None removes the record."""
+    """Encode a record as `[kind, name, value]`. The value None removes the record."""
     return _encode((kind, name, value))
 
 
@@ -205,7 +205,7 @@ def _has_damaged_line_feed(rest: bytes) -> bool:
 
 
 def _is_torn(tail: bytes) -> bool:
-    """Whether the bad line that starts `tail` is a last write torn by a power failure."""
+    """Whether the bad first line of `tail` is the file's last write, cut off by a power failure."""
     line, _, later = tail.partition(b"\n")
     return (line.startswith(b"\0") or _UNWRITTEN_SECTOR in line) and _STARTS_WRITE not in later
 

@@ -86,7 +86,7 @@ class SourcedServices:
         await self._local.remove_service(listing.service.service_id, authorize=authorize)
 
     def _validate_owner(self, listing: Listing) -> None:
-        """Raise `Rejected` if the id belongs to another owner."""
+        """Raise `Rejected` if the service id is in use by anything other than this source."""
         service_id = listing.service.service_id
         if (service := self._local.service(service_id)) is None:
             is_allowed = fold(service_id) != SERVERS_SERVICE_ID
@@ -99,7 +99,7 @@ class SourcedServices:
 async def _in_groups(
     change: Callable[[Listing], Awaitable[None]], listings: Iterable[Listing]
 ) -> list[str]:
-    """Make the changes, many with one sync of the disk. Returns a line for each refused one."""
+    """Apply `change` in groups that share a disk sync. Return an error text for each refusal."""
     errors: list[str] = []
     remaining = iter(listings)
     while group := list(islice(remaining, GROUP_MAX)):

@@ -1,4 +1,4 @@
-"""The catalog ignores the case of ids, so the agent must not hold two that differ only in case."""
+"""Matches ids of services and checks regardless of letter case, as the catalog does."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from registry.values.catalog import fold
 
 
 class Spellings:
-    """Finds the id of a record by any spelling. The first spelling lasts as long as the record."""
+    """Finds a record's id in any letter case. A record keeps the case of its first registration."""
 
     def __init__(self) -> None:
         self._by_folded: dict[str, str] = {}

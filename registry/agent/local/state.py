@@ -77,8 +77,8 @@ logger = logging.getLogger("registry.agent")
 #: Room beyond the output limit for text that the check adds itself, such as the HTTP status.
 _WORDS_BYTES_MAX = 1024
 
-#: How many changes of a check's output may reach the catalog in a burst. On average it gets one per
-#: `check_update_interval`, because each write wakes every reader of the service.
+#: How many changes of a check's output may reach the catalog in a burst. On average one change is
+#: written per `check_update_interval`, because each write wakes every reader of the service.
 OUTPUT_BURST = 10
 
 _ANY = ("any",)
@@ -93,7 +93,8 @@ def _allow() -> None:
     """The agent's own changes need no permissions."""
 
 
-#: Characters read beyond the cut of an output, so that a password in a URL there is still redacted.
+#: A long output is truncated. This many more characters are scanned first, so that a password in a
+#: URL that spans the cut is still redacted.
 _URL_CHARACTERS = 1024
 
 
@@ -109,10 +110,10 @@ class LocalState:
     Use: `await start(services, checks)` once, then `await run()` in a task, which runs the checks.
     Services and checks can be registered at any time after `start`.
 
-    Registrations pass a `ChangeQueue`. One that is rejected or cannot be stored has no effect. The
-    methods that change the records do not await, so other tasks never see a partial change.
-    The `origin` of a change is its author in the catalog. It is not stored: after a restart, the
-    agent is the author.
+    Registrations pass a `ChangeQueue`. A registration that is rejected or cannot be stored has no
+    effect. The methods that change the records do not await, so other tasks never see a partial
+    change. The `origin` of a change is its author in the catalog. It is not stored: after a
+    restart, the agent is the author.
     """
 
     def __init__(
@@ -214,7 +215,7 @@ class LocalState:
         return self._topics.waiting((("service", fold(service_id)),))
 
     def waiting_for_any(self) -> AbstractContextManager[Waiter]:
-        """Return a waiter for any change, and for the passes that `fresh_results` awaits."""
+        """Return a waiter for any change. It also wakes when a check that was run early passes."""
         return self._topics.waiting((_ANY,))
 
     @property
@@ -648,8 +649,8 @@ class LocalState:
     def _put_check(self, check: LocalCheck) -> None:
         """Add a check, and run it.
 
-        Its first state is that of the check that it replaces, or the stored state after a restart,
-        or the status in its definition.
+        The check starts with the state of the check that it replaces. Otherwise it starts with its
+        stored state from before a restart, or with the status in its definition.
         """
         check_id = check.check_id
         if service := self.services.get(check.service_id):
@@ -815,7 +816,7 @@ class LocalState:
         return min(definition.output_max_size or limit, limit)
 
     def _set_state(self, check: LocalCheck, status: str, output: str) -> None:
-        """Set the state. An output that changes all the time reaches the catalog at intervals."""
+        """Set a check's status and output. Syncs of output-only changes are rate limited."""
         if self.config.discard_check_output:
             output = ""
         output_only = check.status == status

@@ -1,4 +1,4 @@
-"""Starts a full sync whenever the catalog may have lost records of this node, and reports its end.
+"""Starts a full sync when the catalog may have lost this node's records, and reports to the leader.
 
 It also follows the drains and weights of this node's instances, for `/v1/agent/health/service`.
 `registry.server.cluster.agent_syncs` is the leader's side.
@@ -41,7 +41,8 @@ SYNC_AT_REFUSALS = 4
 #: If the leader knows no agents, about this many agents send it their member lists in each round.
 INTRODUCERS = 3
 
-#: Pause between reads of drains and weights. For each, the leader reads all records of this node.
+#: Pause between reads of drains and weights. For each read, the leader reads all records of this
+#: node.
 ADJUSTMENTS_PAUSE_S = 1.0
 
 

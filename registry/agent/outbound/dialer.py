@@ -70,7 +70,7 @@ class Dialer:
         self._lookups: dict[str, asyncio.Future[list[str]]] = {}
 
     def configure(self, tls: ClientTls | None) -> None:
-        """Use these files from the next connection on. They are read again: they may be renewed."""
+        """Use these TLS files for new connections. The files are read again."""
         self._tls, self._contexts = tls, {}
 
     def close(self) -> None:
@@ -141,7 +141,7 @@ class Dialer:
             return self._contexts[key]
         with own_time():
             async with self._making:
-                contexts = self._contexts  # `configure` may replace it during the wait
+                contexts = self._contexts  # `configure` may replace the dict during the wait
                 if key not in contexts:
                     # Without a free file descriptor, OpenSSL would silently load no authorities.
                     raise_if_out_of_files()
@@ -173,7 +173,7 @@ def family_of(address: str) -> socket.AddressFamily:
 
 
 def _look_up(host: str) -> list[str]:
-    """Return the addresses, the best first, with IPv4 and IPv6 in turns. Blocks."""
+    """Resolve a host. Return its addresses, the best first, alternating IPv4 and IPv6. Blocks."""
     try:
         found = socket.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM)
     except OSError as error:

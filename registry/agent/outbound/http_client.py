@@ -45,7 +45,7 @@ _UNESCAPED = "!$%&'()*+,/:;=?@[\\]^|"
 _GZIP_BITS = zlib.MAX_WBITS | 16
 _PORTS = {"http": 80, "https": 443}
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
-#: The body determines these headers, so those of the caller are ignored.
+#: These headers are computed from the body. If the caller passes them, they are ignored.
 _FRAMING = frozenset({"content-length", "transfer-encoding"})
 #: OpenSSL's reasons if the server speaks plain HTTP.
 _PLAIN_HTTP = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"})
@@ -55,7 +55,7 @@ Headers = list[tuple[str, str]]
 
 
 class RequestFailed(Exception):
-    """A request has failed. The text is in the words of Consul, and has no credentials."""
+    """A failed request. The message has Consul's wording, and contains no credentials."""
 
 
 class Url(msgspec.Struct, frozen=True):
@@ -126,7 +126,7 @@ async def send(
     server_name: str = "",
     follow: bool = True,
 ) -> None:
-    """Send a request, `follow` redirects, and fill in `response`, also if its body fails.
+    """Send a request and fill in `response`, even if reading the response's body fails.
 
     Raises `RequestFailed`, or `Overloaded` like `Dialer`. The caller sets the time limit.
     """
@@ -244,8 +244,9 @@ class _Exchange(asyncio.Protocol):
             raise self._error or RequestFailed("EOF")
         if tls is None:
             return self._transport.write(self._request.encoded)
-        # TLS starts here, so that we can pause the socket below it. A paused TLS transport of
-        # uvloop loses the end of the response if the server closes the connection meanwhile.
+        # Start TLS on the open connection, so that we can pause the plain transport underneath. A
+        # paused TLS transport of uvloop loses the end of the response if the server closes the
+        # connection meanwhile.
         self._encrypted = await asyncio.get_running_loop().start_tls(
             self._transport, self, tls, server_hostname=server_name
         )
@@ -352,7 +353,7 @@ def _window_bits(headers: dict[bytes, bytes], start: bytes) -> int:
 
 
 class _Inflater:
-    """Expands a compressed body. With gzip, that is a series of members (RFC 1952, section 2.2)."""
+    """Decompresses a body. A gzip body may be several concatenated streams (RFC 1952, 2.2)."""
 
     def __init__(self, window_bits: int) -> None:
         self._window_bits = window_bits

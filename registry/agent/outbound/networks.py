@@ -15,8 +15,9 @@ NOT_ALLOWED = "address not allowed"
 class AllowedNetworks:
     """A list of networks. Raises `ValueError` if one is invalid.
 
-    Loopback and link-local addresses reach the agent's own API and the credentials of its cloud. So
-    they must be listed explicitly: `0.0.0.0/0` does not include them.
+    Loopback and link-local addresses reach the agent's own API and the cloud's metadata service,
+    which hands out credentials. So they must be listed explicitly: `0.0.0.0/0` does not include
+    them.
     """
 
     def __init__(self, cidrs: Iterable[str]) -> None:

@@ -20,7 +20,7 @@ class OutputTail:
             del self._kept[: -self.limit]
 
     def text(self) -> str:
-        """Return the kept bytes as text. A character that was cut in two is replaced."""
+        """Return the kept bytes as text. A character that was cut in two is replaced by U+FFFD."""
         return self._kept.decode("utf-8", "replace")
 
     def marked_text(self) -> str:

@@ -124,7 +124,7 @@ def raise_if_exhausted(error: BaseException | None) -> None:
 
 
 def raise_if_out_of_files() -> None:
-    """Raise `Overloaded` if no socket can be opened. Some libraries hide that error in another."""
+    """Raise `Overloaded` if no socket can be opened. Some libraries misreport this condition."""
     try:
         socket.socket().close()
     except OSError as error:

@@ -23,7 +23,7 @@ _REAPER_ENDED = "the process that runs scripts has ended"
 
 
 class Scripts:
-    """The scripts of one agent. A reaper starts with the first script, and again if it has died."""
+    """Runs an agent's scripts in a helper process, which is started or restarted on demand."""
 
     def __init__(self) -> None:
         self._reaper: _Reaper | None = None
@@ -33,7 +33,7 @@ class Scripts:
         """Run a program and return its exit status; negative: the signal that ended it.
 
         Its process group is killed when it exits, when this call is cancelled, and when the agent
-        ends. Raises `CannotStart`, or `Overloaded` if the reason is not the program.
+        ends. Raises `CannotStart`, or `Overloaded` if the failure is not the program's fault.
         """
         async with self._starting:
             if self._reaper is None or self._reaper.has_ended:
@@ -141,5 +141,5 @@ def _start_process(channel: socket.socket) -> subprocess.Popen[bytes]:
         [sys.executable, "-I", "-S", reaper.__file__, str(open_files.original_limit)],
         stdin=subprocess.DEVNULL,
         stdout=channel.fileno(),
-        start_new_session=True,  # signals to the agent's process group must not reach it
+        start_new_session=True,  # shield the reaper from signals to the agent's group
     )

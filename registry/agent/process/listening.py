@@ -95,7 +95,7 @@ def bound_socket(
 ) -> Iterator[socket.socket]:
     """Bind a TCP or UDP socket, which the block may set up further. It stays open on success.
 
-    Raise `ConfigError` for `key` that names the address, followed by `note`, and the remedy.
+    Raises `ConfigError` for the setting `key`. The message has the address, `note` and a remedy.
     """
     try:
         ip = ipaddress.ip_address(listener.address.strip("[]"))

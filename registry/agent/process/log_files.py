@@ -26,7 +26,7 @@ _TIME = re.compile(
 
 
 def is_device(path: Path) -> bool:
-    """Return whether the path is a pipe or a device. /dev/stdout is one, wherever it leads."""
+    """Whether the path is a pipe or a device. /dev/stdout counts even if it is redirected."""
     if path.parent in (Path("/dev"), Path("/dev/fd")) or path.match("/proc/*/fd/*"):
         return True
     return os.path.exists(path) and not os.path.isfile(path) and not os.path.isdir(path)

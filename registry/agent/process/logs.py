@@ -228,7 +228,7 @@ class LogTap:
             yield view
         finally:
             self._views.remove(view)
-            # A new list, because another thread may be logging to the handlers in the old one.
+            # Build a new list, because another thread may be iterating over the old list.
             root.handlers = [each for each in root.handlers if each is not view]
             self.update_level()
 
@@ -239,7 +239,7 @@ class LiveLog(logging.Handler):
     def __init__(self, level: int) -> None:
         super().__init__(level)
         self.dropped = 0
-        #: Whether lines have only their fixed text, without names and tracebacks.
+        #: Whether to show only each line's fixed text, without its arguments and traceback.
         self.hides_arguments = False
         self._loop = asyncio.get_running_loop()
         self._lines: deque[str] = deque()

@@ -72,7 +72,7 @@ def handle_signals(
     wakeup = sending.detach()
     signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
     for number in handlers:
-        # The interpreter writes the number of a signal to the socket only if it has a handler.
+        # Python writes a signal's number to the wake-up socket only if the signal has a handler.
         signal.signal(number, lambda number, frame: None)
         signal.siginterrupt(number, False)
     os.write(wakeup, bytes(pending))

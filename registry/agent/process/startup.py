@@ -75,7 +75,7 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
 
 
 def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
-    """Apply the plugins' settings, and return the errors that need the plugins or this host."""
+    """Configure the plugins. Return the errors that only the plugins or this host can reveal."""
     plugins.narrow(loaded.config.plugins)
     plugins.configure(loaded.plugin_settings)
     errors = host_errors(loaded.config)

@@ -20,7 +20,7 @@ from registry.errors import RegistryError
 
 logger = logging.getLogger("registry.agent")
 
-#: Messages that wait while systemd does not read. The oldest are dropped.
+#: Most messages that are queued while systemd is not reading. The oldest are dropped.
 UNSENT_MAX = 16
 
 #: systemd recommends 2. With 3, one late ping does not get the agent killed.
@@ -28,7 +28,7 @@ PINGS_PER_TIMEOUT = 3
 
 
 class Systemd:
-    """Sends notifications to the socket `address` while `run` runs; without one it does nothing."""
+    """Sends notifications to systemd's socket `address`, if it is set. Needs `run` in a task."""
 
     def __init__(self, address: str = "", watchdog_s: float = 0.0) -> None:
         self._address = "\0" + address[1:] if address.startswith("@") else address
@@ -87,7 +87,7 @@ class Systemd:
                     await self._send(self._unsent.popleft())
 
     async def _ping(self) -> None:
-        """Ping from the event loop and not from a thread, so that systemd notices if it hangs."""
+        """Ping from the event loop, not a thread, so that systemd notices a hanging loop."""
         while True:
             await self._send("WATCHDOG=1")
             await asyncio.sleep(self._watchdog_s / PINGS_PER_TIMEOUT)

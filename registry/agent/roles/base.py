@@ -33,7 +33,7 @@ class AgentRole:
     datacenters: Datacenters
     security: RpcSecurity
     pools: Pools
-    #: If the servers were replaced by new ones without data: the highest index seen before that.
+    #: If the servers were replaced by empty servers: the highest index seen from the old servers.
     former_index = 0
     #: Only a server has these: the rules for its cached responses, and the token of its plugins.
     cache_validator: CacheValidator | None = None

@@ -35,7 +35,7 @@ from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
 
-#: For this long after its servers were replaced, an agent names its former cluster to the new
+#: For this long after its servers were replaced, an agent reports its former cluster to the new
 #: servers.
 MOVED_S = 60.0
 
@@ -105,8 +105,8 @@ class ClientRole(AgentRole):
     async def remember_servers(self, grace_s: float) -> None:
         """Store the servers' addresses for a restart within `grace_s`.
 
-        They must expire. Later the node may be gone from gossip, and if it then registered
-        services, nothing would remove them when it dies.
+        The addresses must expire. After a longer downtime, gossip may have forgotten this node. If
+        the node then registered services, nothing would remove them when it dies.
         """
         if self.backend.is_connected():
             servers = list(self.backend.servers.servers)
@@ -145,7 +145,7 @@ class ClientRole(AgentRole):
         self._is_update_due = False
         members = self.pools.members()
         servers = servers_of(members, self._datacenter)
-        # A server may refute a forced leave, so one that is leaving counts too.
+        # Count a leaving server as alive, because it may still refute a forced leave.
         alive = [
             each for each in servers if each.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
         ]

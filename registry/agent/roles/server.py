@@ -113,8 +113,8 @@ class ServerRole(AgentRole):
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             engines = _LogEngines(plugins, config.first_engine)
-            # With log engines, a cluster may already exist in one of them. `Bootstrap` checks that
-            # first, and founds the cluster later.
+            # A log engine may already hold a cluster. So if engines are configured, do not create a
+            # cluster now: `Bootstrap` searches them first.
             founds_now = config.dev_mode or (config.bootstrap and not engines.others())
             machine, is_recovered = _open_state(config, node_id, data_dir, store, founds_now)
             self.pools = _server_pools(config, node_id, data_dir, metrics)

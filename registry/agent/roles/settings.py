@@ -25,8 +25,9 @@ from registry.state.level import announced_level
 from registry.storage.birth import born_at
 from registry.values.durations import MILLISECOND, SECOND
 
-#: Election timeout of `-dev`; its only server does not wait for it. Consul's 52 ms would be too
-#: short for the lease and the calls of a log engine, to which the agent can migrate at any time.
+#: Election timeout with `-dev`. It does not delay the start, because a single server leads at once.
+#: Consul's 52 ms would be too short for the lease and the calls of a log engine, to which the agent
+#: can migrate at any time.
 DEV_ELECTION_TIMEOUT_MS = 1000
 
 

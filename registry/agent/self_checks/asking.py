@@ -1,4 +1,4 @@
-"""Gets the findings for a request, on any agent."""
+"""Fetches the findings of the self-checks for a request, on any agent."""
 
 from __future__ import annotations
 

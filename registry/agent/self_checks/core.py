@@ -95,7 +95,7 @@ async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
 
 
 async def several_keys(server: Server, agent: AgentFacade) -> list[Finding]:
-    """Report several keys in use, which may be intended or left by an interrupted rotation."""
+    """Report if several keys are in use. This may be intended, or an unfinished key rotation."""
     security = server.network.rpc.security
     tls = security.rules.dialling
     counts = {

@@ -81,7 +81,7 @@ class SelfChecks:
     async def _ask_all(
         self, call: Call[T], here: Callable[[Any], Awaitable[T]]
     ) -> list[tuple[str, T | RegistryError]]:
-        """Return the name and answer of each server, including this one while it joins."""
+        """Return each server's name and answer. This server counts even before it has joined."""
         driver, names = self._server.driver, self._server.members.server_names()
         ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
         answers = await self._server.peers.ask_each(

@@ -1,4 +1,4 @@
-"""Compares settings, keys and plugins between servers. Any may lead, so all must agree."""
+"""Compares settings, keys and plugins between servers. They must agree, as any server may lead."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ _REMEDY = "Give all servers the same value, and restart those that change, one a
 
 
 def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str]:
-    """Return what a server uses now. Its files may have changed since it read them."""
+    """Return the settings that this server runs with, which may differ from its current files."""
     keys, tls = security.lan_keys(), security.rules.dialling
     return {
         **{name: str(attrgetter(name)(config)).lower() for name in _SHOWN},
@@ -63,7 +63,7 @@ def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str
 
 
 def plugin_settings(plugins: Plugins) -> dict[str, str]:
-    """Return what plugins would do if this server led, in the form of `shared_settings`."""
+    """Describe the plugins that affect this server's work as leader, like `shared_settings`."""
     validators = (f"{each.name} (prefix {quote(each.prefix)})" for each in plugins.kv_validators())
     working = filter(plugins.is_configured, plugins.records("registry_leader_tasks"))
     return {
@@ -88,7 +88,7 @@ def _digest(items: Iterable[bytes]) -> str:
 
 
 def differences(by_server: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
-    """Report settings that differ. A setting that a server's version lacks is no difference."""
+    """Report settings that differ between servers. Skip servers too old to have a setting."""
     servers: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for server, settings in sorted(by_server.items()):
         for name, value in settings.items():

@@ -61,7 +61,7 @@ class Aggregate(msgspec.Struct):
             self.highest = value
 
     def merge(self, other: Aggregate) -> None:
-        """Add the values of the same series from another interval, except the recent ones."""
+        """Add another interval's statistics of the same series. `recent` is not merged."""
         self.count += other.count
         self.total += other.total
         self.squares += other.squares
@@ -193,7 +193,7 @@ class Metrics:
         return verdict
 
     def with_host(self, name: str) -> str:
-        """Return the full name of a gauge with the host name after the prefix, if there is one."""
+        """Insert the host name, if set, into a gauge's name: `consul.HOST.NAME`."""
         if not self._host:
             return name
         return f"{self._prefix}{self._host}.{name.removeprefix(self._prefix)}"
@@ -229,7 +229,7 @@ class Metrics:
                 _aggregate_of(totals, self.series(name, **labels))
 
     def gauge(self, name: str, value: float, **labels: str) -> None:
-        """Set a gauge. NaN means that it is unknown now; only Prometheus shows that."""
+        """Set a gauge. NaN means unknown, and appears only in the output for Prometheus."""
         if self.keeps(series := self.series(name, **labels)):
             self._gauges[series] = value
 

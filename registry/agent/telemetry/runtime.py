@@ -36,7 +36,7 @@ gc.callbacks.append(_pauses)
 
 
 def measure() -> dict[str, float]:
-    """Return the values by their names after `runtime.`."""
+    """Return the values of the gauges `runtime.NAME`, by NAME."""
     size_pages, resident_pages = _memory_pages()
     page_bytes = mmap.PAGESIZE
     collections = gc.get_stats()

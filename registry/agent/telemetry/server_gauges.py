@@ -73,7 +73,7 @@ class ServerGauges:
         server.subscriptions.set_gauges(metrics)
         metrics.gauge("session_ttl.active", len(server.sessions.timers) if driver.is_leader else 0)
         log = log_status(driver)
-        # Also after migrating back to Raft: otherwise the gauge would stay at 1.
+        # Keep setting the gauge after a migration back to Raft, or it would stay at 1.
         if log.is_on_engine or driver.configuration.segment.number:
             metrics.gauge("log_engine.in_use", float(log.is_on_engine))
             metrics.gauge("log_engine.available", float(log.available))
@@ -83,7 +83,7 @@ class ServerGauges:
             metrics.gauge("log_engine.epoch", log.epoch)
 
     def _set_health(self, metrics: Metrics) -> None:
-        """Set the health gauges. A follower copies its leader's, and no leader means unhealthy."""
+        """Set the health gauges. Followers show the leader's values; no leader is unhealthy."""
         driver, health = self._server.driver, None
         if driver.is_leader:
             report = self._server.autopilot.report()

@@ -66,7 +66,8 @@ class StatsdSink(msgspec.Struct):
         if self.address.startswith(UNIX):
             return await _connected(socket.AF_UNIX, self.kind, self.address.removeprefix(UNIX))
         found = await loop.getaddrinfo(*host_and_port(self.address), type=self.kind)
-        # IPv4 first: most receivers listen only there, and UDP cannot try one after the other.
+        # Prefer IPv4, because most receivers listen only on IPv4. With UDP we cannot detect a wrong
+        # choice and fall back.
         *others, last = sorted(found, key=lambda each: each[0] != socket.AF_INET)
         for family, _, _, _, address in others:
             try:

@@ -19,7 +19,7 @@ _NOT_IN_TAG = re.compile(r"[,|#\s]")
 
 
 class StatsdLines:
-    """The lines for one receiver. Plain statsd has no labels: their values extend the name."""
+    """The lines for one receiver. Plain statsd has no labels, so they are appended to the name."""
 
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics

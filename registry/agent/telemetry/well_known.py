@@ -1,4 +1,4 @@
-"""The series that alerts expect from the start, also if nothing has happened yet.
+"""Declares the series that alerts rely on, so that they exist before their first event.
 
 Without them `absent()` would fire, and `increase()` would miss the first election or failure.
 """

@@ -24,7 +24,7 @@ logger = logging.getLogger("registry.agent")
 #: A view that is not used for this long is dropped.
 IDLE_S: Final = 3600.0
 
-#: A query is read without a view for this long if its result was too large, or a server refused it.
+#: If a result is too large or a server refuses it, the query gets no view for this long.
 REFUSED_S: Final = 60.0
 _REFUSED_BYTES_MAX: Final = 1 << 20
 
@@ -100,11 +100,11 @@ class ViewCache(Views, Generic[V]):
         recorder.gauge("views.bytes", self.table.bytes)
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:
-        """Return the view of a key after a read, which concurrent callers share."""
+        """Read the query and return its view. Concurrent callers share the read."""
         raise NotImplementedError
 
     def _own_tokens(self) -> list[str]:
-        """The DNS and default tokens, whose views have a reserve in the table."""
+        """Return the DNS and default tokens. Part of the table is reserved for their views."""
         return [""]
 
     def _dropped(self, view: V) -> None:

@@ -1,4 +1,4 @@
-"""The one rule for whether a kept result may answer a read.
+"""Decides whether a cached result may answer a read.
 
 Views, cached responses, DNS replies and fetched results each know the facts about their result.
 None of them decides by itself: all pass those facts to `may_answer`.
@@ -22,31 +22,32 @@ _MODES_MET: Final = {
 
 
 class Demand(msgspec.Struct, frozen=True, gc=False):
-    """The weakest mode and the highest age that a read accepts."""
+    """The weakest consistency mode and the highest age that a read accepts."""
 
     mode: str = "stale"
     age_s_max: float = math.inf
 
     @classmethod
     def of(cls, options: ReadOptions, *, is_cached: bool = False) -> Demand:
-        """A cached read in the default mode accepts what a stale read does, as in Consul."""
+        """Return a read's demand. As in Consul, a cached default read counts as a stale read."""
         mode = "stale" if is_cached and options.mode == "default" else options.mode
         return cls(mode, math.inf if options.max_stale_ms is None else options.max_stale_ms / 1000)
 
 
 ANY_AGE: Final = Demand()
-#: The demand that accepts only results without an age, so none in an outage.
+#: Accepts only results of age 0. In an outage, no result meets this demand.
 CURRENT: Final = Demand(age_s_max=0)
 
 
 def may_answer(
     demand: Demand, mode: str, age_s: float, has_permissions: bool, trusted_s: float = math.inf
 ) -> bool:
-    """Whether a kept result, which no known change has outdated, may answer a read.
+    """Whether a cached result may answer a read. No known change may have outdated the result.
 
-    `mode` is what can be proved of it now: "default" with the leader's lease, "consistent" after a
-    quorum round, else "stale". `has_permissions` says that the token is valid, and has the
-    permissions with which the result was read. In an outage they count up to the age `trusted_s`.
+    `mode` is the consistency that the result has now: "default" with the leader's lease,
+    "consistent" after a quorum round, else "stale". `has_permissions` says that the token is valid,
+    and still has the permissions with which the result was read. In an outage these permissions are
+    trusted up to the age `trusted_s`.
     """
     return (
         has_permissions

@@ -102,7 +102,7 @@ class LocalViews(ViewCache[LocalView]):
             await self._restart_age.load()
 
     def restart_age_s(self) -> float | None:
-        """Return the state's age if it may answer before a leader is heard (see `restart_age`)."""
+        """Return the state's age if it may answer after a restart, before a leader is known."""
         return None if self._restart_age is None else self._restart_age.age_s()
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:

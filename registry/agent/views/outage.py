@@ -59,8 +59,8 @@ class OutageViews(RemoteViews):
         super().__init__(backend, config.performance.view_cache_mb << 20, recorder, config.acl)
         self._config, self.cluster_id = config, cluster_id
         self._file = ViewFile(data_dir) if data_dir and self._is_enabled else None
-        #: Results from the agent's last run. Each is dropped when a view takes it or its token
-        #: changes.
+        #: Results from the agent's last run. A result is dropped here when a view starts from it,
+        #: or when its token changes.
         self._stored, self._stored_cluster = StoredViews(), cluster_id()
         self._followed_cluster = cluster_id()
         self._tokens_in_file: set[bytes] = set()
@@ -166,7 +166,7 @@ class OutageViews(RemoteViews):
         self._terms.setdefault(key[1], known.terms)
         age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
         result = replace(known.result, last_contact_ms=math.ceil(age_s * 1000))
-        # The empty digest matches no result at a server, so the first update is complete.
+        # An empty digest matches nothing, so the server's first update will have the whole result.
         version = Version(b"", result.index, result.filtered, known.size)
         return self._add(known.query, key, result, version, known.terms, known.position)
 

@@ -1,4 +1,4 @@
-"""Lets the clients of an agent read the changes that they have made there.
+"""Makes sure that a client who registers something at an agent sees it in the next read.
 
 The agent confirms a registration when the leader has it. Followers and views get it a moment later.
 So for a short time, the leader answers the stale reads that the change may concern.
@@ -34,7 +34,8 @@ class OwnChanges:
     """The changes of services and checks that this agent has confirmed within `SPREAD_S`."""
 
     def __init__(self) -> None:
-        #: The time of the last change, by the name of its service. Usually it is empty.
+        #: The time of each service's last recent change, by service name. Usually the dict is
+        #: empty.
         self.recent: dict[str, float] = {}
         self.changes = Publisher[None]()
         self._last_at_s = 0.0

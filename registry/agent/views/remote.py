@@ -120,10 +120,10 @@ class RemoteView(CachedView):
         result, was_current = self.result, not self.age_s
         while self.result is result and result.index <= min_index and not self.is_dropped:
             if result.index < min_index and not (was_current or self.age_s):
-                return  # the outage is over and the view is still behind: let the caller decide
+                return  # the outage is over, but the view still lags: let the caller decide
             left_s = self._left_s()
             if was_current and (not self.is_confirmed or self._views.silence_s()):
-                left_s = min(left_s, AGE_S_MIN)  # wake up when the view starts to have an age
+                left_s = min(left_s, AGE_S_MIN)  # wake up when `age_s` would rise above 0
             if not await self.wait_for_update(None if left_s == math.inf else left_s):
                 return
 
@@ -233,7 +233,7 @@ class RemoteViews(ViewCache[RemoteView]):
             raise
 
     async def _position_of(self, result: ReadResult, token: str) -> int:
-        """The index that a server must have reached to follow a result that was just read."""
+        """Return the log index that a server must have applied before it may update this result."""
         if token and result.mode != "stale":
             # The leader has answered, perhaps because the agent's server lacks the token so far.
             with suppress(RegistryError):
@@ -245,7 +245,8 @@ class RemoteViews(ViewCache[RemoteView]):
         token, began_at = key[1], self.position
         result = await self.read(query, token)
         position = await self._position_of(result, token)
-        # Never replace an existing view: even if it may not be served now, it can be newer.
+        # Never replace an existing view. Even if it cannot be served now, it may be newer than
+        # `result`.
         version = None if self.table.get(key) else await self._version_of(key, result)
         is_known = self._subscription is None or self._subscription.can_follow(query)
         if version is None or self.table.get(key) or not is_known:
@@ -385,7 +386,7 @@ class RemoteViews(ViewCache[RemoteView]):
             self._suspend_outdated(changed)
 
     def _suspend_outdated(self, changed: dict[str, TokenTerms]) -> None:
-        """Stop serving the views of changed tokens now: the server may fail before their update."""
+        """Stop serving the views of changed tokens at once, in case their update never arrives."""
         for view in self.table:
             if view.token in changed and view.terms != changed[view.token]:
                 view.terms = None
@@ -393,7 +394,7 @@ class RemoteViews(ViewCache[RemoteView]):
             self.token_changes.publish(token)
 
     def _stop_being_live(self, since_s: float) -> None:
-        """Let the confirmed views age, starting this many seconds ago."""
+        """Note that the subscription was lost `since_s` ago. The views age from that moment."""
         if self._is_live:
             self._is_live, at_s = False, time.monotonic() - since_s
             for view in self.table:

@@ -1,6 +1,6 @@
 """The store for renderings: what a front end has made from a result, such as encoded bytes.
 
-DNS, the HTTP API and the config server each have one, with a budget of its own.
+DNS, the HTTP API and the config server each have their own store and memory budget.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class FromView:
     __slots__ = ("_demand", "_result", "_shown_s", "_view", "last_contact_ms", "token")
 
     def __init__(self, view: View, demand: Demand, shown_s: int | None = None) -> None:
-        """`shown_s` is the age that the rendering displays, if any. Another age invalidates it."""
+        """A rendering that shows an age (`shown_s`) is valid only while the view has that age."""
         # Weak references, so that a rendering does not keep an evicted view or an old result in
         # memory.
         self._view, self._result = ref(view), ref(view.result)
@@ -73,8 +73,8 @@ class Renderings(Generic[K, V]):
         self.bytes_max, self._entry_bytes_max = bytes_max, bytes_max * share_max
         self.size_bytes = self.hits = 0
         self.by_key: OrderedDict[K, Entry[K, V]] = OrderedDict()
-        #: Finds the entries that a write invalidates. On a server, the owner subscribes it to the
-        #: state.
+        #: Finds the entries that a write invalidates. On a server, the owner subscribes this index
+        #: to the state's changes.
         self.by_topic = TopicIndex[Entry[K, V]](self.drop, self.clear)
         self._making = SingleFlight()
 
@@ -95,8 +95,8 @@ class Renderings(Generic[K, V]):
     async def find_or_make(self, key: K, make: Callable[[], Awaitable[tuple[V, int | None]]]) -> V:
         """Return the cached rendering, or make it. `key` must identify the content, like a digest.
 
-        Concurrent callers share one call of `make`. It returns the rendering with its size in
-        bytes, or with None if it must not be kept.
+        Concurrent callers share one call of `make`. `make` returns the rendering and its size in
+        bytes. A size of None means "do not cache".
         """
 
         async def make_and_put() -> V:
@@ -109,7 +109,7 @@ class Renderings(Generic[K, V]):
         return await self._making.join(key, make_and_put) if found is None else found
 
     def add(self, key: K, topics: tuple[Topic, ...] = ()) -> Entry[K, V]:
-        """Add an empty entry before the read, so that a change during the read drops it."""
+        """Add an empty entry before a read, so that a concurrent write drops the entry."""
         if old := self.by_key.get(key):
             self.drop(old)
         entry: Entry[K, V] = Entry(key, topics)
@@ -120,7 +120,7 @@ class Renderings(Generic[K, V]):
     def complete(
         self, entry: Entry[K, V], value: V, source: Source | None, size_bytes: int
     ) -> None:
-        """Give an entry its rendering, unless it was dropped meanwhile."""
+        """Give an entry its rendering, unless the entry was dropped meanwhile."""
         if size_bytes > self._entry_bytes_max:
             self.drop(entry)
         elif self.by_key.get(entry.key) is entry:

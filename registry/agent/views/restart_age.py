@@ -25,7 +25,8 @@ from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.machine import COMMAND, StateMachine, decode_command
 from registry.state.topics import ALL
 
-#: How many log entries to search backwards for a command. Election entries, for example, have none.
+#: How many log entries to search backwards for a command. Election entries, for example, contain no
+#: command.
 _LOOK_BACK: Final = 1024
 
 #: A server that has more unapplied data in its log is too far behind to answer.

@@ -52,7 +52,7 @@ class Known(NamedTuple):
     position: int
     current_at_s: float  # on the monotonic clock
     size: int  # bytes of the encoded rows
-    used_at_s: float = -math.inf  # on the monotonic clock; the file does not have it
+    used_at_s: float = -math.inf  # monotonic time; not stored in the file
 
 
 class StoredViews(msgspec.Struct):

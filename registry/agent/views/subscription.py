@@ -18,8 +18,8 @@ from registry.server.views.messages import FOLLOWS_MAX, HEARTBEAT_S, Follow, Fol
 from registry.state.base import Query
 from registry.values.levels import need_of
 
-#: The agent leaves a server that is behind or has no leader after a random time in this range. Most
-#: elections are over by then, and not all agents move at once.
+#: If its server lags or has no leader, the agent switches servers after a random time in this
+#: range. Most elections are over by then, and not all agents switch at once.
 PATIENCE_S = (4.0, 8.0)
 
 #: A server counts as silent after this time without any message, even an answer to a ping.
@@ -67,7 +67,7 @@ class Subscription:
         return unheard_s if unheard_s > SILENT_S else 0.0
 
     async def run(self, take: Callable[[Updates], bool]) -> None:
-        """Pass each answer to `take`, until that returns False.
+        """Pass each answer of the server to `take`, until `take` returns False.
 
         Raises `NoLeader` if the server stays without a leader or behind, `TimeoutError`, and the
         errors of calls.
@@ -114,7 +114,7 @@ class Subscription:
             await self._pause()
 
     async def _call(self, method: str, body: bytes) -> bytes:
-        """Call the server, and retry if it is overloaded: a new subscription would cost it more."""
+        """Call the server. Retry on overload, because a new subscription would add more load."""
         async with asyncio.timeout(CALL_LIMIT_S):
             while True:
                 with suppress(WaitedTooLong):

@@ -20,7 +20,7 @@ V = TypeVar("V")
 #: The encoded query, and the token.
 ViewKey = tuple[bytes, str]
 
-#: Decoded rows need this many times the memory of their bytes.
+#: Decoded rows need this many times as much memory as their encoded form.
 _OBJECT_FACTOR: Final = 6
 #: The memory of a view without rows.
 _VIEW_BYTES: Final = 2048
@@ -51,7 +51,7 @@ class _Segment:
         return self.reserved.cost + self.others.cost
 
     def unprotected(self) -> list[_Queue]:
-        """The queues that may lose a view if the segment is full."""
+        """Return the queues from which a view may be evicted if the segment is full."""
         exceeds_reserve = self.reserved.cost > self.cost_max // 2
         return [self.others, self.reserved] if exceeds_reserve else [self.others]
 
@@ -86,7 +86,7 @@ class ViewTable(Generic[V]):
 
     @property
     def is_half_full(self) -> bool:
-        """Whether the empty results, or the others, take half of their memory."""
+        """Whether either segment (empty or other results) uses half of its memory limit."""
         return any(2 * each.cost >= each.cost_max for each in (self._empty, self._filled))
 
     def get(self, key: ViewKey) -> V | None:

@@ -55,7 +55,7 @@ class View:
 
     @property
     def age_s(self) -> float:
-        """Seconds since a server with a leader last kept the view current, or 0 while one does."""
+        """Seconds since the view was last known to be current; 0 while it is being kept current."""
         age_s = self._unconfirmed_s()
         return age_s if age_s >= AGE_S_MIN else 0.0
 
@@ -99,7 +99,7 @@ class View:
         return self.is_overtaken or not self.age_s  # in an outage, keep answering from the view
 
     async def with_own_changes(self) -> View:
-        """Compare with the leader. Return its result if that differs, and otherwise this view."""
+        """Return a view of the leader's result if it differs from this view's, else `self`."""
         name = self, self._views.own_changes.changed_at_s(self.query)
         return await self._views.calls.join(name, self._compare_with_leader)
 
@@ -127,14 +127,14 @@ class Views:
     """The views of one agent. Tokens must be "" while access control is off."""
 
     def __init__(self, backend: Backend, calls: SingleFlight | None = None) -> None:
-        """Requests to other datacenters each create `Views`, and pass the agent's `calls`."""
+        """Pass the agent's `calls` to the temporary `Views` of a request to another datacenter."""
         self.backend = backend
         #: The index of the last change of permissions that this agent has seen. No view is read
         #: from an older state.
         self.position = 0
         #: Publishes a token when a server reports that it was deleted or changed.
         self.token_changes = Publisher[str]()
-        #: The calls to a server that equal reads share (`registry.agent.reading`).
+        #: Lets identical reads share one call to a server (`registry.agent.reading`).
         self.calls = calls or SingleFlight()
         #: Start time of the last read that the leader did not answer. Reset when the leader
         #: answers.
@@ -158,7 +158,7 @@ class Views:
         return False
 
     def age_in_outage_s(self, token: str) -> float | None:
-        """The age of the token's views while no server keeps them current. None without any."""
+        """Return the age of the token's views in an outage. None if it has no such views."""
         return None
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
@@ -176,8 +176,8 @@ class Views:
     async def open(self, query: Query, token: str) -> View:
         """Return the view, after a read if `find` has none. Raises what a read raises.
 
-        Concurrent callers share the read. The result may be served once in any case. But one that
-        is too large is not cached: `View.use` is then false from the start.
+        Concurrent callers share the read. The result may be served once in any case. But a result
+        that is too large is not cached: `View.use` is then false from the start.
         """
         return View(self, query, token, await self.read(query, token))
 

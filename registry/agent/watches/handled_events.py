@@ -1,7 +1,8 @@
 """The ids of the user events that watches have handled. They survive a restart.
 
 Other members send their stored events to an agent that joins. Gossip alone cannot tell which of
-them this agent has seen: it forgets its clock when it leaves, and stores it late.
+them this agent has seen: gossip's event clock is forgotten at a leave, and is written to disk with
+a delay.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class Watches:
         facade.tokens.listeners.append(self._use_default_token)
 
     def replace(self, prepared: Iterable[Watch]) -> None:
-        """Run the watches from `prepare`. Unchanged ones go on; new ones call their handler."""
+        """Run the watches from `prepare`. Only new watches call their handler right away."""
         watches: dict[str, Watch] = {}
         equals: Counter[bytes] = Counter()
         old_events = self._old_events()
@@ -76,7 +76,7 @@ class Watches:
         self._start(watches)
 
     def _old_events(self) -> list[str]:
-        """Return the ids that a new watch skips: all events but those that await a handler."""
+        """Return the ids of the events that a new watch skips: all that no handler still awaits."""
         definitions = (watch.definition for watch in self._watches.values())
         names = {each.name for each in definitions if each.type == "event"}
         listed = self._facade.events.list() if self._has_begun and "" not in names else ()

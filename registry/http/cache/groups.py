@@ -1,4 +1,4 @@
-"""Lets equal blocking requests wait as a group, which shares one read and one response."""
+"""Lets identical blocking requests wait as a group, which shares one read and one response."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _GROUP_WAIT_MS = 300_000
 
 
 class Rendered(Protocol):
-    """A query result as a group has rendered it."""
+    """A query result, rendered once for all requests of a group."""
 
     @property
     def index(self) -> int: ...
@@ -54,7 +54,7 @@ class _Blocking(msgspec.Struct, frozen=True):
 
 
 class GroupWait:
-    """The wait of one request, whose time begins now.
+    """The wait of one blocking request. Its timeout starts when this object is created.
 
     Requests form a group if they have the same query, index, token, mode, encoding and `variant`.
     `variant` must cover everything else that the response depends on.
@@ -73,11 +73,12 @@ class GroupWait:
         is_news: Callable[[R], bool] = lambda rendered: True,
         fits: Callable[[R], bool] = lambda rendered: True,
     ) -> R | None:
-        """Return the first rendering after `index` that `is_news`; None when the time is over.
+        """Return the first rendered result after `index` that passes `is_news`; None on timeout.
 
-        If it `fits` the request, its response is sent before any task of the group continues, and
-        the handler must return it. A group's read may be older than this request, so read the
-        present result first. Raises what the read or `render` raises.
+        If the result also passes `fits`, its response is sent before any task of the group
+        continues, and the handler must return that response. The group's read may have started
+        before this request, so read the current result first. Raises the errors of the read and of
+        `render`.
         """
 
         def offer(rendered: R) -> None:

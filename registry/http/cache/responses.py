@@ -1,4 +1,4 @@
-"""Answers a read with the least work that gives the same bytes.
+"""Answers each read in the cheapest way that gives the same response as its handler.
 
     a cached response, no rule to apply   `find`, without a task or a handler
     the first use of a cache key          `respond` reads, and stores nothing
@@ -69,7 +69,7 @@ class ResponseCache:
             self._own_changes.subscribe(self._drop_all)
 
     def _drop_all(self, _: None) -> None:
-        """Drop all responses after a local change, which a follower may not have applied."""
+        """Drop all responses after this agent's own write, which a follower may still lack."""
         self._table.clear()
 
     def close(self) -> None:
@@ -121,7 +121,7 @@ class ResponseCache:
         entry = self._table.by_key.get(key)
         if not (entry and entry.value is cached) and source.use():
             self._misses += 1
-            cached.response.headers.clear()  # saves memory: they are encoded in `head`
+            cached.response.headers.clear()  # saves memory: `head` has the headers too
             self._table.put(key, cached, source, size_of(key, cached.response))
         return cached.response
 
@@ -171,8 +171,8 @@ class ResponseCache:
             if not is_usual:
                 self._table.drop(entry)
             elif entry.topics and result.value and not read.query.further_topics(result.value):
-                # The topics cover this result, so it survives other writes. An empty result does
-                # not, because it has the index of its whole table.
+                # Only writes to its topics invalidate this result. An empty result is excluded,
+                # because it carries the index of its whole table.
                 index = None
             cached = await _rendered(read, result)
         except BaseException:
@@ -182,12 +182,12 @@ class ResponseCache:
         source = FromState(
             validator, Demand.of(options), agent.token, permissions, index, response, contact_ms
         )
-        response.headers.clear()  # saves memory: they are encoded in `head`
+        response.headers.clear()  # saves memory: `head` has the headers too
         self._table.complete(entry, cached, source, size_of(read.key, response))
         return cached
 
     async def _watch(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Answer a blocking read. Most queries have one watcher, so the first forms no group."""
+        """Answer a blocking read. The first watcher reads alone, as most queries have only one."""
         name = read.key, options.min_index
         self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
         try:

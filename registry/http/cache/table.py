@@ -1,4 +1,4 @@
-"""The cached responses: their keys and sizes, in a store of renderings."""
+"""Stores cached HTTP responses, and computes their keys and sizes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class CachedResponse(msgspec.Struct, frozen=True, eq=False, gc=False):
     pattern: str  # the route's pattern, for metrics
     index: int  # X-Consul-Index
     is_empty: bool
-    is_lock: bool  # whether it shows a key that a session holds
+    is_lock: bool  # whether the response shows a locked key
 
 
 def size_of(key: CacheKey, response: ApiResponse) -> int:
@@ -45,7 +45,7 @@ def size_of(key: CacheKey, response: ApiResponse) -> int:
 
 
 class ResponseTable(Renderings[CacheKey, CachedResponse]):
-    """The renderings of the HTTP API. It also knows which keys were used before."""
+    """The cached responses of the HTTP API. It also remembers recently requested keys."""
 
     def __init__(self, bytes_max: int) -> None:
         super().__init__(bytes_max)

@@ -20,7 +20,8 @@ _WITH_LEASE: Final = ReadOptions()
 class FromState(msgspec.Struct, gc=False):
     """The validity check of one cached response. Writes invalidate it separately, by topic.
 
-    Unlike a view, it keeps no decoded rows, and on the leader it can answer default reads.
+    A cached response differs from a view: it keeps no decoded rows, and on the leader it can answer
+    reads in the default consistency mode.
     """
 
     validator: CacheValidator

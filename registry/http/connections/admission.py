@@ -91,18 +91,18 @@ class Admission:
         self.is_established = False
         self._has_spoken = self._is_counted = False
         self._over_limit = 0
-        #: Whether the first request is `VITAL`. It then skips the connection limit and the pacing.
+        #: Whether the first request is `VITAL`, and so skips the connection limit and the pacing.
         self._is_probe = False
         self._entered: tuple[Lane, Flow] | None = None
-        self._ticket: Ticket | None = None  # kept until `leave`, also after its start
+        self._ticket: Ticket | None = None  # kept until `leave`, even after the request starts
         self._half_closes_until_s = 0.0
 
     def pace(self, step: Step, packet: bytes = b"") -> None:
-        """Call `step` now, or later if many connections are busy. It may parse `packet`."""
+        """Call `step`, which may parse `packet`. If many connections are busy, call it later."""
         if not self._is_counted:
             is_first, self._has_spoken = not self._has_spoken, True
             if b"\r\n\r\n" in packet:
-                self._count()  # count it now, or it could be closed as silent while it waits
+                self._count()  # count the connection now, or it could be closed as silent
                 if is_first and _VITAL_REQUEST.match(packet):
                     self._is_probe = True
                     step()
@@ -149,15 +149,15 @@ class Admission:
             return
         self._entered = lane, flow
         self._ticket = lane.enter(flow, start, refuse)
-        # Allow a half-close for writes and queued reads. Other reads are either answered before we
-        # see it, or they block, and then the end of input must cancel them.
+        # Allow a half-close for writes and queued reads. Any other read is either answered before
+        # its input ends, or is a blocking read, which the end of input must cancel.
         may_half_close = method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING)
         self._half_closes_until_s = time.monotonic() + HALF_CLOSE_S if may_half_close else 0.0
         if self._bursts.has_ended:
             self.start_now()
 
     def leave(self, *, was_refused: bool = False) -> None:
-        """End the request, even if it is still queued. `was_refused`: by overload at any agent."""
+        """End the request, even if queued. `was_refused`: an overloaded agent has refused it."""
         if self._ticket is not None:
             self._ticket.withdraw()
             self._ticket = None

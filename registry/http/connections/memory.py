@@ -42,7 +42,8 @@ class ConnectionMemory:
         self._shared, self._caller = shared, caller
         self.requests: Claim | None = None
         self._response: Claim | None = None
-        #: The `id` and the size of the last body, and the `id` under which `_response` is counted.
+        #: The `id()` and size of the latest response body, and the `id()` of the body that
+        #: `_response` is charged for.
         self._body_id = self._body_bytes = self._counted_id = 0
 
     def hold_requests(self, size: int, drop: Callable[[], None]) -> None:
@@ -65,13 +66,14 @@ class ConnectionMemory:
             self._body_bytes += sum(map(len, pieces))
 
     def hold_response(self, unsent_bytes: int, drop: Callable[[], None]) -> None:
-        """Count the response. Call it at each sweep that finds the send buffer full."""
+        """Charge the response to the budget. Called at each sweep with a full send buffer."""
         readers, budget = self._shared.readers, self._shared.responses
         if self._response is None:
             self._response, self._counted_id = Claim(budget, self._caller, drop), self._body_id
             readers[self._counted_id] += 1
             return
-        # More than the body is unsent for a stream, or if an earlier response is still buffered.
+        # The unsent bytes exceed the body's size for a stream, or if an earlier response is still
+        # buffered.
         size = self._body_bytes // readers[self._counted_id]
         size += max(0, unsent_bytes - self._body_bytes)
         # Cap the charge, so that a few responses of any size always fit.

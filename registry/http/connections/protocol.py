@@ -45,8 +45,8 @@ from registry.values import limits
 
 logger = logging.getLogger("registry.http")
 
-#: Reading from a connection pauses above this many queued requests or unread bytes. Below that it
-#: continues during a request, so that a disconnect is noticed.
+#: Reading from a connection pauses above this many queued requests or unread bytes. Below the
+#: limits, reading continues while a request is served, so that a disconnect is noticed.
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
 
@@ -66,12 +66,12 @@ _TLS_SLICE_BYTES = 64 * 1024
 #: Estimated memory of a queued request, in addition to its own bytes.
 _EXCHANGE_BYTES = 512
 
-#: A longer body is not kept in memory: only a snapshot may have one, and that goes to a file.
+#: Longest body that is kept in memory. Only a snapshot may be longer, and it goes to a file.
 _BUFFERED_BODY_BYTES_MAX = 8 << 20
 
 RETRY_AFTER = "Retry-After: 1\r\n"
 
-#: A client that has closed only its own side gets its response if that takes less than this.
+#: After a client's half-close, the response is still sent if it is ready within this time.
 HALF_CLOSED_S_MAX = 2.0
 
 
@@ -95,7 +95,7 @@ class _Exchange(msgspec.Struct):
     expects_continue: bool
     path: bytes
     query: bytes
-    match: Match | None = None  # the endpoint of the core that serves it
+    match: Match | None = None  # the core endpoint for this request
     cached: ApiResponse | None = None  # a cached response that could not be sent at once
     unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
@@ -145,7 +145,7 @@ class ApiProtocol(asyncio.Protocol):
         self._is_parsing = False
         self._held = b""  # a packet that waits for `Admission.pace`
         self._postponed = b""  # packets with many lines; reading pauses until they are parsed
-        self._head_bytes = 0  # received since the end of a head, or the last part of a body
+        self._head_bytes = 0  # bytes received since the last complete head or body part
         self._header_bytes = self._header_count = 0  # of this request, with its trailers
         #: The request whose body is being parsed.
         self._receiving: _Exchange | None = None
@@ -253,7 +253,7 @@ class ApiProtocol(asyncio.Protocol):
             self._memory.hold_requests(size, self._displace_requests)
 
     def _displace_requests(self) -> None:
-        """Drop the requests. Only an incomplete request had no effect, and is told to retry."""
+        """Drop the requests to free memory. Advise a retry only if none of them was complete."""
         if self._is_parsing and list(self._queue) in ([], [self._receiving]):
             text = "Too many large requests from this address at the same time; retry later"
             self._reject(429, text, RETRY_AFTER)
@@ -263,7 +263,7 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.abort()
 
     def eof_received(self) -> bool:
-        """Queue the close: thousands of clients may disconnect at once. TLS closes by itself."""
+        """Queue the close, as thousands of clients may disconnect at once. TLS closes by itself."""
         self.admission.pace(self._end_input)
         return self.transport.can_write_eof()
 
@@ -514,8 +514,11 @@ class ApiProtocol(asyncio.Protocol):
                 self._finish()
 
     async def _send_message(self, exchange: _Exchange, message: Message) -> None:
-        """Each route sends a finished response. Any other message is Starlette's own 500, after
-        which it raises the error for `_serve`."""
+        """Send the finished response of a route, and ignore other ASGI messages.
+
+        The only other message is Starlette's own 500. Starlette then raises the error, and `_serve`
+        handles it.
+        """
         if message["type"] == FINISHED_RESPONSE:
             await self._respond(exchange, message["response"])
 
@@ -562,7 +565,8 @@ class ApiProtocol(asyncio.Protocol):
     async def _receive(self, exchange: _Exchange) -> Message:
         """Return the next part of a body. A plugin's thread may still ask after the response.
 
-        After the last part it returns empty ones: a disconnect cancels the application instead.
+        After the last part, it returns empty parts. It never reports a disconnect, because a
+        disconnect cancels the application.
         """
         while self._queue and not exchange.is_answered and not self.transport.is_closing():
             if exchange.expects_continue and not exchange.has_started:
@@ -625,7 +629,7 @@ class ApiProtocol(asyncio.Protocol):
     async def _send_stream(
         self, exchange: _Exchange, response: ApiResponse, parts: AsyncIterator[bytes]
     ) -> None:
-        """Send chunks. HTTP/1.0 has none: its stream ends with the connection."""
+        """Send the body in chunks. HTTP/1.0 has no chunks, so there a close ends the body."""
         head = response.head
         if self._task is None:
             return  # the client has disconnected

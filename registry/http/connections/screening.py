@@ -33,7 +33,7 @@ _AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _VITAL)
 
 
 def area_of(packet: bytes) -> bytes | None:
-    """Return a rough kind of request, such as `PUT /v1/kv`. None if it may need another queue."""
+    """Return a rough kind of request, such as `PUT /v1/kv`. None if it may be vital or blocking."""
     area = _AREA.match(packet)
     return area[0] if area and packet.find(b"index=") < 0 and packet.find(b"hash=") < 0 else None
 

@@ -33,7 +33,7 @@ class _AlertingConnection(ssl.SSLObject):
 
 
 class HttpsContext(ssl.SSLContext):
-    """A listener's TLS context. It delegates to `current`, so that a reload can replace that."""
+    """A listener's TLS context. It delegates to the context `current`, which a reload replaces."""
 
     current: ssl.SSLContext
 

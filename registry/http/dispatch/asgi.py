@@ -26,7 +26,7 @@ from registry.runtime.shares import caller_at, current_caller
 from registry.runtime.tasks import task_group
 from registry.values import limits
 
-#: The ASGI extension of `ApiProtocol`: a message of this type has a whole `ApiResponse`.
+#: An ASGI message type that only `ApiProtocol` accepts. The message carries a whole `ApiResponse`.
 FINISHED_RESPONSE = "registry.response"
 
 STOPPING = "The agent is stopping"
@@ -179,7 +179,7 @@ async def respond(
 
 
 def headers_of(response: ApiResponse) -> list[tuple[bytes, bytes]]:
-    """Parse the headers from the encoded head, because cached responses keep only that."""
+    """Parse the headers from `response.head`, because cached responses keep no list of headers."""
     lines = (line.partition(b": ") for line in response.head.split(b"\r\n")[1:-1])
     return [(name, value.strip()) for name, _, value in lines]
 

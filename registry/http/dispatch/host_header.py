@@ -23,8 +23,8 @@ def host_of(
 ) -> str | None:
     """Return the host that a request is for, or None if HTTP/1.0 names none.
 
-    The host in a whole URL as the target replaces the header. Raises `ValueError` with the reason
-    for a 400. `headers` have names in lower case.
+    If `target` is a full URL, its host overrides the `Host` header. The names in `headers` must be
+    in lower case. Raises `ValueError` with the text for a 400 response.
     """
     hosts = [value for name, value in headers if name == "host"]
     if len(hosts) > 1:
@@ -32,7 +32,7 @@ def host_of(
     if not hosts and version == "1.1":
         raise ValueError("missing required Host header")
     host = hosts[0] if hosts else None
-    # Some clients of a unix socket send its path.
+    # On a unix socket, some clients send the socket's path as the host.
     if host and not (_is_valid(host) or (is_unix and "/" in host)):
         raise ValueError("malformed Host header")
     if target[:1] != b"/" and (url := _ABSOLUTE_TARGET(target)):

@@ -30,12 +30,12 @@ _COLLECTED_BYTES_MAX = 4 << 20
 #: Headers that our server sets itself, and removes from an application's response.
 _SERVERS_HEADERS = ("Connection", "Date", "Transfer-Encoding")
 
-#: A body with one of these headers must leave unchanged.
+#: A body with one of these headers must be sent unchanged.
 _ENCODING_HEADERS = ("Content-Encoding", "Content-Range")
 
 
 def pattern_of(route: routing.Route | routing.Mount) -> str:
-    """Return the fixed start of a route's path, which names it in metrics and logs."""
+    """Return the path up to its first `{parameter}`: the route's name in metrics and logs."""
     return route.path_format.partition("{")[0]
 
 
@@ -156,8 +156,8 @@ class AsgiCall:
 class ApiRoute(routing.BaseRoute):
     """A Starlette route or mount whose requests pass the pipeline.
 
-    `serve` is the handler. It gets the call, which it starts, and the request. Without `methods`,
-    it gets requests with any method.
+    `serve` is the handler. It receives an `AsgiCall`, which it must start, and the request. If
+    `methods` is empty, the route accepts every method.
     """
 
     def __init__(
@@ -174,7 +174,8 @@ class ApiRoute(routing.BaseRoute):
         self._operations, self.pattern = operations, pattern_of(route)
         self._methods, self._token_sources = methods, token_sources
         self._tasks: set[asyncio.Task[None]] = set()
-        # A key may contain line breaks. Starlette would not match it, or would cut off the last.
+        # A key may contain line breaks. Without DOTALL, Starlette would not match such a key, or
+        # would drop a trailing line break.
         route.path_regex = re.compile(route.path_regex.pattern, re.DOTALL)
         described = dict.fromkeys(methods, operations)
         pipeline.router.announce(RoutedPattern(self.pattern, {}, described))

@@ -103,7 +103,8 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     #: The body, if all of it had arrived when the request started. Otherwise `receive` has it.
     body: bytes | None = None
     send_early: Callable[[ApiResponse], object] | None = None  # see `ApiRequest`
-    #: Set by an interceptor that wants to know the subjects. The handler adds them, in order.
+    #: Collects the data that the request touches, in order. An interceptor that needs this list
+    #: sets an empty dict, and the handler fills it.
     declared: dict[Subject, None] | None = None
     #: Set for requests that a plugin relays; see `registry.plugin_api.RelayedRequest`.
     is_relayed: bool = False
@@ -423,7 +424,7 @@ class RequestPipeline:
     def _validate_writer(self, address: str) -> None:
         """Raise `HttpError` 403 unless the client is in an allowed network.
 
-        A client on a unix socket has no address, so it is in none.
+        A client on a unix socket has no address, so it is always refused.
         """
         try:
             client = ipaddress.ip_address(address.partition("%")[0])

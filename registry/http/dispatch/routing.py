@@ -30,7 +30,7 @@ _API = "/v1/"
 
 
 class TokenSources(msgspec.Struct, frozen=True):
-    """Where a route takes a token from, beside the usual places."""
+    """Additional places in a request where a route accepts a token."""
 
     basic_auth: bool = False  # the password of basic authentication
     header: str = ""  # in lower case
@@ -84,7 +84,7 @@ class Router:
         self._length_max = max(self._length_max, len(pattern))
 
     def announce(self, endpoint: RoutedPattern) -> None:
-        """Add a pattern that Starlette routes: for the API document, and for `redirect`."""
+        """Record a pattern that Starlette serves, for the API document and for `redirect`."""
         self._announced.append(endpoint)
 
     def endpoint(self, pattern: str) -> RoutedPattern | None:

@@ -223,7 +223,7 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
         "runtime": {
             "arch": _GO_ARCHITECTURES.get(platform.machine(), platform.machine()),
             "cpu_count": str(os.cpu_count() or 1),
-            # Tasks and threads are the closest match.
+            # Python has no goroutines, so count tasks and threads.
             "goroutines": str(len(asyncio.all_tasks()) + threading.active_count()),
             "max_procs": str(os.cpu_count() or 1),
             "os": sys.platform,
@@ -275,8 +275,8 @@ async def members(request: ApiRequest) -> ApiResponse:
     rendered = [
         member for member in found if permissions.allows("node", _node_of(member, wan), "read")
     ]
-    # An empty result is null, except if ACLs hide all members. The choice ignores the filter, so
-    # that it reveals nothing about hidden members.
+    # No members is shown as null, or as [] if ACLs hide all members. `?filter=` does not affect
+    # this choice, because it could reveal facts about hidden members.
     response = json_response(
         apply_filter(fits, rendered) or ([] if found and not rendered else None)
     )

@@ -184,7 +184,7 @@ def agent_service_object(service: LocalService, datacenter: str) -> AgentService
 
 
 def content_hash(shown: AgentServiceObject) -> str:
-    """Return a hash of the content. It does not depend on earlier changes."""
+    """Return a hash of the service. Equal content always gives the same hash."""
     return hashlib.blake2b(_encode_sorted(shown), digest_size=8).hexdigest()
 
 
@@ -196,7 +196,7 @@ async def local_permissions(request: ApiRequest) -> LocalPermissions:
 
 
 def sync_token(request: ApiRequest) -> str:
-    """Return the token with which a registration is written to the catalog: that of the request.
+    """Return the request's token, with which the registration will be written to the catalog.
 
     For the default token it returns "", so that syncs keep working when that token is replaced.
     """
@@ -298,7 +298,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     found = local.service(service_id)
     if found is None:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
-        if _wants_text(request):  # Consul sends this text as JSON
+        if _wants_text(request):  # Consul labels this plain text as JSON
             return _with_reason(json_response(reason, status=404), reason)
         return _health_response(request, reason, ServiceHealthObject(CRITICAL, None, None))
     LocalPermissions(local, permissions).validate_service(service_id, "read")
@@ -390,7 +390,10 @@ def _wants_text(request: ApiRequest) -> bool:
 
 
 def _health_response(request: ApiRequest, reason: str, body: Any) -> ApiResponse:
-    """Return `body`, or only the `reason` as text: a status, or what was not found."""
+    """Return `body` as JSON, or `reason` if the client wants text.
+
+    `reason` is the health status, or says what was not found.
+    """
     code = _HEALTH_STATUS.get(reason, 404)
     if not _wants_text(request):
         return _with_reason(json_response(body, status=code), reason)
@@ -448,7 +451,7 @@ async def _read_definition(request: ApiRequest) -> ServiceDefinition:
 
 
 def _name_if_large(body: Any) -> str | None:
-    """Return the name of a service with many checks, so that a denial need not read them."""
+    """Return the service's name if it has many checks, so that it can be denied before parsing."""
     members = {key.lower(): body[key] for key in body} if isinstance(body, dict) else {}
     name, checks = members.get("name") or "", members.get("checks")
     is_large = isinstance(checks, list) and len(checks) > _FEW_CHECKS

@@ -21,8 +21,8 @@ class ComparedServerObject(ApiObject, frozen=True):
     no result for the server.
 
     The other fields describe the last comparison that included the server. `Tables` lists where it
-    differed. With `HasMajority`, most servers agree against it; without, its state may be the
-    correct one.
+    differed. If `HasMajority` is true, most servers agree on another state. If it is false, this
+    server's state may be the correct one.
     """
 
     id: str
@@ -43,7 +43,7 @@ class RunningComparisonObject(ApiObject, frozen=True):
 
 
 class ComparisonObject(ApiObject, frozen=True):
-    """`Index` in the log and `Time` of the last comparison; 0 and null if there was none."""
+    """`Index` is the log index of the last comparison and `Time` its time; else 0 and null."""
 
     index: int
     time: str | None

@@ -157,7 +157,7 @@ async def _preferred(
     """List the instances in the client's preferred zone.
 
     It reads all instances, because the healthy share of a zone depends on the unhealthy ones too.
-    That is also the query of DNS, so both share a view.
+    DNS uses the same query, so both share a view.
     """
     query = replace(asked, tags=None, passing_only=False)
     client, fits = _client_locality(request), await valid_filter(request, InstanceObject)

@@ -134,7 +134,7 @@ async def remove(request: ApiRequest) -> None:
 
 
 async def _key(request: ApiRequest) -> bytes:
-    """Return the key in the body. An invalid one becomes b"", which every node rejects."""
+    """Return the key in the body, or b"" if it is invalid. Every node rejects an empty key."""
     try:
         given = await read_body(request, fields(key=text), "keyringArgs")
         return b64decode(given.get("key", ""), validate=True)

@@ -309,7 +309,7 @@ async def delete(request: ApiRequest) -> bool:
 
 
 def _choice(request: ApiRequest, *exclusive: Parameter) -> Parameter | None:
-    """Return the one of these parameters that the request has. Raise `HttpError` for several."""
+    """Return which of the `exclusive` parameters the request has. Raise `HttpError` for several."""
     given = [parameter for parameter in exclusive if parameter.is_in(request)]
     if len(given) > 1:
         pairs = sorted(request.query.pairs(), key=itemgetter(0))  # values keep their order

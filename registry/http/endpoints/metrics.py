@@ -92,7 +92,7 @@ async def _prometheus_response(agent: AgentFacade) -> ApiResponse:
 
 
 async def _before_rendering() -> None:
-    """Wait for a turn, so that scrapes that have waited together do not all render at once."""
+    """Wait for a turn, so that concurrent scrapes do not all render the metrics at once."""
     await running_lanes()[Urgency.USUAL].take_turn((current_caller.get(), "metrics"))
 
 

@@ -39,7 +39,7 @@ class _Deregistered(BoundedDict[int, float]):
 
 
 async def validate_right_agent(request: ApiRequest, kind: Literal["service", "check"]) -> None:
-    """Raise 404 if only another node has the id in the path, and the token may see it there."""
+    """Raise 404 if the service or check id is not here, but the token sees it on another node."""
     agent, wanted = request.agent, request.argument
     deregistered, key = agent.part(_Deregistered), hash((kind, fold(wanted)))
     find_here = agent.local.service if kind == "service" else agent.local.check

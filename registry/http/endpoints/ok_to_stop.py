@@ -20,7 +20,7 @@ from registry.values.members import Member
 
 routes = Routes()
 
-#: Most findings that are listed as reasons, and most that are listed as warnings.
+#: At most this many findings are listed as reasons, and as many again as warnings.
 _FINDINGS_MAX = 10
 
 _NODE = Parameter(
@@ -54,7 +54,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     agent, node = request.agent, _NODE.of(request)
     validate_datacenter(request)
     members = agent.membership.members() if agent.is_home else []
-    findings = await read_findings(agent)  # slow, so before the readiness, which must be fresh
+    findings = await read_findings(agent)  # slow, so read first: the readiness must be fresh
     try:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
     except NoPath:
@@ -77,7 +77,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
 def _verdict(
     report: AutopilotReport, findings: list[Finding], members: list[Member], node: str
 ) -> Verdict | None:
-    """Returns None for an unknown node."""
+    """Return whether `node` may stop, or None if the node is unknown."""
     member = next((each for each in members if _is_named(each, node)), None)
     node_id = member.tags.get("id") if member else node.lower()
     for server in report.servers:

@@ -147,7 +147,7 @@ async def log_status(request: ApiRequest) -> LogStatusObject:
     if is_recovery and (own := request.agent.own_log_status()):
         return LogStatusObject.of(own)
     facts = await request.agent.backend.ask(FactsCall())
-    if facts.log.serving:  # otherwise rely on `FactsCall`, which omits what is not public
+    if facts.log.serving:  # otherwise no check: `FactsCall` has omitted what is not public
         (await request.agent.permissions()).validate("operator", "", "read")
     return LogStatusObject.of(facts.log)
 

@@ -1,4 +1,8 @@
-"""Which keys the secrets need, which servers have them, and the change to the present key."""
+"""Endpoints for the keys that encrypt secrets.
+
+They list the keys that are needed and the servers that have them, and re-encrypt secrets with the
+current key.
+"""
 
 from __future__ import annotations
 

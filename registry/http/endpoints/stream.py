@@ -106,7 +106,7 @@ _LAST_ID: Final = Parameter(
 
 
 def routes_with(feeds: Mapping[str, Feed]) -> Routes:
-    """Return the endpoint, with the further topics `feeds`."""
+    """Return the route of `/v1/stream`. `feeds` are the topics that features add."""
     routes = Routes(is_namespaced=True)
 
     @routes.get(
@@ -146,7 +146,7 @@ async def _stream(request: ApiRequest, feeds: Mapping[str, Feed]) -> ApiResponse
     seen = _LAST_ID.of(request) or _SEEN.of(request) or "0"
     index, cluster_id = (0, "") if seen == "now" else _seen(seen)
     follower = _Follower(request, topics, Changed(index, cluster_id, ()))
-    # Read before sending the head, so that an error becomes a normal error response.
+    # Read before sending the response's headers, so that an error gets a normal error response.
     first = await follower.changed()
     if seen == "now":
         first = msgspec.structs.replace(first, parts=tuple(() for _ in topics))
@@ -164,7 +164,7 @@ def _topic(text: str, feeds: Mapping[str, Feed]) -> FollowedTopic | FollowedFeed
 
 
 def _seen(text: str) -> tuple[int, str]:
-    """Parse an event id to index and cluster id, which is "" if it is missing."""
+    """Split an event id, `INDEX` or `INDEX-CLUSTER`, into the index and the cluster id or ""."""
     found = re.fullmatch(_ID, text, re.ASCII)
     if found is None or int(found[1]) >= 1 << 63:
         raise INDEX.invalid.error()
@@ -224,7 +224,8 @@ class _Follower:
                         if len(unsent) >= PIECE_BYTES:
                             yield unsent
                             unsent = b""
-                            await asyncio.sleep(0)  # a socket can take megabytes without yielding
+                            # yield explicitly: a socket can accept megabytes without blocking
+                            await asyncio.sleep(0)
                 self._seen = found
                 yield unsent + _ready(found)
                 long_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (loop.time() - began_s))

@@ -187,7 +187,7 @@ WHOLE: Final = {
 
 
 class FollowedFeed(NamedTuple):
-    """A topic of a feature that a client follows."""
+    """A subscription to a feed, which is a topic that a feature adds."""
 
     json: bytes
     read: Feed
@@ -195,7 +195,7 @@ class FollowedFeed(NamedTuple):
 
 
 class FollowedTopic(NamedTuple):
-    """A topic that a client follows."""
+    """A client's subscription to one topic."""
 
     json: bytes  # as the client spelled it
     kind: TopicKind
@@ -204,7 +204,7 @@ class FollowedTopic(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> FollowedTopic | None:
-        """Parse a topic. Return None if it does not exist. Only a prefix may be empty."""
+        """Parse a topic such as `service:web`, or return None. Only a key prefix may be empty."""
         word, colon, name = text.partition(":")
         kind = (NAMED if colon else WHOLE).get(word)
         if kind is None or (colon and not name and kind.followed != "prefix"):

@@ -80,7 +80,8 @@ _UNREADABLE: Final = ErrorResponse(400, "Failed to parse body: …")
 _TOO_MANY: Final = ErrorResponse(413, f"{TOO_MANY} (… > …)")
 _LARGE_VALUE: Final = ErrorResponse(413, 'Value for key "…" is too large (… > … bytes)')
 
-#: Most results to show on the event loop. A tree may have any number; more are shown in a thread.
+#: Most results that are rendered on the event loop. A read of a key tree may return more, and is
+#: then rendered in a thread.
 _ROWS_MAX = 500
 
 _LENGTH_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#txn_max_req_len"
@@ -269,7 +270,7 @@ def _operations(request: ApiRequest, items: Sequence[Any]) -> tuple[TxnOperation
 
 
 def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
-    """Add what depends on the agent. Raise `HttpError` 413 if a value is too large."""
+    """Fill in the fields that depend on the agent. Raise `HttpError` 413 for too large a value."""
     replace = msgspec.structs.replace
     if isinstance(operation, NodeOperation):
         node = operation.node

@@ -1,6 +1,7 @@
 """The headers of `?cached`, and the cached reads that have no view.
 
-`registry.http.cache.views` answers the others. compatibility.md, section 1.1, has the rules.
+`registry.http.cache.views` answers cached reads that have a view. compatibility.md, section 1.1,
+has the rules.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ def _seconds(text: str) -> int:
 async def fetch_or_cached(
     request: ApiRequest, key: object, fetch: Callable[[], Awaitable[T]]
 ) -> tuple[T, Headers]:
-    """Return the result of `fetch`, or with `?cached` an earlier one, and the headers that say so.
+    """Return the result of `fetch` and the cache headers. `?cached` may reuse an older result.
 
     Use it for public data that does not come from a query. The cache key is the `repr` of `key`.
     """

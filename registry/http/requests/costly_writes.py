@@ -18,8 +18,8 @@ from registry.runtime.shares import Slots, current_caller
 
 T = TypeVar("T")
 
-#: Only this many bytes of a body count fully as its cost. Long values are cheap compared to
-#: operations.
+#: Only this many bytes of a body count fully as its cost. A long value costs much less than many
+#: operations of the same total size.
 _FIRST_BYTES: Final = 4 << 10
 
 #: If a client disconnects, its change keeps its slot up to this long, to finish the sync.
@@ -32,13 +32,13 @@ class _LongWrites(Slots):
 
 
 class _RemoteWrites(_LongWrites):
-    """Separate slots for other datacenters, so that one that hangs cannot block local writes."""
+    """Separate slots for writes to other datacenters, so that hanging ones block no local write."""
 
 
 class _LocalChanges(Slots):
     def __init__(self) -> None:
         super().__init__(GROUP_MAX)
-        self.share = GROUP_MAX  # one caller may use all slots: most agents have only one
+        self.share = GROUP_MAX  # one caller may use all slots: most agents have a single caller
 
 
 async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaitable[T]]) -> T:

@@ -13,10 +13,10 @@ TOO_LARGE = "Bad request: the filter expression is too large"
 
 @contextmanager
 def filter_errors() -> Iterator[None]:
-    """Raise `HttpError` for an expression that the block cannot compile.
+    """Convert the errors of compiling a filter inside the `with` block to `HttpError`.
 
-    That is 500 with Consul's text for an invalid expression, or 400 if the expression exceeds our
-    own limits, which Consul does not have.
+    The status is 500 with Consul's text for an invalid expression, or 400 if the expression exceeds
+    our own limits, which Consul does not have.
     """
     try:
         yield

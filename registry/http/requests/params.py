@@ -47,7 +47,7 @@ def parse_uint(text: str) -> int:
 
 
 def parse_time(text: str) -> int:
-    """Milliseconds since 1970, of a time in RFC 3339 or of a duration before now."""
+    """Parse an RFC 3339 time, or a duration such as `2h` (ago), to milliseconds since 1970."""
     if ":" not in text:
         if (duration_ns := parse_duration(text)) < 0:
             raise ValueError("negative")
@@ -92,7 +92,8 @@ ABSENT: Final = (
     _absent("sg", _NO_SAMENESS_GROUPS),
 )
 
-# The target. `registry.http.requests.targets` reads these for the operations that declare them.
+# Parameters that choose the datacenter and the read options. `registry.http.requests.targets` reads
+# them for the operations that declare them.
 
 NO_PATH: Final = ErrorResponse(500, "No path to datacenter")
 CONFLICTING_MODES: Final = ErrorResponse(

@@ -215,7 +215,7 @@ def blocking_ms(request: ApiRequest, wait_ns: int | None) -> int:
 
 
 async def write(request: ApiRequest, command: Command) -> Any:
-    """Return the result of a command in the target. Raise `HttpError` if it is rejected."""
+    """Run a command in the request's datacenter. Raise `HttpError` if it is rejected."""
     if command.origin is None and isinstance(command, AclCommand):
         command = replace(command, origin=origin_of(request, ""))
     result = await request.agent.write(command)
@@ -243,7 +243,7 @@ async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[
 
 
 def write_or_try(request: ApiRequest, command: Command) -> Awaitable[Any]:
-    """Like `write`, with the origin. With `?dry-run`, return None if the write would succeed."""
+    """Like `write`, and record the author. With `?dry-run`, only validate, and return None."""
     command = with_origin(request, command)
     return _try(request, command) if DRY_RUN.of(request) else write(request, command)
 
@@ -278,7 +278,7 @@ def with_origin(request: ApiRequest, command: C) -> C:
 
 
 def origin_of(request: ApiRequest, reason: str) -> WriteOrigin:
-    """Return the origin of the request's writes."""
+    """Return who is writing: the client's address, its reason, and this agent's node."""
     return WriteOrigin(request.client[0], reason, via=request.agent.node_name)
 
 

@@ -82,9 +82,10 @@ def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
 
 
 def _rule_text(denial: errors.PermissionDenied) -> str:
-    """Return the rule behind a denial. Hide its name if it lies inside the tree being written.
+    """Return the text of the ACL rule that caused a denial.
 
-    The caller has not sent that name, and may not be allowed to read it.
+    If a write to a key tree is denied by a rule inside the tree, hide that rule's key. The caller
+    has not sent the key, and may not be allowed to read it.
     """
     word, _, rest = denial.rule.partition(" ")
     name, denies, _ = rest.rpartition('" { policy = "deny" }')

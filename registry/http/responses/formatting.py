@@ -33,7 +33,8 @@ _GZIP_FORMAT = 31  # zlib's `wbits`
 #: RFC 1951: an empty block that is marked as the last one.
 _LAST_BLOCK = b"\x03\x00"
 
-#: Deflate, without name and time stamp, from an unknown system. Source: RFC 1952, section 2.3.
+#: A minimal gzip header: method deflate, no file name, no time stamp, operating system "unknown".
+#: Source: RFC 1952, section 2.3.
 _GZIP_HEAD = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _PLAIN_HEADERS = (("Vary", "Accept-Encoding"),)
@@ -134,7 +135,7 @@ def _weight(parameters: list[str]) -> float:
 
 
 def compress(body: bytes, level: int = LEVEL) -> bytes:
-    """Return `body` as one gzip member. Without time stamp, so equal input has equal output."""
+    """Compress `body` with gzip. The time stamp is left out, so equal input gives equal output."""
     if (size := len(body)) >= COMPRESSED_BYTES_MIN:
         return zlib.compress(body, level, _GZIP_FORMAT)
     stored = struct.pack("<BHH", 1, size, size ^ 0xFFFF)  # one final block: RFC 1951, 3.2.4
@@ -142,7 +143,7 @@ def compress(body: bytes, level: int = LEVEL) -> bytes:
 
 
 def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the parts of the text, each with the piece that it was made from, or b""."""
+    """Merge JSON arrays into one. Yield each chunk of text with its source piece, or b""."""
     if not pieces:
         yield b"[]\n" if pretty else b"[]", b""
         return
@@ -157,7 +158,7 @@ def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[tuple[bytes, byte
 
 
 def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """One gzip member. Each part is compressed by itself, so that other responses can use it."""
+    """Yield a gzip stream. Each part is compressed separately, so other responses can reuse it."""
     yield _GZIP_HEAD
     checksum = size = 0
     for text, piece in parts:
@@ -173,7 +174,7 @@ def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Ite
 
 
 def _deflated(throttle: Throttle, text: bytes) -> bytes:
-    """Deflate blocks that refer to no earlier text, and end at a whole byte."""
+    """Compress `text` to self-contained deflate blocks that end on a byte boundary."""
     throttle.step()
     compressor = zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
     blocks = compressor.compress(text) + compressor.flush(zlib.Z_SYNC_FLUSH)

@@ -1,7 +1,7 @@
-"""References to the agent's own paths that also hold behind a reverse proxy.
+"""Builds links to the agent's own paths that also work behind a reverse proxy.
 
-A proxy may serve the agent under a prefix, which it removes from each request. The agent needs no
-setting for that: it writes relative references, or uses the prefix that the proxy names.
+A proxy may serve the agent under a path prefix, which it removes from each request. The agent needs
+no setting for this: its links are relative, or use the proxy's `X-Forwarded-Prefix`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _PROXY_HEADERS = (
 
 
 def named_prefix(headers: Mapping[str, str], target: str) -> str:
-    """Return the request's `X-Forwarded-Prefix`, or "" if it is invalid or `target` has it."""
+    """Return `X-Forwarded-Prefix`, or "" if it is invalid or `target` already starts with it."""
     prefix = headers.get("x-forwarded-prefix", "").rstrip("/")
     return prefix if _PREFIX.fullmatch(prefix) and not target.startswith(f"{prefix}/") else ""
 
@@ -32,7 +32,8 @@ def reference(headers: Mapping[str, str], raw_path: bytes, target: str) -> str:
     # Like Consul, give API clients an absolute path, unless a header reveals a proxy.
     if target.startswith("/v1/") and not any(name in headers for name in _PROXY_HEADERS):
         return target
-    # Go up to the root and down again: clients disagree on whether an empty segment is a level.
+    # Always link through the root, as in `../../ui/`, because clients disagree on whether an empty
+    # path segment is a level.
     return way_up(raw_path.count(b"/") - 1) + target[1:]
 
 

@@ -1,9 +1,10 @@
 """Reads JSON request bodies into typed records, and rejects unknown fields.
 
-`fields_of` makes the table of a record from its annotations; only what the API names or reads
-differently is stated. Field names are case-insensitive, and unknown fields are rejected with
-Consul's texts. The handler adds the prefix `Request decode failed: `. The JSON schemas come from
-the same kinds (`registry.values.decoding`), so the API document always matches the code.
+`fields_of` derives a record's table of fields from its annotations. Callers list only the fields
+that the API names or parses differently. Field names are case-insensitive, and unknown fields are
+rejected with Consul's texts. The handler adds the prefix `Request decode failed: `. The JSON
+schemas come from the same kinds (`registry.values.decoding`), so the API document always matches
+the code.
 """
 
 from __future__ import annotations
@@ -164,7 +165,7 @@ def anything(value: Any, path: str) -> Any:
 
 
 def fields(**kinds: Kind) -> dict[str, Member]:
-    """Return a table of fields. The keywords are our names."""
+    """Return a table of fields. Each keyword is a field's Python name, such as `check_id`."""
     table = (Member(name, kind, api_name(name)) for name, kind in kinds.items())
     return {field.name.lower(): field for field in table}
 
@@ -175,16 +176,16 @@ def object_schema(table: Fields) -> dict[str, Any]:
 
 
 def ignore_unknown(name: str, value: Any) -> bool:
-    """For `ObjectKind.ignores`: all unknown fields, except a value for an absent feature."""
+    """For `ObjectKind.ignores`: ignore an unknown field, unless it uses an unsupported feature."""
     return is_absent(name, value) or not absence_reason(name)
 
 
 def unless_empty(hint: Any) -> Kind:
-    """Return the kind of this type, but with None for an empty value, as if it were not set."""
+    """Return a reader for the type `hint` that turns an empty value into None (not set)."""
     return Converted(_kind_of(hint), lambda value: value or None)
 
 
-#: The kind of a field by its type, and its value if the body lacks it.
+#: For each plain type: its reader, and the value of a field that the body lacks.
 _PLAIN: Final[Mapping[Any, tuple[Leaf, Any]]] = {
     str: (text, ""),
     bytes: (encoded_bytes, b""),
@@ -205,7 +206,7 @@ def fields_of(record: type[msgspec.Struct], *without: str, **stated: Kind) -> di
 
 
 def record(kind: type[msgspec.Struct], *without: str, **stated: Kind) -> ObjectKind:
-    """Return the kind of a record, with fields as in `fields_of`.
+    """Return a reader that builds the record type `kind`. The fields are as in `fields_of`.
 
     Fields that the body lacks are empty, whatever their default.
     """
@@ -238,7 +239,7 @@ def _kind_of(hint: Any) -> Kind:
 
 
 def read_fields(value: Any, table: Fields, path: str) -> dict[str, Any]:
-    """Return the fields of a JSON object by our names, without null fields. Raise `BodyError`."""
+    """Return the non-null fields of a JSON object, by their Python names. Raise `BodyError`."""
     found: dict[str, Any] = STRICT_BODY.read(ObjectKind(table), value, path)
     return found
 

@@ -73,7 +73,7 @@ REGISTER_FIELDS = fields_of(
 DEREGISTER_FIELDS = fields_of(
     Deregister,
     datacenter=text,
-    address=text,  # accepted but unused: the node's name identifies it
+    address=text,  # accepted but unused: a node is identified by its name
     token=text,
 )
 

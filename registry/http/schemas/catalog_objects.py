@@ -1,8 +1,8 @@
 """Nodes, services and checks of the catalog in the API's JSON format.
 
 The order of fields, and whether an unset field is null, empty or absent, are the same as in Consul.
-These objects are written out, because that is the fastest way to fill them. A test makes
-sure that they show every field of the records.
+The fields are listed by hand and not derived, because such objects are the fastest to fill. A test
+makes sure that they show every field of the records.
 """
 
 from __future__ import annotations
@@ -242,7 +242,7 @@ def check_object(check: Check, *, null_tags: bool = False) -> CheckObject:
         check.name,
         check.status,
         check.notes,
-        redact_urls(check.output),  # redact again: not only agents write checks
+        redact_urls(check.output),  # redact here too: a check may not come from an agent
         check.service_id,
         check.service_name,
         check.service_tags if null_tags else check.service_tags or (),

@@ -28,7 +28,8 @@ _INITIALS = frozenset(
 )
 _FLAT_INITIALS = _INITIALS | {"kv", "soa", "udp"}
 
-#: Flat names that `flat` cannot mark, because the keys share a field or have two flat names.
+#: Consul's flat names that the annotation `flat` cannot express, because two keys share a field or
+#: a key has two flat names.
 _MORE_FLAT_NAMES: Final = {
     "ACLInitialManagementToken": "acl.tokens.initial_management",
     "CAFile": "tls.defaults.ca_file",

@@ -1,4 +1,4 @@
-"""The log engine and its state, as several responses under `/v1/operator` show it."""
+"""JSON objects for the state of the log engine, used in several `/v1/operator` responses."""
 
 from __future__ import annotations
 
@@ -31,5 +31,5 @@ class WithLogStatus(TypedDict, total=False):
 
 
 def log_field(status: LogStatus) -> WithLogStatus:
-    """The field `Log`. Responses on Raft lack it, so that they equal those of Consul."""
+    """Return the field `Log`. With Raft it is omitted, so that the response matches Consul's."""
     return {"Log": LogStatusObject.of(status)} if status.is_on_engine else {}

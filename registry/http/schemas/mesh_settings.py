@@ -19,7 +19,7 @@ ConnectSettings = Annotated[dict[str, Any], PROXY_SETTINGS["Connect"]]
 
 
 def _table(kind: str, **unset: Any) -> dict[str, Any]:
-    """Return the fields of an object in order, with the value to show if unset or None."""
+    """Map each field of a settings object to the value to show if it is unset (None: omit it)."""
     return {field.name: unset.get(field.name) for field in PROXY_SETTINGS[kind]}
 
 
@@ -72,7 +72,7 @@ _LEAVES: Final = {"text": text, "int": integer, "bool": flag, "any": anything}
 
 
 def _kind_of(name: str) -> Kind:
-    """Return a kind of setting. An object keeps the order and the empty fields.
+    """Return the reader for a type of mesh setting. Objects keep their order and empty fields.
 
     Only `Connect` ignores unknown fields.
     """

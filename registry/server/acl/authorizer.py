@@ -39,8 +39,8 @@ class ResolvedToken:
     permissions: Permissions
     grant: Grant | None = None
     ends_s: float = 0.0  # expiry in seconds since 1970; 0 = never
-    origin: WriteOrigin | None = None  # the author to record for writes that name none
-    version: int = -1  # the authorizer's version when it last read the grant
+    origin: WriteOrigin | None = None  # the default author of this token's writes
+    version: int = -1  # the authorizer's version when the grant was last read
 
     def left_s(self) -> float:
         return self.ends_s - time.time() if self.ends_s else math.inf
@@ -69,7 +69,7 @@ class GrantSource(Protocol):
     def find(self, token: str) -> Grant | None: ...
 
     async def prepare(self, token: str, is_open: bool) -> bool:
-        """Do any waiting that `find` needs. Returns whether a cached grant must be read again.
+        """Fetch what `find` needs. Returns whether a cached grant must be read again.
 
         `is_open` means that the request needs no valid token.
         """
@@ -162,7 +162,7 @@ class Authorizer:
         )
 
     def for_agent(self, grant: Grant | None) -> Grant | None:
-        """Add this server's default policy to a grant, so that no agent allows more."""
+        """Add this server's default policy to a grant, so that no agent is more permissive."""
         return grant and replace(grant, denies_by_default=self._default_policy != "allow")
 
     def admit(self, query: Query, token: str) -> ResolvedToken:

@@ -1,7 +1,7 @@
 """Decides whether a response tells the client that access control has removed rows.
 
-If it told so only when a hidden row matched, a client could guess hidden names letter by letter. So
-a query that selects by something hidden always counts as filtered.
+If the response said so only when a hidden row matched, a client could guess hidden names letter by
+letter. So a query that selects by something hidden always counts as filtered.
 """
 
 from __future__ import annotations

@@ -19,7 +19,8 @@ from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent.acl")
 
-#: In each period, a denial is logged only once, and at most `LINES_MAX` are. The metric counts all.
+#: Per period, each distinct denial is logged once, up to `LINES_MAX` lines. The metric counts every
+#: denial.
 LINES_MAX, PERIOD_S = 100, 60.0
 
 METRIC: Final = "acl.would_deny"

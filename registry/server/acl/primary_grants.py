@@ -32,11 +32,13 @@ from registry.values.bounded_dict import BoundedDict
 
 logger = logging.getLogger("registry.server.acl")
 
-#: Responses to cache. Unknown tokens are not cached, so that guessing cannot push out valid ones.
+#: Most answers of the primary that are cached. Unknown tokens are not cached, so that guessing
+#: cannot push out valid ones.
 CACHED_MAX: Final = 8192
 #: Tokens that may wait for the primary at once. Requests with further tokens are refused.
 ASKED_MAX: Final = 256
-#: The primary counts as down if it needs longer. An election there usually ends within this time.
+#: The primary counts as down if an answer takes longer than this. An election there usually ends
+#: within this time.
 TIMEOUT_S: Final = 5.0
 
 
@@ -102,7 +104,7 @@ class PrimaryGrants:
             self._asked[secret] = asyncio.get_running_loop().create_future()
             self._to_ask.put_nowait(secret)
         policy = self._settings.down_policy
-        # A silent primary must not delay each request by the time limit.
+        # If the primary does not answer, do not make every request wait for the timeout.
         is_silent = policy == "extend-cache" and isinstance(self._failure, TimeoutError)
         if cached is not None and (policy == "async-cache" or is_silent):
             return
@@ -115,7 +117,8 @@ class PrimaryGrants:
             async with asyncio.timeout(TIMEOUT_S):
                 self._keep(secret, await self._ask(secret))
         except (RegistryError, TimeoutError) as error:
-            # A client can cause an overload, so that must not bring the down policy into force.
+            # Clients can cause an overload on purpose, so an overload must not trigger the down
+            # policy.
             if isinstance(error, Unavailable) and not isinstance(error, Overloaded):
                 self._failed(secret, error)
             elif isinstance(error, RegistryError):

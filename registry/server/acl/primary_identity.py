@@ -52,7 +52,7 @@ class PrimaryIdentity:
             self._compare((await self._read_primary(GetOrigin(), ReadOptions())).value)
 
     async def establish(self) -> int:
-        """Like `validate`, on the leader: records the first identity, or one that was accepted.
+        """The leader's `validate`. It records the identity if it is the first, or was accepted.
 
         Returns the index of the primary's last restore. An answer with a lower index is from the
         data before that restore.

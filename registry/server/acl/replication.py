@@ -2,8 +2,8 @@
 
 A round waits with a blocking read until the primary has changed. It then compares the hashes of all
 records on both sides, and fetches those that differ. It depends on no earlier round, so a new
-leader or a restored snapshot on either side needs no special case. Only a primary with another
-identity is not followed (`primary_identity`).
+leader or a restored snapshot on either side needs no special case. Replication stops only if the
+primary's identity changes (`primary_identity`).
 
 A policy may deny something, so a token must never be without a policy that it has in the primary.
 Therefore a round stores policies before roles before tokens, and deletes policies and roles last.

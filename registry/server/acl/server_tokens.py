@@ -30,12 +30,12 @@ _LENGTH_MAX: Final = 256
 
 
 def is_server_token(token: str) -> bool:
-    """Whether a token has the form of a server's."""
+    """Whether a token has the prefix of the servers' own tokens."""
     return token.startswith(_PREFIX)
 
 
 class ServerTokens:
-    """This server's own token, and the digests of those of other servers."""
+    """This server's own token, and the digests of the other servers' tokens."""
 
     def __init__(self, server_id: str, consensus: ClusterConsensus, peers: Peers) -> None:
         self.own = f"{_PREFIX}{server_id}:{secrets.token_hex(32)}"
@@ -51,7 +51,7 @@ class ServerTokens:
         return hmac.compare_digest(_digest(token), expected)
 
     async def confirm(self, token: str) -> None:
-        """Ask the server that an unknown token names. Raises `Unavailable` if it cannot answer."""
+        """Verify a token with the server whose id it contains. May raise `Unavailable`."""
         if not self.is_valid(token) and (peer := self._peer_of(token)):
             await self._asking.queued(peer, partial(self._ask, peer))
 
@@ -67,7 +67,7 @@ class ServerTokens:
         return self._own_digest
 
     def _peer_of(self, token: str) -> str:
-        """The id that a token names, if it is that of another server in the Raft configuration."""
+        """Return the server id in a token if it is another member of the Raft configuration."""
         if len(token) > _LENGTH_MAX or not is_server_token(token):
             return ""
         named = token.removeprefix(_PREFIX).rpartition(":")[0]

@@ -50,10 +50,11 @@ class StoredGrants:
             self.needs_preparation = True
 
     async def prepare(self, token: str, is_open: bool) -> bool:
-        """Create the built-in tokens now if a request arrives before the leader's task has."""
+        """Create the built-in tokens now, if the leader's background task has not done so yet."""
         if not self._setup.is_needed(self._machine.reader):
             self.needs_preparation = False
-        # Not while writes are frozen: the proposal would fail, and with it the request to unfreeze.
+        # Skip this while writes are frozen: the proposal would fail, and so the request to unfreeze
+        # would fail too.
         elif self._consensus.is_leader and not self._machine.freeze.is_on:
             await self._propose(self._setup)
         return False

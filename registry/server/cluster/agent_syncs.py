@@ -99,7 +99,7 @@ class AgentSyncs:
         self._members: dict[str, Member] = {}
         #: By node: the time of its report, and the records that it could not sync.
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
-        #: By node, the time of its last report, or of the event after which one is due.
+        #: By node: the time of its last report, or of the last event that calls for a new report.
         self._heard_at_s: dict[str, float] = {}
         #: The nodes whose agents have reported in this term and are still connected. The value
         #: identifies the latest call, so that the cancellation of an older call does not remove the
@@ -190,7 +190,7 @@ class AgentSyncs:
         return {name: tokens for name, tokens in reported if self._members[name].status is alive}
 
     def refusing_agents(self) -> dict[str, str]:
-        """The reason of each connected agent that reports that it refuses requests."""
+        """Return why each connected agent refuses requests, for the agents that do."""
         self._note_term()
         return {name: it for name, it in self._refusals.items() if it and name in self._connected}
 

@@ -106,7 +106,8 @@ class AutopilotInput(msgspec.Struct, frozen=True, kw_only=True):
 def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
     """Why a server is not alive, in contact with the leader and up to date (R-61), or None.
 
-    On a log engine it must also be able to use that, or it could not replace the leader.
+    With a log engine, the server must also be able to use the engine, or it could not take over as
+    leader.
     """
     member, settings = inputs.member(server_id), inputs.settings
     if member is None or member.status is not MemberStatus.ALIVE:
@@ -130,7 +131,7 @@ def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
 
 
 def expected_servers(configuration: Configuration, members: Iterable[ServerMember]) -> int:
-    """The highest `bootstrap_expect` of the peers. Servers that came later often have none."""
+    """Return the highest `bootstrap_expect` of the peers. Servers added later often omit it."""
     peers = {server.id for server in configuration.servers}
     return max((each.expect for each in members if each.id in peers), default=0)
 
@@ -159,7 +160,7 @@ def lacks_voter(inputs: AutopilotInput) -> bool:
 
 
 def failure_tolerance(servers: Iterable[ServerHealth], engine: str) -> int:
-    """How many more voters may fail before writes stop (R-64). A log engine needs only one."""
+    """How many more voters may fail before writes stop (R-64). On a log engine, all but one."""
     voters = [server for server in servers if server.voter]
     healthy = sum(server.healthy for server in voters)
     return max(0, healthy - (1 if engine else majority(len(voters))))
@@ -233,8 +234,8 @@ def _live_at(inputs: AutopilotInput, address: str) -> list[str]:
 def _may_come_back(inputs: AutopilotInput, server: Peer) -> bool:
     """Return whether a server that gossip does not list may only be late.
 
-    It is not late if a new server has taken its address. A server there that is already a voter has
-    moved there, and is not a replacement.
+    The server will not return if a new server has taken its address. But an existing voter at that
+    address has only moved there, and is not a replacement.
     """
     voters = set(voter_ids(inputs.configuration))
     return server.id in inputs.recent and voters.issuperset(_live_at(inputs, server.address))
@@ -242,7 +243,7 @@ def _may_come_back(inputs: AutopilotInput, server: Peer) -> bool:
 
 def _dead(inputs: AutopilotInput, server: Peer) -> Removal | None:
     if server.id == inputs.leader_id or is_responding(inputs.followers.get(server.id)):
-        return None  # it answers heartbeats, whatever gossip says
+        return None  # the server answers heartbeats, whatever gossip says
     member = inputs.member(server.id)
     if member is not None and member.status is MemberStatus.FAILED:
         return Removal(server, member.name)
@@ -437,8 +438,8 @@ class Autopilot:
         name = self.consensus.name_of(server.id)
         logger.info("removing a dead server: server=%s address=%s", name, server.address)
         if removal.member_name:
-            # Remove it through gossip, so that all members learn of it. `reconcile` then removes it
-            # from Raft.
+            # Remove the server through gossip, so that all members learn of the removal.
+            # `reconcile` then removes the server from Raft.
             await self.pool.force_leave(removal.member_name)
             return
         index = self.consensus.configuration.index

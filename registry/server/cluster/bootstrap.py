@@ -196,7 +196,7 @@ def _decide_alone(
 
 
 def is_former(own_id: str, run_id: str, answers: Collection[PeersAnswer]) -> bool:
-    """Return whether the cluster lists this id for an earlier server, whose disk was lost.
+    """Whether the cluster knows this id from an earlier server whose disk was lost.
 
     A blank server can also be listed because the others have just founded the cluster with it.
     Their `founders` then contain its `run_id`.
@@ -260,7 +260,7 @@ class Inquiry(ABC):
 
 @dataclass(eq=False, kw_only=True)
 class Bootstrap(Inquiry):
-    """Brings a blank server into a cluster. Does nothing on a server that already has data."""
+    """Brings a blank server (a server without data) into a cluster. Otherwise it does nothing."""
 
     expect: int
     #: Returns the engine of a new cluster; "" is Raft.
@@ -360,7 +360,8 @@ class Bootstrap(Inquiry):
         logger.info("created a cluster: servers=[%s]", " ".join(map(self.consensus.name_of, ids)))
         # A server campaigns at once, or the cluster would wait for an election timeout. The servers
         # campaign one after the other, so that they do not split the votes, and repeatedly, because
-        # servers that are still joining cannot vote yet. Once there is a leader, it has no effect.
+        # servers that are still joining cannot vote yet. Once there is a leader, campaigning has no
+        # effect.
         await asyncio.sleep(ids.index(self.consensus.server_id) * STAGGER_S)
         for _ in range(CAMPAIGNS):
             self.consensus.campaign()

@@ -20,7 +20,10 @@ REMOVAL_LIMIT_S = 5.0
 
 
 class Departure:
-    """Requests and confirms a server's own removal. With that confirmation it needs no token."""
+    """Asks the leader to remove this server, and confirms the request when the leader calls back.
+
+    Because of this confirmation, the request needs no token.
+    """
 
     def __init__(self, consensus: ClusterConsensus, peers: Peers, hold_timeout_s: float) -> None:
         self._consensus, self._peers, self._hold_timeout_s = consensus, peers, hold_timeout_s
@@ -32,7 +35,8 @@ class Departure:
         self._is_leaving = True
         try:
             async with asyncio.timeout(REMOVAL_LIMIT_S):
-                # Ask, because gossip alone does not make the leader remove a server that answers.
+                # Request the removal explicitly: the leader does not remove a responding server on
+                # gossip alone.
                 with suppress(RegistryError):
                     await ask(RemoveCall(server_id=self._consensus.server_id))
                 await self._consensus.wait_until_removed()

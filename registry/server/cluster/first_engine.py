@@ -1,7 +1,7 @@
-"""Finds the engine on which blank servers start: the one that holds their cluster, if any does.
+"""Finds the log engine for servers without data. An engine that holds their cluster wins.
 
-A cluster may have migrated since its configuration was written, so `log_engine` alone would let its
-servers start empty beside their data.
+A cluster may have migrated since its configuration was written, so servers that trusted the setting
+`log_engine` would start empty while their data is in another engine.
 """
 
 from __future__ import annotations

@@ -44,7 +44,8 @@ RECONNECT_S = 1.5
 #: How long an answered ping keeps a node alive: enough for its agent to change to another server.
 ANSWER_LASTS_S = 10.0
 
-#: Longest and shortest pause between reviews of absent nodes. Nodes that fail together share one.
+#: Longest and shortest pause between reviews of absent nodes. Nodes that fail together share a
+#: review.
 REVIEW_S, REST_S = 1.0, 0.1
 
 _RUNNING = (MemberStatus.ALIVE, MemberStatus.LEAVING)
@@ -57,7 +58,7 @@ class _Absence:
     #: The node is not declared failed before this monotonic time. `reason` says why.
     until_s: float = -math.inf
     reason: AbsenceReason = "unknown"
-    #: ALIVE while the agent answers, the member's status once it is gone, otherwise None.
+    #: ALIVE while the agent answers pings, its gossip status once it counts as gone, else None.
     verdict: MemberStatus | None = None
     #: Gossip is not asked to look for the member again before this time.
     next_search_s: float = -math.inf
@@ -142,7 +143,7 @@ class Liveness:
             self._review_again(known)
 
     def returned_from_restart(self, grace_left_s: float) -> None:
-        """Give orphans the rest of this server's own restart grace.
+        """Give orphans (nodes unknown to gossip) the rest of this server's own restart grace.
 
         They may be restarting too, but this server has lost their announcements in its restart.
         """

@@ -47,8 +47,8 @@ ANSWER_S = 2.0
 TRIES = 2
 RETRY_S = 1.0
 
-#: Size limit of the lists of waiting and of verified servers. Gossip reports a dropped server
-#: again.
+#: Size limit of the lists of waiting and of verified servers. Dropping an entry is harmless,
+#: because gossip reports the server again.
 ENTRIES_MAX = 1024
 
 

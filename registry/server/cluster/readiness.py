@@ -129,7 +129,7 @@ def judge(
 
 
 def _passed_alone(name: str, others: set[str], findings: Sequence[Finding]) -> Iterator[str]:
-    """Yield a reason not to stop for each self-check that only this voter is known to pass."""
+    """Yield a reason not to stop this voter if no other voter is known to pass some self-check."""
     failed = {it.check: it for it in findings if it.severity == "critical" and it.node in others}
     for check, example in failed.items():
         bad = {
@@ -140,7 +140,7 @@ def _passed_alone(name: str, others: set[str], findings: Sequence[Finding]) -> I
 
 
 def public_problem(report: AutopilotReport, server_id: str) -> str:
-    """Return why `judge` would not count on this server, or "". Any caller may read the text."""
+    """Return why this server is not a ready voter, or "". The text is safe for any caller."""
     server = next((each for each in report.servers if each.id == server_id), None)
     if server is None or not server.voter:
         return "has no vote"

@@ -74,14 +74,14 @@ SERVER_SERVICE = "consul"
 #: Time between two passes over all members.
 PASS_INTERVAL_S = 60.0
 
-#: Pause before a pass is repeated in which something failed.
+#: Pause before a pass over all members is repeated after a failure.
 RETRY_S = 2.0
 
 #: On a log engine, all servers may have been replaced at once. The leader then keeps the nodes of
-#: missing client agents until the first client has found it, but at most this long.
+#: missing client agents until the first client has found the new servers, but at most this long.
 FIRST_CLIENT_WAIT_S = 30 * 60.0
 
-#: Extra session time after all servers were replaced, because agents need this long to find them.
+#: If all servers were replaced, sessions get this extra time for agents to find the new servers.
 FIND_SERVERS_S = 120.0
 
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
@@ -139,7 +139,8 @@ def catalog_command(
         if OUTDATED_TAG in member.tags and node is not None and _failed(node, reader) is None:
             return None  # the node stays failed until its agent has written its current checks
         was_replaced = node is not None and node.node == member.name and _has_other_id(node, member)
-        # A name stays reserved for its node until the node's check is critical, so do that first.
+        # A new node can take over a name only if the old node's check is critical. So first mark
+        # the old node as failed.
         failed = _failed(node, reader) if was_replaced else None
         return failed or _alive(member, server, node, reader, facts)
     if member.status is MemberStatus.FAILED:
@@ -150,7 +151,7 @@ def catalog_command(
 def succession_command(
     member: Member, reader: Reader, configuration: Configuration
 ) -> Register | None:
-    """Free a node's name for the server that has replaced it in a takeover of a log engine.
+    """After a takeover of a log engine, free an old server's node name for its replacement.
 
     The command only clears the node's id. `catalog_command` would mark the node as failed, which
     would end its sessions.
@@ -169,7 +170,7 @@ def succession_command(
 def _has_other_id(node: Node, member: Member) -> bool:
     """Return whether a machine lost its disk and came back with the same name and a new id.
 
-    The pool has only one member per name, so the node in the catalog no longer exists.
+    The pool has only one member per name, so the catalog's node with the old id must be gone.
     """
     return bool(node.id) and fold(node.id) != fold(member.tags.get("id", ""))
 
@@ -317,7 +318,7 @@ def _is_foreign_node(reader: Reader, node: Node, foreign: ForeignServers) -> boo
 
 
 def orphan_member(node: Node, facts: LocalServerFacts) -> Member:
-    """The member that an orphaned node once was, so that it is removed from the catalog like one.
+    """Return a made-up member for a node that gossip does not list, so that it can be removed.
 
     It is described as a client even if it was a server, so the Raft configuration stays as it is:
     the server may be running although gossip has not found it yet. Autopilot decides about servers,
@@ -330,8 +331,8 @@ def orphan_member(node: Node, facts: LocalServerFacts) -> Member:
 def batches(members: Iterable[Member]) -> Iterator[list[Member]]:
     """Divide the members, in order, into groups whose changes do not depend on each other.
 
-    A server is alone, because Raft takes one change at a time. Members with the same id, or names
-    that differ only in case, concern the same node.
+    Each server gets its own group, because Raft takes one change at a time. Members with the same
+    id, or names that differ only in case, concern the same node.
     """
     batch: list[Member] = []
     taken: set[str] = set()
@@ -401,7 +402,7 @@ class Reconciler:
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled, when leadership ends. Raises `NotLeader` if it ends earlier."""
+        """Run until cancelled. Raises `NotLeader` if leadership ends before the cancellation."""
         self._events.clear()
         self._no_client_since = None
         self._is_running = True
@@ -423,7 +424,7 @@ class Reconciler:
             self.request_pass()
 
     async def _handle_events(self, until: float) -> None:
-        """Handle events until the next pass is due. If one fails, the next pass comes sooner."""
+        """Handle events until the next pass is due. A failed event brings that pass forward."""
         loop = asyncio.get_running_loop()
         while not self._is_pass_due and loop.time() < until:
             self._wake.clear()
@@ -499,8 +500,10 @@ class Reconciler:
         return await self._handle_all(missing)
 
     def _is_peer(self, node_id: str) -> bool:
-        """Whether the id is in the Raft configuration. A server that was converted from Consul is,
-        even while gossip and catalog still show it as foreign.
+        """Whether the id is in the Raft configuration.
+
+        This is true for a server converted from Consul, even while gossip and the catalog still
+        show it as foreign.
         """
         return find_server(self.consensus.configuration, node_id) is not None
 
@@ -550,7 +553,8 @@ class Reconciler:
             member = replace(member, tags={**member.tags, "role": CLIENT_ROLE})
         try:
             verdict = self.liveness.verdict(member)
-            # A server that has left loses its vote at once, even if its services have a grace.
+            # A server that has left loses its vote at once, even if `restart_grace` keeps its
+            # services.
             is_raft_due = member.status in (verdict, MemberStatus.LEFT, MemberStatus.ALIVE)
             if is_raft_due and not await self._change_raft(member):
                 return False
@@ -584,7 +588,7 @@ class Reconciler:
             await self._write(member, command)
 
     async def _change_raft(self, member: Member) -> bool:
-        """Returns False if a gossip claim about a server was not accepted, or not yet."""
+        """Update the Raft configuration for a member. Returns False if this must be retried."""
         server = server_of(member)
         if server is None or not self._may_concern_raft(server):
             return True
@@ -602,7 +606,7 @@ class Reconciler:
         return True
 
     def _keeps_out(self, server: ServerMember) -> bool:
-        """Whether the server is too old for the state."""
+        """Whether the server's feature level is lower than the state needs."""
         needed = state_level(self.machine.reader)
         is_too_old = server.feature_level < needed
         if is_too_old and server.name not in self._too_old:

@@ -117,7 +117,7 @@ def recover_from_file(directory: Path, store: Store, machine: Machine, server_id
         servers = read_peers(raw, log.configuration, file=str(peers))
         _validate(servers, log, server_id, file=str(peers))
         _recover(servers, order, log, store, machine, directory / SNAPSHOTS)
-    # Snapshots from before contain the old list, so no server may receive one.
+    # Earlier snapshots contain the old list of servers, so they must never be sent to a peer.
     remove_tree(directory / SNAPSHOTS)
     peers.unlink()
     return is_new
@@ -211,7 +211,7 @@ def _recover(
     )
     recovered = ServerIdentity(identity.server_id, new_cluster_id(servers, identity.cluster_id))
     left = LeftLog(log.segment, identity.cluster_id, index)
-    # A term without any vote, so an election that was in progress is void.
+    # Start a new term with no vote cast, which voids any election that was in progress.
     log.recover(meta, HardState(last_term + 1), recovered, order)
     if left.segment.name:
         log.note(EngineNotes(left_log=left))

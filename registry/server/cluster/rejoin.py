@@ -1,4 +1,4 @@
-"""How a server comes back that may have forgotten votes or entries that it acknowledged (R-10).
+"""Safely brings back a server that may have forgotten its votes or acknowledged entries (R-10).
 
 The other servers rely on what a voter has acknowledged, and on its single vote in each term. A
 server that lost some of this could help to elect a leader that lacks committed entries. So in two
@@ -13,8 +13,8 @@ cases consensus starts in quarantine (`registry.raft.shell.startup`), and this m
   removes the earlier server with this id. Then this server joins as a new learner.
 
 A copy that is started beside its original stops with an error. Only the copy stops: an original is
-never quarantined. In both cases, a server that cannot reach its original stays in quarantine
-while gossip lists that as alive.
+never quarantined. In both cases, a server that cannot reach its original stays in quarantine while
+gossip lists the original as alive.
 """
 
 from __future__ import annotations
@@ -153,7 +153,8 @@ class Rejoin(Inquiry):
         elsewhere = {s.address for s in known if s.id == own_id and s.address != self.address}
         unreached = []
         for address in sorted(elsewhere):
-            # Gossip is slow to notice that a server has moved, so only an answer from there counts.
+            # Gossip may still list this server's old address. So only an answer from that address
+            # proves that a duplicate is running.
             twin = await self._ask_one(address)
             if twin is None:
                 unreached.append(address)

@@ -1,8 +1,8 @@
 """Starts a cluster that has a state before its first election, so that it is never seen blank.
 
 One server, the founder, gets the state as if it had compacted its log. The others get only the list
-of voters, and vote for no log without the state. So the founder leads first, and sends them a
-snapshot. Both functions need an empty store on which no driver runs, and sync it.
+of voters, and refuse to vote for a server that lacks the state. So the founder leads first, and
+sends them a snapshot. Both functions need an empty store on which no driver runs, and sync it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def lacks_seed(log: DiskLog) -> bool:
 
 
 def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: IO[bytes]) -> None:
-    """Apply the commands of a restore, so indexes rise as they do there. Raises `StorageError`."""
+    """Load `dump` into the founder's store by the commands of a restore. Raises `StorageError`."""
     machine = StateMachine(store, report=log_failure)
     digest, rows = b"", RowReader(SCHEMA.modules)
 
@@ -77,7 +77,7 @@ def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: 
 
 
 def seed_follower(store: Store, identity: ServerIdentity, servers: tuple[Peer, ...]) -> None:
-    """A server that is not among `servers` waits until the leader adds it."""
+    """Store the voters and no state. If `servers` omits this server, the leader must add it."""
     bootstrap(store, Configuration(servers), identity)
     DiskLog(store).trust(TrustedStart(vote_floor=LogPosition(SEED_TERM)))
     store.sync()

@@ -25,7 +25,7 @@ from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")
 
-#: Longest wait for the agents, plus the time over which a large fleet spreads its syncs.
+#: Longest wait for the agents. A large fleet gets extra time, because it spreads its syncs.
 WAIT_S = 15.0
 
 #: The shortest wait if the leader cannot know when all have synced: gossip may not have found the

@@ -50,14 +50,18 @@ class CompareCall(LeaderCall[ComparisonReport], frozen=True, array_like=True):
 
 
 class DigestAnswer(msgspec.Struct, frozen=True):
-    """A server's digests. `rows` is None before it reaches the mark, `tables` before it is done."""
+    """A server's digests, or its progress in computing them.
+
+    `rows` is None until the server applies the comparison's mark. `tables` is None until it is
+    done.
+    """
 
     rows: int | None = None
     tables: dict[str, bytes] | None = None
 
 
 class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
-    """Asks a server for its digests at the mark with this id. Waits for them for `WAIT_S`."""
+    """Asks a server for its digests at the log mark with this id. Waits up to `WAIT_S`."""
 
     method = "raft.digest"
     # The same right as for a snapshot, because a digest could confirm a guessed secret.
@@ -67,7 +71,7 @@ class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
 
 
 class FindingsCall(Call[Findings], frozen=True, array_like=True):
-    """Asks a server for its findings. It first fetches those of the server `source_id`, if any.
+    """Asks a server for its findings. If `source_id` is set, it first merges that server's.
 
     The call carries no findings: without access control anybody can send it. So a server believes
     only the answers of the servers in its configuration.

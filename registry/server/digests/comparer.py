@@ -55,7 +55,8 @@ PAUSE_MIN_S = 60.0
 #: A server is left out of a comparison if it lags this long, or makes no progress for this long.
 LAG_MAX_S, STALL_MAX_S = 15.0, 60.0
 
-#: Time limits of a `DigestCall` and of a `FindingsCall`. `status` waits for the second.
+#: Time limits of a `DigestCall` and of a `FindingsCall`. `registry status` waits for a
+#: `FindingsCall`.
 _DIGEST_S: Final = WAIT_S + 8.0
 _EXCHANGE_S: Final = 1.0
 

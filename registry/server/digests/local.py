@@ -1,4 +1,4 @@
-"""Computes the digests of this server's state at the last mark."""
+"""Computes the digests of this server's state at the log entry that marks a comparison."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class LocalDigests:
             await asyncio.sleep(min(_PAUSE_MAX_S, _PAUSE_FACTOR * (time.monotonic() - began_s)))
 
     async def answer(self, mark_id: str) -> DigestAnswer:
-        """The digests at this mark, or after at most `WAIT_S` the progress."""
+        """Return the digests at this mark, or the progress if they take longer than `WAIT_S`."""
         if self._progress(mark_id).tables is None:
             await is_set_within(self._finished, WAIT_S)
         return self._progress(mark_id)

@@ -18,7 +18,8 @@ from registry.raft.quorum import majority
 #: The digest of each table that has rows.
 Digests = Mapping[str, bytes]
 
-#: Reasons why a server was not compared. Each completes a sentence that starts with its name.
+#: Reasons why a server was not compared. Each completes a sentence that starts with the server's
+#: name.
 TOO_FEW: Final = "has too few servers to compare with"
 ALONE: Final = "is the only server"
 NOT_YET: Final = "has not taken part in a comparison yet"
@@ -40,7 +41,7 @@ class Finding(msgspec.Struct, frozen=True):
     """The result of a server's last comparison. If `tables` is empty, the server was equal."""
 
     comparison: Comparison
-    #: The tables in which it differed.
+    #: The tables in which the server's state differed.
     tables: tuple[str, ...] = ()
     #: False if no majority agreed against this server, so that its state may be the correct one.
     has_majority: bool = True
@@ -69,7 +70,7 @@ class ServerVerdict(msgspec.Struct, frozen=True):
 def judge(
     known: Findings, comparison: Comparison, answers: Mapping[str, Digests | str]
 ) -> Findings:
-    """Add a comparison. `answers` has each server, with its digests or why it gave none."""
+    """Add a comparison to `known`. `answers` maps each server to its digests or an error text."""
     reasons = {server: each for server, each in answers.items() if isinstance(each, str)}
     digests = {server: each for server, each in answers.items() if not isinstance(each, str)}
     needed = majority(len(answers))
@@ -101,7 +102,7 @@ def judge(
 
 
 def merge(ours: Findings, theirs: Findings, server_ids: Collection[str]) -> Findings:
-    """The later comparison, and the later finding about each of these servers."""
+    """Merge two sets of findings, keeping the newer comparison and each server's newer finding."""
     later = max(ours, theirs, key=lambda each: each.last)
     servers = {}
     for server in server_ids:

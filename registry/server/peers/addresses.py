@@ -62,7 +62,7 @@ class AddressBook:
         self._connected.setdefault(server_id, []).append(address)
 
     def disconnected(self, server_id: str, address: str) -> None:
-        """Record that a connection ended. The address known from gossip counts again."""
+        """Record that a connection ended. The server's address comes from gossip again."""
         self._connected[server_id].remove(address)
         if not self._connected[server_id]:
             del self._connected[server_id]

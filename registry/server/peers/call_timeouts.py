@@ -12,7 +12,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-#: Calls that still wait after this time get their timers. So no time limit can be shorter.
+#: A call gets its timer only if it still waits after this time. So this is the shortest timeout.
 _TIMERS_AFTER_S = 0.1
 
 
@@ -42,7 +42,7 @@ class CallTimeouts:
                 self._untimed.pop(waiting, None)
 
     def shorten(self, limit_s: float, *, except_at: str) -> None:
-        """Let the calls that wait now end within `limit_s`, except those at one server."""
+        """Shorten all pending calls' timeouts to `limit_s`, except at the server `except_at`."""
         self._start_timers()
         deadline = asyncio.get_running_loop().time() + limit_s
         for waiting, server in self._waiting.items():

@@ -23,7 +23,7 @@ from registry.runtime.shares import VITAL_BYTES_MAX, CallBudget, Urgency, curren
 from registry.state.base import Command, Query
 
 #: The calls, commands and queries that get priority under load. Token lookups are among them,
-#: because a renewal may need one.
+#: because a session renewal may need a lookup.
 VITAL: Final = frozenset(
     (
         "facts",
@@ -67,7 +67,7 @@ async def continue_in_turn(request: Command | Query) -> None:
 
 
 def classify(method: str, body: bytes) -> tuple[Urgency, str]:
-    """Return the urgency and the kind of a message, which may have a token or be for a relay."""
+    """Return the urgency and kind of a message, unwrapping any token or relay envelope."""
     is_small = len(body) <= VITAL_BYTES_MAX
     try:
         if method == RelayCall.method:

@@ -3,9 +3,9 @@
 Each request loops: find the leader, then run the request here or send it there. A request that
 certainly was not executed is retried until the hold time is over (R-67). If an answer is lost, a
 `repeatable` request is sent again. Others end with `OutcomeUnknown`: a write could take effect
-twice, and a slow query may be what has stopped the leader. Only the time without a leader counts
-against the hold time: a blocking read that loses its leader after minutes still has all of it to
-find the next one.
+twice, and a slow query may be what has stopped the leader. The hold time counts only time without a
+leader. So a blocking read that loses its leader after minutes still has the full hold time to find
+the next leader.
 
 A leader that vanishes without closing its connections would keep requests waiting. So once another
 leader is known, requests at the old one end after a short grace period. In that period, a deposed
@@ -49,7 +49,8 @@ MOVED_GRACE_S = 0.5
 #: lead. A change of leader ends the pause.
 RETRY_S = 0.05
 
-#: The hold time is shortened at random by up to this part, so that held requests end one by one.
+#: The hold time is shortened at random by up to this fraction, so that held requests do not all
+#: time out together.
 _JITTER = 1 / 16
 
 
@@ -126,7 +127,7 @@ class Forwarding:
     ) -> T:
         """Run `answer` if this server leads, else send `call` with `token` to the leader.
 
-        `hold_s` is the time without a leader if it differs from the default.
+        `hold_s` overrides the hold time, which is how long to wait for a leader.
 
         Raises `NoLeader` if there was no leader for the hold time, or the last `TEMPORARY_REFUSALS`
         error if there was one. Raises `OutcomeUnknown` if an answer was lost and the call is not

@@ -42,7 +42,7 @@ class MemberPool(Protocol):
         ...
 
     def has_started(self) -> bool:
-        """False at the start of a server, which may lead before its gossip runs."""
+        """Whether gossip is running. A starting server may become leader before that."""
         ...
 
     def reconnect(self, member: Member) -> None:
@@ -92,7 +92,7 @@ class Members:
 
 
 def server_of(member: Member) -> ServerMember | None:
-    """The server that `member` is, or None for a client, a Consul server or unreadable tags."""
+    """Parse a member as a server. None for a client, a Consul server or unreadable tags."""
     tags = read_server(member.tags)
     if tags is None:
         return None

@@ -134,5 +134,5 @@ class ServerNetwork:
             return wrong_server(self.hello)
         reason = await self._authenticator.identify(hello, host)
         if not reason:
-            self.transport.revive(hello.server_id)  # it is up, so connect to it now
+            self.transport.revive(hello.server_id)  # the caller is evidently up, so dial it now
         return reason

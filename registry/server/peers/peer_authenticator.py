@@ -35,20 +35,22 @@ from registry.server.peers.addresses import AddressBook
 
 logger = logging.getLogger("registry.server.raft")
 
-#: The request by which an acceptor asks a server about a connection.
+#: The RPC method that asks a server whether it has really opened a given connection.
 METHOD = "raft.vouch"
 
-#: How long a caller waits if the claimed server cannot be asked: it may have moved, and gossip will
-#: report its new address. Shorter than the dialler's time limit, so that the reason arrives.
+#: How long to keep trying to verify a caller if the server that it claims to be is unreachable.
+#: That server may have moved, and gossip will report its new address. The limit is shorter than the
+#: caller's timeout, so that the caller receives the reason for a refusal.
 IDENTIFY_LIMIT_S = 2.0
 
 #: Pause before a server that could not be asked is asked again at the same address.
 RETRY_S = 0.1
 
-#: A nonce is kept this long after its connection has ended, because the question may come late.
+#: A nonce is kept this long after its connection has ended, because the peer's `VouchCall` may come
+#: late.
 _NONCE_GRACE_S = 5.0
 
-#: In each period, a refused caller is logged only once, and at most `_LINES_MAX` are.
+#: Per period, each refused caller is logged once, up to `_LINES_MAX` lines in total.
 _LINES_MAX, _PERIOD_S = 256, 3600.0
 
 
@@ -150,7 +152,7 @@ class PeerAuthenticator:
         address = self._addresses.address_of(hello.server_id)
         if not address:
             return None
-        self._pool.revive(address)  # it seems to be up, because a caller with its id has connected
+        self._pool.revive(address)  # the server seems to be up: a caller has used its id
         try:
             connection = await self._pool.connect(address)
             if connection.peer.server_id != hello.server_id:

@@ -137,7 +137,8 @@ class RpcTransport:
         self.nonces = Nonces()
         #: Publishes each message from a verified peer.
         self.received = Publisher[AnyMessage]()
-        #: Publish a peer's id when its connection is lost, and when its process has ended.
+        #: Both publish a peer's id: `unreachable` if its connection is lost, `gone` if its process
+        #: has ended.
         self.unreachable, self.gone = Publisher[str](), Publisher[str]()
         self._tasks: asyncio.TaskGroup | None = None
         self._links: dict[str, _Link] = {}
@@ -232,7 +233,7 @@ class RpcTransport:
         """The link to `peer`, created if necessary; None if the peer's address is unknown.
 
         The peer need not be in the configuration: a joining server answers its leader before it has
-        one.
+        any configuration.
         """
         if peer in self._links:
             return self._links[peer]
@@ -305,7 +306,7 @@ class RpcTransport:
         name = self._addresses.name_of(peer)
         logger.debug("raft peer is unreachable: peer=%s error=%s", name, error)
         if isinstance(error, NoGreeting | HandshakeFailed):
-            return  # the RPC pool logs it if it continues
+            return  # the RPC pool logs this error if it persists
         address, reason = self._reported.get(peer, ("", ""))
         is_news = isinstance(error, Declined) and error.reason != reason
         if address == error.address and not is_news:

@@ -50,7 +50,7 @@ class ResultCursors:
         self._readers: Counter[int] = Counter()
 
     def open(self, caller: Caller, pages: Pages) -> int:
-        """Open a cursor and return its handle. It may displace another one."""
+        """Open a cursor and return its handle. This may evict another cursor to free memory."""
         if caller not in self._cursors:
             self._cursors[caller] = {}
             caller.on_end.append(lambda: self._forget(caller))

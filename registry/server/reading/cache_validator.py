@@ -29,9 +29,9 @@ _UNCHECKED: Final = object()
 
 
 def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
-    """The topics that drop a non-empty response from the cache: those of the query.
+    """Return the topics whose writes invalidate a cached, non-empty response to the query.
 
-    Without topics, any write drops it.
+    If there are no topics, any write invalidates the response.
     """
     if query.kept is None or query.kept.is_untracked(query):
         return ()

@@ -73,7 +73,7 @@ class CheckLists(_RecordsByNode):
 
 
 class ServiceList(PagedCache):
-    """Answers `ListServices`. A row has the tags of one service, by the spellings of its name."""
+    """Answers `ListServices`. Each row is one service: its tags for each spelling of its name."""
 
     kind = ListServices
     followed = (instances_topic(""),)

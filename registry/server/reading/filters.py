@@ -126,7 +126,7 @@ def _map_of(item: FilterField | None) -> FilterField | None:
     return MapOf(item) if item else None
 
 
-#: Parentheses, and quoted text, in which parentheses do not count.
+#: Matches parentheses, and quoted text so that parentheses inside quotes are skipped.
 _NESTING = re.compile(r'"[^"]*"|`[^`]*`|[()]')
 
 

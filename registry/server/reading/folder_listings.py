@@ -1,7 +1,8 @@
 """Lists large folders of keys without reading all their entries.
 
-The names need only one key of each subfolder. The index needs the newest entry below the prefix,
-and `registry.state.recent` knows which keys can have it. So nothing is stored here.
+To list the names, one key of each subfolder is enough. The listing's index is the index of the
+newest entry below the prefix, which `registry.state.recent` helps to find. So this module stores
+nothing.
 """
 
 from __future__ import annotations

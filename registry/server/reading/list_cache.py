@@ -37,11 +37,12 @@ from registry.values.bounded_dict import BoundedDict
 #: The size of all lists together, in stored bytes. Objects and JSON need about 6 times as much.
 BYTES_MAX: Final = 4 * 1024 * 1024
 
-#: Size limits of one cached list. It is sent without yielding, so longer lists use pages instead.
+#: Size limits of one cached list. A cached list is sent without yielding to the event loop, so
+#: longer lists use pages instead.
 LIST_BYTES_MAX: Final = 2 * 1024 * 1024
 ROWS_MAX: Final = 4096
 
-#: A list that was too long is tried again after this number of reads. It may have become shorter.
+#: After a list was too long to cache, this many reads skip the cache before it is tried again.
 SKIPPED_READS: Final = 100
 
 #: Added to the size of each row and each list, for their Python objects.
@@ -59,7 +60,7 @@ def _instances(query: ServiceHealth | ServiceNodes) -> Followed | None:
     return None if query.connect else Followed("service", query.name.encode())
 
 
-#: By type of query: returns the prefix or service whose rows it reads, or None if it has none.
+#: For each type of query, a function that returns the prefix or service that it reads, or None.
 _PARTS: Final[dict[type[Query], Callable[[Any], Followed | None]]] = {
     KvList: lambda query: Followed("prefix", query.prefix),
     ServiceHealth: _instances,
@@ -105,8 +106,8 @@ class _CachedList:
     def __init__(self, part: Followed) -> None:
         self.part = part
         self.as_of = 0
-        #: How many more reads bypass the cache. A prefix starts with 1, because many are read only
-        #: once.
+        #: How many more reads bypass the cache. A key prefix starts with 1, because many prefixes
+        #: are read only once.
         self.skips = 1 if part.kind == "prefix" else 0
         self._clear()
 
@@ -165,7 +166,7 @@ class _CachedList:
         self.unread = None
 
     def _replace(self, name: bytes, found: Iterable[tuple[bytes, Any]]) -> None:
-        """Replace the rows of one name. Those that have not changed keep their JSON."""
+        """Replace the rows of one key or node. Unchanged rows keep their cached JSON."""
         low = bisect_left(self.rows, name, key=_name_of)
         high = bisect_right(self.rows, name, low, key=_name_of)
         old, new = self.rows[low:high], []

@@ -38,14 +38,15 @@ from registry.values.bounded_dict import BoundedDict
 #: The size of the lists of one cache together. Their JSON needs about as much again.
 BYTES_MAX: Final = 32 * 1024 * 1024
 
-#: The size of a new page. A change costs its JSON and compression, about a millisecond. A page is
-#: split when it has grown by half.
+#: The size of a new page. After a change, the page is encoded and compressed again, which takes
+#: about a millisecond. A page is split when it has grown by half.
 PAGE_BYTES: Final = 24 * 1024
 
 #: Added to the size of each row for its name, and of each list for its Python objects.
 _ROW_BYTES, _LIST_BYTES = 64, 512
 
-#: A list is read again from scratch if the changes exceed half of its rows, clamped to this range.
+#: A list is read again from scratch if more than about half of its rows have changed. These are the
+#: bounds for that number of changes.
 _CHANGES_MIN, _CHANGES_MAX = 8, 4096
 
 #: The lower-case name of a row, and the row in MessagePack.
@@ -90,7 +91,7 @@ class PagedCache(QueryCache):
     A list does not depend on the token or on filters: `answer` selects from it in each read.
     """
 
-    #: The kinds of topics that name this list's changed rows, as one sample topic of each kind.
+    #: One example topic for each kind of topic that reports changes of this list's rows.
     followed: ClassVar[tuple[Topic, ...]]
 
     def __init__(self, machine: StateMachine) -> None:
@@ -110,7 +111,7 @@ class PagedCache(QueryCache):
 
     @abstractmethod
     def rows(self, query: Any, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
-        """The rows of one name in the query's list; for None all rows, ordered by name."""
+        """Return the list's rows for one node or service `name`, or all rows in order if None."""
 
     @abstractmethod
     def answer(

@@ -69,7 +69,7 @@ def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
 
 
 def _needs_leader(options: ReadOptions) -> bool:
-    """Whether a read must fail without a leader: it is not stale, or blocks with an age limit."""
+    """Whether a read needs a leader: any non-stale read, or a blocking read with `max_stale`."""
     has_limit = options.max_stale_ms is not None and options.max_stale_ms < NEVER_MS
     return options.mode != "stale" or (has_limit and options.min_index > 0)
 
@@ -156,7 +156,8 @@ class Reads:
         now_s = asyncio.get_running_loop().time
         deadline, lag_ends = now_s() + options.wait_ms / 1000, now_s() + LAG_S
         generation, has_slept = self._machine.generation, False
-        # Also wake when leadership changes: on a deposed leader that is cut off, no write would.
+        # Also wake when leadership changes, because a deposed leader that is cut off sees no more
+        # writes that could wake the read.
         role = (LEADERSHIP,) if _needs_leader(options) or self._is_ahead(options) else ()
         further: tuple[Topic, ...] = ()
         while True:
@@ -204,13 +205,13 @@ class Reads:
         return lag_ends
 
     async def _validate_waiting(self, query: Query, options: ReadOptions, token: str) -> None:
-        """Raise `TooLarge` for a large query, or one that waits for what no write can create."""
+        """Raise `TooLarge` for a large query, or if it waits for a name too long to be written."""
         limits.BLOCKING_READ.validate(len(encode_query(query)))
         try:
             limits.validate_sizes(query)
         except TooLarge:
             if not (await self._answer(query, options, token)).value:
-                raise  # an oversized name is allowed only if it exists, from a snapshot of Consul
+                raise  # allowed only if the long name exists, as after importing Consul's snapshot
 
     async def _sleep(
         self, query: Query, token: str, data: Waiter, rest_s: float, deadline: float
@@ -299,7 +300,7 @@ class Reads:
                 hidden = Filtered.NO
                 if permissions is not None:
                     hidden = filtered(query, permissions, token, is_empty=not value)
-                # The index of an empty answer must not tell whether a hidden subject exists.
+                # An empty answer's index must not reveal whether a hidden record exists.
                 if own_index is not None and (value or hidden is Filtered.NO):
                     index = own_index
                 known_leader, last_contact_ms = self.leader_contact(mode)
@@ -316,8 +317,8 @@ class Reads:
     async def _wait_for_own_checks(
         self, has_own_checks: asyncio.Event, query: Query, options: ReadOptions
     ) -> None:
-        # Skip the wait for reads that accept any age: it needs a leader, and they must work
-        # without.
+        # The wait needs a leader. So skip it for reads that accept any age, which must work without
+        # a leader.
         may_wait = options.max_stale_ms != NEVER_MS and not self._machine.freeze.is_on
         if may_wait and shows_checks(query.topics(self._reader)):
             await self.admit(options)  # the agent cannot write before there is a leader
@@ -353,7 +354,8 @@ class Reads:
                 return query.run(self._first_slice)
             return query.run_as(permissions, self._first_slice)
         except TakesLong:
-            # Taken in the same loop iteration as the admission, so it is equally fresh.
+            # Take the snapshot in the same loop iteration as the consistency check, so that the
+            # check holds for it.
             snapshot = self._machine.snapshot()
         return await answer_on_snapshot(
             query, snapshot, takes_pages=options.takes_pages, permissions=permissions
@@ -365,7 +367,7 @@ class Reads:
             return True, 0
         return bool(self._consensus.leader_id), self._consensus.last_contact_ms()
 
-    # May this server answer? The response cache asks the same rules as `read`.
+    # The rules for whether this server may answer. `read` and the response cache both use them.
 
     def may_answer(self, options: ReadOptions) -> bool:
         """Whether `read` would answer from the local state at once, if the token allows it.
@@ -383,7 +385,7 @@ class Reads:
 
     @property
     def restored_at_s(self) -> float | None:
-        """The monotonic time of the restore that keeps the catalog cold, if any."""
+        """If a restore has left the catalog incomplete, return the restore's monotonic time."""
         return None if self._cold is None else self._cold.restored_at_s
 
     def may_lack_records(self, query: Query) -> bool:
@@ -428,7 +430,7 @@ class Reads:
                 return False
             is_blank = not (self._machine.applied_index or self._consensus.is_leader)
             if is_blank or self._machine.is_restoring:
-                return False  # an empty or half restored state is not merely stale
+                return False  # an empty or half restored state cannot serve even stale reads
             return is_fresh_enough(self._consensus.last_contact_ms(), options)
         return self._consensus.try_lease_read()
 

@@ -60,7 +60,7 @@ class SecondaryReads(msgspec.Struct, frozen=True):
         await self.grants.refresh(secret)
         grant = self.grants.find(secret)
         if grant is not None and grant.down_policy:
-            # Raise, so that the agent applies its own down policy instead of caching ours as an
-            # answer.
+            # Raise, so that the agent applies its own down policy. Otherwise it would cache the
+            # result of our down policy as the token's real permissions.
             raise Unavailable("the primary datacenter does not answer")
         return ReadResult(index=1, value=self.authorizer.for_agent(grant))

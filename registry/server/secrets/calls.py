@@ -61,7 +61,7 @@ class KeyReport(msgspec.Struct, frozen=True):
 
 
 class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
-    """Makes all servers try the keys of a snapshot, or else those that the state needs."""
+    """Makes all servers test the keys that a snapshot needs, or by default that the state needs."""
 
     method = "secrets-keys"
     takes_s = 10 * TRIAL_S  # longer, because the call may scan the whole store
@@ -80,7 +80,7 @@ class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
 
 
 class TryKeysCall(Call[ServerKeys], frozen=True, array_like=True):
-    """Asks a server to try the `needed` keys. With `decides_vote`, its promotion depends on it."""
+    """Asks a server to test the `needed` keys. `decides_vote`: a failure blocks its promotion."""
 
     method = "raft.try-keys"
     authorize = needs("acl", "write")

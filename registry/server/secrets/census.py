@@ -27,8 +27,8 @@ from registry.storage.store import Reader, prefix_stop
 #: How many data keys are used to test a plugin's key service. The key file needs only one.
 SAMPLES_MAX: Final = 8
 
-#: Self-checks reuse a scan for one second per this many rows, so that metric scrapes cannot keep
-#: the server scanning.
+#: Self-checks reuse the last scan for (rows / this number) seconds, so that metric scrapes cannot
+#: keep the server scanning.
 ROWS_PER_REST_S: Final = 2000
 
 
@@ -97,7 +97,7 @@ class StateCensus:
         self._is_wanted = asyncio.Event()
 
     async def recently_needed(self) -> list[NeededKey]:
-        """Like `needed`. In a large state it may lag behind writes, but not behind a restore."""
+        """Like `needed`, but may reuse a recent scan, unless the state was restored since."""
         is_same_state = self._machine.generation == self._last_version[0]
         is_resting = is_same_state and time.monotonic() < self._rests_until_s
         return self._last.needed if is_resting else await self.needed()

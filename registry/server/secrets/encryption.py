@@ -34,7 +34,7 @@ _NONCE_BYTES = 12
 
 
 class Encryptor:
-    """Encrypts with the key service named `service`, and decrypts with the one a value names.
+    """Encrypts with the key service `service`. Decrypts with the service recorded in each value.
 
     `encrypt` and `decrypt` raise `SecretUnavailable`.
     """
@@ -74,7 +74,7 @@ class Encryptor:
             raise SecretUnavailable(f"cannot decrypt {quote(key)}: {reason}") from error
 
     async def try_keys(self, needed: Sequence[NeededKey]) -> ServerKeys:
-        """Find out which keys work. Data keys in memory do not count: a restart drops them."""
+        """Test which keys work, ignoring cached data keys, because a restart would drop those."""
         loaded, missing = await self._loaded(), {}
         for key in needed:
             try:

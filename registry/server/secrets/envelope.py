@@ -18,5 +18,5 @@ decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 def wrapping_key(service: str, wrapped_key: bytes) -> str:
-    """The fingerprint of the key that has wrapped a data key; for a plugin, its service's name."""
+    """Return the fingerprint of the key that wrapped a data key, or a plugin's service name."""
     return wrapped_key[:ID_BYTES].hex() if service == "file" else service

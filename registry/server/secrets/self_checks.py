@@ -12,7 +12,7 @@ _ANSWER_S: Final = 1.5
 
 
 async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
-    """The keys that this server's state needs and that it lacks."""
+    """Report the secrets keys that the state needs but this server lacks."""
     if not (await trials.own_keys(await trials.census.recently_needed())).missing:
         return []
     needed = await trials.census.needed()  # count again: a rotation may have finished

@@ -47,7 +47,7 @@ class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
         return {KeyReportCall: self._report, TryKeysCall: self._try_keys}
 
     async def may_vote(self, server_id: str) -> bool:
-        """Whether a learner has each needed key that a voter has. If not, both servers log why.
+        """Whether a learner has all needed keys that the voters have. If not, the reason is logged.
 
         A key that all voters have lost must not keep the cluster from replacing its servers.
         """

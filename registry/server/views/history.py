@@ -46,7 +46,7 @@ class History:
         return self.content.version.size + sum(step.size for step in self._steps)
 
     def advance(self, content: Content, edits: Sequence[Edit]) -> None:
-        """Add a new result. `edits` build it from the present one."""
+        """Add a new result. `edits` turn the current result into the new result."""
         self._steps.append(_Step(self.content.version.digest, edits, size_of(edits)))
         self.content = content
         while self._steps and self.size > 2 * content.version.size:

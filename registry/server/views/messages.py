@@ -31,9 +31,9 @@ class Follow(msgspec.Struct, frozen=True, array_like=True):
     query: bytes
     token: str
     digest: bytes
-    #: The index that a server's state must have reached, so that the view does not go back.
+    #: The log index that a server must have applied, so that it never sends an older result.
     position: int
-    #: Whether its result is from a cluster that these servers have replaced.
+    #: Whether the view's result comes from an earlier cluster that these servers have replaced.
     is_of_former_cluster: bool = False
 
 
@@ -84,7 +84,7 @@ Update = Piece | Current | Ended
 
 
 class OwnHealth(msgspec.Struct, frozen=True, array_like=True):
-    """The gossip check of the subscriber's own node. The default stands for a missing one."""
+    """The gossip check of the subscriber's own node. The defaults mean "no such check"."""
 
     is_passing: bool = False
     create_index: int = 0

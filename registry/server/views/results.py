@@ -38,8 +38,8 @@ logger = logging.getLogger("registry.server")
 
 #: How many results may be updated per loop iteration. Most updates take less than a millisecond.
 _TURNS_PER_ITERATION: Final = 4
-#: An update keeps reading for further audiences this long before it yields. So an agent usually
-#: gets the updates for all its tokens in one answer.
+#: An update reads the query once for each audience, and yields to the event loop only after this
+#: time. So an agent usually gets the updates for all its tokens in one answer.
 _TURN_S: Final = 0.005
 
 #: The pause after an update is its duration plus a time per follower, within these limits. So a
@@ -78,7 +78,8 @@ class SharedResult:
     further_topics: dict[Topic, None] = field(default_factory=dict)
     #: The last reads include all changes up to this index.
     as_of: int = 0
-    #: How many writes have touched the topics: in total, and before the last reads.
+    #: The number of writes to the query's topics: `touches` in total, `touches_read` as of the last
+    #: reads.
     touches: int = 0
     touches_read: int = -1
     #: The update of the due audiences, and the pause after it.
@@ -106,9 +107,10 @@ class Audience:
     key: Hashable
     result: SharedResult
     resolved: ResolvedToken | None
-    #: One of the audience's tokens. It is used only to tell whether they are anonymous.
+    #: Any one of the audience's tokens, used only to tell whether the audience is anonymous.
     token: str
-    #: `Query.captured_token` when these permissions were chosen.
+    #: The value of `Query.captured_token` (a prepared query's own token) when the audience was
+    #: created.
     captured: str
     memory: Claim = field(init=False)
     followers: dict[Follower, None] = field(default_factory=dict)
@@ -190,7 +192,7 @@ class SharedResults:
                 result.task.cancel()
 
     def _claim(self, caller: CallerPath, audiences: Iterable[Audience]) -> Claim:
-        """Return a claim on memory. If it is evicted, the views of `audiences` end."""
+        """Reserve memory in the budget. If the reservation is evicted, the audiences' views end."""
         full = Overloaded("this server keeps too many results for views")
         return Claim(self._memory, caller, partial(_fail, audiences, full))
 

@@ -26,7 +26,8 @@ from registry.storage.store import Reader
 #: The largest result of a view, in encoded bytes.
 RESULT_BYTES_MAX: Final = 8 << 20
 
-#: Larger results are handled in the background. Either limit takes about two milliseconds.
+#: A result above either limit is handled in the background. At the limit, the work takes about two
+#: milliseconds.
 ROWS_ON_LOOP_MAX, BYTES_ON_LOOP_MAX = 512, 512 << 10
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -57,7 +58,7 @@ class Content(NamedTuple):
 
 
 def view_topics(query: Query, reader: Reader, further: Iterable[Topic]) -> tuple[Topic, ...]:
-    """The topics after which a view of the query must be read again, each once.
+    """Return the distinct topics whose writes make a view of the query outdated.
 
     `further` are the `Query.further_topics` of its last result.
     """
@@ -97,7 +98,7 @@ def _shape(kind: type[Query]) -> tuple[object, Callable[[bytes], Any]]:
 
 
 async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> Content:
-    """Encode a result, a long one in the background. Uses up `Pages`. Raises `TooLargeForView`."""
+    """Encode a result, in the background if long. Consumes `Pages`. Raises `TooLargeForView`."""
     value = result.value
     has_many = isinstance(value, list | dict) and len(value) > ROWS_ON_LOOP_MAX
     if not (has_many or isinstance(value, Pages)):
@@ -126,7 +127,7 @@ def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):
-    """Consecutive rows that a result has kept from the previous one."""
+    """A range of rows that are unchanged from the previous result."""
 
     start: int
     count: int
@@ -157,7 +158,7 @@ def edits(old: Iterable[bytes], new: Iterable[bytes]) -> Iterator[Edit]:
 
 
 async def edits_between(old: Content, new: Content) -> list[Edit]:
-    """All `edits`, for long results in the background."""
+    """Return all `edits`. For long results they are computed in the background."""
     rows, size = max(len(old.rows), len(new.rows)), max(old.version.size, new.version.size)
     if rows <= ROWS_ON_LOOP_MAX and size <= BYTES_ON_LOOP_MAX:
         return list(edits(old.rows, new.rows))

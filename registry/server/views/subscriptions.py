@@ -67,14 +67,16 @@ ANSWER_BYTES: Final = 96 << 10
 #: Subscriptions that answer in one iteration of the event loop.
 _WOKEN_PER_ITERATION: Final = 32
 
-#: A subscription ends if its agent does not ask for this long. It has moved to another server.
+#: A subscription ends if its agent asks for no updates this long, as after switching servers.
 IDLE_S: Final = 30.0
 #: After this long without contact, the server reports that it has no leader.
 _CONTACT_MS_MAX: Final = 10_000
 
-#: How often a server that lags behind a view polls its index. Not every log entry would wake it.
+#: How often a server that lags behind a view checks whether it has caught up. It polls, because
+#: some log entries wake no waiter.
 _BEHIND_S: Final = 1.0
-#: If even the leader stays behind a view this long, log entries were lost, and the view restarts.
+#: If even the leader does not reach a view's index in this time, log entries were lost. The view
+#: then starts again.
 LOST_S: Final = 2.0
 
 #: After a change of permissions: tokens rechecked per loop iteration, and the pause after a round.
@@ -250,7 +252,7 @@ class _Subscription:
             self._wait_for_state(view)
             return iter(())
         if view.error is None and self._hub.is_held(view):
-            # so that it never gets a result read from the incomplete catalog
+            # Detach the view, so that it gets no result from the incomplete catalog.
             self.leave_result(view)
             self._behind[view] = None
             return iter(())
@@ -357,12 +359,12 @@ class Subscriptions:
         for each, query in zip(admitted, queries, strict=False):
             view = _FollowedView(subscription, each, query or Query())
             view.error = errors[each.token] if query else NotViewable("this query has no views")
-            # look it up each time: adding a view may evict the subscription
+            # Look the subscription up each time, because adding a view may evict it.
             self._of(caller).add(view)
         return len(admitted)
 
     def _count_admitted(self, queries: list[Query | None]) -> int:
-        """Return how many of the first queries the rate limits admit. Raises if they admit none."""
+        """Count the queries that pass before the rate limit is hit. Raises if none passes."""
         for count, query in enumerate(queries):
             try:
                 if query is not None:
@@ -397,7 +399,7 @@ class Subscriptions:
     # The state of this server
 
     def leader_contact(self) -> tuple[bool, int]:
-        """Whether this server has a leader, and the milliseconds since it has heard one."""
+        """Whether this server has a leader, and the milliseconds since its last contact."""
         is_known, last_contact_ms = self._reads.leader_contact("stale")
         return is_known and last_contact_ms <= _CONTACT_MS_MAX, last_contact_ms
 

@@ -67,7 +67,7 @@ def _with_origin(command: Command, resolved: ResolvedToken) -> Command:
 
 
 def admit_without_token(others: AclModeCheck, write: Write, proceed: Proceed) -> Awaitable[Any]:
-    """The first step of a server without access control. It fails if other servers have it."""
+    """The first write step if ACLs are off. It refuses writes if other servers enforce ACLs."""
     if others.enforcing:
         others.validate_open()
     return proceed(write)

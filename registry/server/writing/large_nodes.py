@@ -23,11 +23,11 @@ from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL
 from registry.values.session import Session
 
-#: A command with fewer parts than this is applied as it is. Larger ones are proposed in groups of
-#: this size: a whole group may be applied in one iteration of the event loop.
+#: A command with fewer parts than this is not split. The parts of a larger command are proposed in
+#: groups of this size, because a whole group may be applied in one iteration of the event loop.
 GROUP_MAX: Final = 32
 
-#: For the size of a group, this many locks count as one service: they take as long to remove.
+#: When sizing a group, this many locks count as one service, because removing them takes as long.
 _LOCKS_EACH: Final = 4
 
 
@@ -52,7 +52,8 @@ async def propose_in_groups(
 def _parts(command: Deregister | Register, reader: Reader) -> Iterator[Deregister | SessionDestroy]:
     """The small commands that together have the effect of `command`."""
     if isinstance(command, Register):
-        # Only plain check updates. Another registration might be refused after its parts have run.
+        # Split only plain check updates. Any other registration might still be refused after its
+        # parts have been applied.
         if command.service is None and command.skip_node_update:
             for check in command.checks:
                 if (check.status or CRITICAL) == CRITICAL:

@@ -20,7 +20,7 @@ from registry.values.members import Member
 
 
 class FeatureLevels:
-    """Compares the level that a command needs with those that the servers announce."""
+    """Compares the feature level that a command needs with the levels of the servers."""
 
     def __init__(
         self, consensus: ClusterConsensus, reader: Reader, members: Members, own: LocalServerFacts
@@ -48,7 +48,7 @@ class FeatureLevels:
             self.validate(need)  # an older server may have joined meanwhile
 
     def validate(self, need: Need) -> None:
-        """Raise `ServerTooOld` unless this server has the level, and on the leader all servers."""
+        """Raise `ServerTooOld` if this server lacks the level. The leader checks all servers."""
         level = need.level
         # Check our own level from the code, not from gossip. A forged tag could otherwise admit a
         # level that no version has, which would stop all servers.
@@ -61,7 +61,8 @@ class FeatureLevels:
         if needs != self._level_found:
             servers, members = needs[1].servers, self._members.servers()
             if state_level(self._reader) >= level:
-                # Skip servers that gossip has forgotten: they had the level when the state got it.
+                # Skip servers that gossip has forgotten. They were checked when the state was
+                # raised to this level.
                 known = {member.id for member in members}
                 servers = tuple(server for server in servers if server.id in known)
             validate_level(need, servers, members)

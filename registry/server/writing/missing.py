@@ -1,4 +1,4 @@
-"""Refuses the writes that need a step of a feature which is off on this server."""
+"""Refuses writes that depend on a feature that is disabled on this server."""
 
 from __future__ import annotations
 

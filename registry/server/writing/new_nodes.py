@@ -1,7 +1,7 @@
 """Lets a new session wait until the leader has registered its node.
 
-The leader does that a moment after its first election, and after an agent has joined. A program
-that has waited for the leader, or for its agent, can be faster.
+The leader registers a node shortly after the first election, or after its agent has joined. A
+program that starts at that moment may ask for a session before the node exists.
 """
 
 from __future__ import annotations

@@ -17,7 +17,8 @@ from registry.state.reencryption import NewCiphertext, Reencrypt
 from registry.state.secret_rows import SECRET_TABLES
 from registry.storage.store import Reader, prefix_stop
 
-#: Limits of one command, to keep the event loop responsive. The last row may exceed the bytes.
+#: Limits of one command, to keep the event loop responsive. The last row may go over the byte
+#: limit.
 ROWS_MAX: Final = 128
 _BYTES_MAX: Final = 128 << 10
 

@@ -35,8 +35,8 @@ class Write(msgspec.Struct, frozen=True):
     permissions: Permissions = ALL_PERMISSIONS
     #: The permissions that `apply` checks again (`registry.state.acl.rechecked`), or None.
     checked: set[str] | None = None
-    #: The key writes that validators have accepted, shared by retries so that they are not asked
-    #: again.
+    #: The key writes that validators have accepted. Retries share this list, and skip validating
+    #: them.
     validated: list[Sequence[KeyWrite]] = msgspec.field(default_factory=list)
 
     @property
@@ -50,7 +50,7 @@ Proceed = Callable[[Write], Awaitable[Any]]
 
 
 class WriteStep(msgspec.Struct, frozen=True):
-    """One step. A write passes it only if its command is an instance of one of `commands`.
+    """One step of the write pipeline. It runs only for commands of the types in `commands`.
 
     `run(write, proceed)` returns a `Refused`, raises a `RegistryError`, or returns the result of
     `proceed(write)`. It runs on the event loop, and again if the write is retried. While it waits,
@@ -93,7 +93,7 @@ class WriteSteps:
 def preparation(
     name: str, kind: type[C], prepare: Callable[[C], Awaitable[Command | Refused]]
 ) -> WriteStep:
-    """A step that passes on what `prepare` makes of a command, unless that is a refusal."""
+    """Return a step that transforms the command with `prepare`, which may also refuse it."""
 
     async def run(write: Write, proceed: Proceed) -> Any:
         assert isinstance(write.command, kind)

@@ -87,7 +87,7 @@ def public_origin(origin: base.WriteOrigin | None) -> Origin | None:
 
 
 def _concerns(write: KvWrite, prefix: str) -> bool:
-    """Return whether a write is under the prefix, or deletes a tree that contains it."""
+    """Whether a write is under the prefix, or deletes a key tree that includes the prefix."""
     if write.verb == DELETE_TREE and prefix.startswith(write.key):
         return True
     return write.key.startswith(prefix)
