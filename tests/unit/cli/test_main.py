@@ -259,14 +259,14 @@ def test_the_flags_of_each_command(name: str) -> None:
     assert all(flag.help for flag in command.all_flags)
 
 
-@pytest.mark.parametrize("flag", ["-h", "-help", "--help"])
 @pytest.mark.parametrize("name", [*COMMANDS, *GROUPS])
-def test_help(cli: RunCommand, name: str, flag: str) -> None:
-    shown = cli(*name.split(), flag)
+def test_help(cli: RunCommand, name: str) -> None:
+    shown = cli("help", *name.split())
     assert (shown.status, shown.err) == (0, "")
     assert shown.out.startswith(f"Usage: registry {name} ")
     assert max(map(len, shown.out.splitlines())) <= 100
-    assert cli("help", *name.split()) == shown
+    for spelling in ("-h", "-help", "--help"):
+        assert cli(*name.split(), spelling) == shown
     if name in COMMANDS and name != "agent":
         listed = {line.split("=")[0] for line in shown.out.splitlines() if line.startswith("  -")}
         flags = {flag.name for flag in load(name).all_flags} - {"namespace"}

@@ -234,12 +234,16 @@ class Recording(Parameters):
         return super().get_all(name)
 
 
+@pytest.fixture(scope="module")
+def plugins() -> Plugins:
+    return Plugins.load(builtins=builtins.load())
+
+
 @pytest.fixture
-async def handlers() -> Handlers:
+async def handlers(plugins: Plugins) -> Handlers:
     clock, backend = ManualClock(), InstantBackend()
     local = make_local(clock, backend=backend)
     sync = make_sync(local, backend)
-    plugins = Plugins.load(builtins=builtins.load())
     facade = make_facade(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
     router = core()
     return Handlers(facade, *TABLES, openapi.routes_of(router))

@@ -199,14 +199,13 @@ _NOT_READ += ("versions-live",)
 
 
 def test_a_damaged_row_is_rejected_with_its_name() -> None:
-    pairs = rows(full())
-    for at, (key, _) in enumerate(pairs):
+    reader = RowReader(SCHEMA.modules)
+    for key, _ in rows(full()):
         name = table_of(key)[1:-2].decode()
         if name in _NOT_READ:
             continue
-        damaged = [*pairs[:at], (key, b"\xc1"), *pairs[at + 1 :]]
         with pytest.raises(BadRow, match=f'table "{name}", row "(?s:.+)": '):
-            list(RowReader(SCHEMA.modules).validate_rows(damaged))
+            list(reader.validate_rows([(key, b"\xc1")]))
 
 
 @pytest.mark.parametrize(
