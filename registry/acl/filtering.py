@@ -14,8 +14,8 @@ class Filtered(enum.IntEnum):
     """What a caller is told about the completeness of a response."""
 
     NO = 0
-    #: The caller is anonymous and may not read all that it asked for. As in Consul, it does not
-    #: learn whether anything was really removed.
+    #: The caller is anonymous, and its rules hide some of the names that it asked for. As in
+    #: Consul, it is not told whether any record was really removed.
     MAYBE = 1
     YES = 2
 
@@ -27,7 +27,7 @@ def is_anonymous(token: str) -> bool:
 def team_of(token: str, client: str) -> str:
     """Identify a caller for fair sharing: by a hash of its token, or by address if anonymous.
 
-    The token's accessor would need a lookup, which fails while the servers are unreachable.
+    The token's accessor id is not used, because looking it up needs the servers.
     """
     if is_anonymous(token):
         return client
@@ -35,7 +35,7 @@ def team_of(token: str, client: str) -> str:
 
 
 class FilteringPermissions(Permissions):
-    """Wraps a token's permissions for one read, and sets `has_hidden` if they hide a name."""
+    """Wraps a token's permissions for one read. Sets `has_hidden` when the rules deny a name."""
 
     __slots__ = ("_permissions", "has_hidden")
 

@@ -59,7 +59,7 @@ class ObservingPermissions(RecordingPermissions):
 
 
 def _is_always_enforced(resource: str, name: str | bytes, access: str) -> bool:
-    """Whether a permission can reveal secrets or run programs, so observe mode enforces it."""
+    """Whether even observe mode enforces this permission: it reveals secrets or runs programs."""
     if resource in ("event", "key") and access == "write":
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
         return text.partition("/")[0] == "_rexec"  # `registry exec`

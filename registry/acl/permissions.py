@@ -35,7 +35,7 @@ READ_ALL: Final = "read-all"
 
 _READ_WRITE: Final = ("read", "write")
 
-#: Resource -> the accesses that it has.
+#: Resource -> the kinds of access that can be requested for it.
 ACCESSES: Final[dict[str, tuple[str, ...]]] = {
     "key": ("read", "list", "write", "write-tree", "read-secret"),
     **dict.fromkeys(("service", "node", "session", "event", "query", "agent"), _READ_WRITE),
@@ -112,7 +112,7 @@ class Permissions:
 
     @property
     def observes(self) -> bool:
-        """Whether `acl.mode` is "observe". It is for showing the mode, not for decisions."""
+        """Whether `acl.mode` is "observe". Use this only to display the mode, never to decide."""
         return False
 
     @property
@@ -121,13 +121,16 @@ class Permissions:
         return self
 
     def record(self, used: Iterable[Permission]) -> None:
-        """Record permissions that were checked elsewhere. Only `RecordingPermissions` does so."""
+        """Record the use of permissions that were checked elsewhere.
+
+        Does nothing here. `RecordingPermissions` overrides it.
+        """
 
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         return self._decide(resource, name, access)[0]
 
     def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
-        """Like `allows`, but not recorded as a use. For a right that the request can do without."""
+        """Like `allows`, but records no use. For permissions that are optional for the request."""
         return self._decide(resource, name, access)[0]
 
     def allows_all(self, resource: str, access: str) -> bool:
@@ -226,7 +229,10 @@ class CommonPermissions(Permissions):
         return any(part.hides_some(resource, prefix) for part in self._parts)
 
     def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
-        """Whether either part alone hides all names. Their combination may hide more."""
+        """Whether one of the two parts hides all names below the prefix.
+
+        Returns False if only both parts together hide all names.
+        """
         return any(part.hides_all(resource, prefix) for part in self._parts)
 
     def explain(self, permission: Permission) -> Decision:

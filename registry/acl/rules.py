@@ -22,7 +22,7 @@ IGNORED_BLOCKS: Final = ("namespace", "partition", "identity")
 #: Resource -> (extra attribute in its rules, the resource that this attribute controls).
 ATTRIBUTES: Final = {"service": ("intentions", "intention"), "key": ("secrets", "secret")}
 
-#: The longest text, in characters: about 3,000 rules. It bounds the time for one policy.
+#: The longest rule text, in characters: about 3,000 rules. It limits the time to parse a policy.
 RULES_LENGTH_MAX: Final = limits.RULES.maximum
 
 _USUAL_LEVELS: Final = ("read", "write", "deny")
@@ -84,7 +84,7 @@ def read_document(text: str) -> dict[str, Any]:
 def rules_error(text: str, policy: str = "") -> str | None:
     """The reason why the text cannot be the rules of a policy, or None."""
     try:
-        parse_rules(text, policy, legacy=False)  # same arguments as later, to warm the cache
+        parse_rules(text, policy, legacy=False)  # also fills the cache of `parse_rules`
     except InvalidRules as error:
         return str(error)
     return None

@@ -92,7 +92,7 @@ class RecordingPermissions(Permissions):
         return self._plain.would_allow(resource, name, access)
 
     def allows_all(self, resource: str, access: str) -> bool:
-        """Return False for named resources, so that each name is checked, and so recorded."""
+        """Return False for named resources, so that the caller checks and records each name."""
         return resource in UNNAMED and self.allows(resource, "", access)
 
     def explain(self, permission: Permission) -> Decision:

@@ -39,7 +39,7 @@ class CallTarget(Protocol):
 
 
 class TokenEnvelope(msgspec.Struct, frozen=True, array_like=True):
-    """The body of `WITH_TOKEN`: a message and its token. A message without it is anonymous."""
+    """The body of `WITH_TOKEN`: a message and its token. Unwrapped messages are anonymous."""
 
     token: str
     method: str

@@ -33,9 +33,9 @@ class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """One server's answer to the checks of `ok-to-stop` (`registry.server.cluster.readiness`)."""
+    """A server's own report for `ok-to-stop` (`registry.server.cluster.readiness`)."""
 
-    error: str = ""  # why the server is not ready, worded to follow its name; "" if it is ready
+    error: str = ""  # why the server is not ready, shown after its name; "" if it is ready
     #: The ids of the voters that the server cannot reach.
     unreached: tuple[str, ...] = ()
 
@@ -78,14 +78,15 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     #: The `run_id` of each server with which this server bootstrapped its cluster.
     founders: tuple[str, ...] = ()
     term: int = 0
-    #: The last log position on its disk, or the commit position if `leads`.
+    #: The server's last log position on disk, or its commit position if `leads` is set.
     position: LogPosition = LogPosition()
-    #: Whether it leads, confirmed by a majority after the question arrived.
+    #: Whether the server is the leader, as confirmed by a majority after this call arrived.
     leads: bool = False
     #: The log index of the configuration in `peers`, and whether it is known to be committed.
     peers_index: int = 0
     peers_settled: bool = False
-    #: The log engine that this server would create a cluster on; "": Raft, None: not known yet.
+    #: The log engine that this server would use for a new cluster. "" means Raft, None means not
+    #: known yet.
     engine: str | None = ""
 
 
@@ -114,7 +115,7 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
     ignores_token = True
 
     def visible(self, permissions: Permissions, value: ServerFacts) -> ServerFacts:
-        """Show the addresses to all, the Raft configuration only to operator read or acl write."""
+        """Hide the Raft configuration, unless the token has operator read or acl write."""
         # `would_allow` records no use of these permissions: most callers only want the addresses.
         is_operator = permissions.would_allow("operator", "", "read")
         if is_operator or permissions.would_allow("acl", "", "write"):
@@ -158,7 +159,7 @@ class LeavingCall(Call[bool], frozen=True, array_like=True):
 
 
 class TransferCall(LeaderCall[None], frozen=True, array_like=True):
-    """Makes the leader transfer leadership to a server; with "" it chooses the best candidate.
+    """Makes the leader transfer leadership to `server_id`, or to the best candidate if empty.
 
     The answer comes after the old leader has stepped down. Raises `Rejected`, `TimedOut`.
     """
@@ -184,7 +185,7 @@ class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
 
 
 class ReadyCall(LeaderCall[str], frozen=True, array_like=True):
-    """Asks the leader why a server is not ready, by the checks of `ok-to-stop`; "" if it is.
+    """Asks the leader why a server fails the checks of `ok-to-stop`. "" means that it passes.
 
     Without an id, the leader only confirms that it leads. Anyone may ask, so the answer names no
     host or user.
@@ -198,7 +199,7 @@ class ReadyCall(LeaderCall[str], frozen=True, array_like=True):
 
 
 class ReplicationHistoryCall(LeaderCall[list[ReplicationSample]], frozen=True, array_like=True):
-    """Asks how the log has advanced on each server in the last half hour of this leadership."""
+    """Asks the leader for its samples of replication progress from the last half hour."""
 
     method = "replication-history"
     authorize = needs("operator", "read")

@@ -47,7 +47,7 @@ NO_ISSUER: Final = "the leader does not have auto_encrypt.allow_tls"
 
 
 class IssuedCertificate(msgspec.Struct, frozen=True, array_like=True):
-    """A certificate and that of its authority, as PEM text."""
+    """A new certificate and the certificate of its issuing authority, as PEM text."""
 
     certificate: str
     authority: str
@@ -71,7 +71,7 @@ class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=Tru
 
 
 class AuthorityCall(LeaderCall[str], frozen=True, array_like=True):
-    """Asks for the certificate of the authority of `auto_encrypt`, which is created if missing."""
+    """Asks for the certificate of the `auto_encrypt` authority. Creates a missing authority."""
 
     method = "authority"
     authorize = any_token

@@ -51,7 +51,7 @@ class DumpCall(LeaderCall[StateDump], frozen=True, array_like=True):
                 while piece := await target.call(DUMP_NEXT, handle):
                     await asyncio.to_thread(file.write, piece)
             finally:
-                with suppress(RegistryError):  # the server closes it with the connection anyway
+                with suppress(RegistryError):  # the dump also closes with the connection
                     await target.call(DUMP_CLOSE, handle)
         except BaseException:
             file.close()

@@ -11,7 +11,7 @@ from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 from registry.values.findings import Finding
 
-#: Replaces the problems that a token may not see, so that the cluster does not look healthy.
+#: Shown in place of the findings that a token may not see. An empty list would look healthy.
 HIDDEN = Finding(
     check="hidden",
     severity="unknown",

@@ -41,7 +41,7 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
     """Makes a server execute a command. The answer is the result of the command."""
 
     method = WRITE
-    authorize = servers_only  # not used: the authorizer checks the command
+    authorize = servers_only  # unused: the command's own `authorize` applies
 
     command: Command
 
@@ -94,11 +94,11 @@ class ReadOnCall(msgspec.Struct, frozen=True, array_like=True):
 class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
     """Makes a server answer a query. A blocking query waits on that server.
 
-    If it has to be sent again, it waits only for the rest of its time.
+    If the call is retried, the time already waited is subtracted from the query's wait time.
     """
 
     method = READ
-    authorize = servers_only  # not used: the authorizer checks the query
+    authorize = servers_only  # unused: the query's own `authorize` applies
 
     query: Query
     options: ReadOptions
@@ -114,7 +114,7 @@ class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
         return waits_s + (LONG_READ_S if self.options.takes_pages else 0.0)
 
     def options_left(self) -> ReadOptions:
-        """The options with the rest of the waiting time."""
+        """The read options, with `wait_ms` reduced by the time that has already passed."""
         passed_ms = int((time.monotonic() - self.asked_at_s) * 1000)
         return msgspec.structs.replace(
             self.options, wait_ms=max(0, self.options.wait_ms - passed_ms)

@@ -30,12 +30,12 @@ Cause = Literal["unknown-token", "denied", "old-server", "rejected", "no-contact
 
 
 def spread_s(nodes: int) -> float:
-    """The time over which a fleet of this size spreads its syncs."""
+    """The seconds over which this many agents spread their syncs, to avoid a burst."""
     return nodes / SYNCS_PER_S if nodes > SYNCS_PER_S / 2 else 0.0
 
 
 class Epoch(msgspec.Struct, frozen=True, array_like=True):
-    """The version of a node's catalog data, as far as its agent cares.
+    """A version of a node's catalog data, by which its agent notices that it must act.
 
     It changes if the catalog may have lost the node's records, or if an adjustment such as a drain
     changes.
@@ -47,7 +47,7 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
     node_index: int = 0
     #: The index of the last change to the node's adjustments; 0 if it never had any.
     adjusted_index: int = 0
-    #: The last change of access control, if the agent has reported an unknown token; else 0.
+    #: The index of the last ACL change, if the agent has reported an unknown token; otherwise 0.
     acl_index: int = 0
 
     def needs_sync_after(self, synced: Epoch) -> bool:
@@ -57,9 +57,10 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
-    """A "node", "service" or "check" that its agent cannot sync. `Service` is a name, or "".
+    """A node, service or check that its agent cannot write to the catalog.
 
-    The kind "agent" stands for all records of an agent that does not report to the leader.
+    `kind` is "node", "service" or "check", or "agent" for all records of an agent that does not
+    report to the leader. `service` is the service's name, or "".
     """
 
     node: str
@@ -71,7 +72,7 @@ class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class AgentProof(msgspec.Struct, frozen=True, array_like=True):
-    """Proves that the caller is a node's agent, whose gossip tag has the hash of `secret`."""
+    """Proves that the caller is the agent of `node`, which gossips the hash of `secret`."""
 
     node: str = ""
     secret: str = ""
@@ -106,7 +107,7 @@ class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
-    """Asks for the ids on the caller's own node, even if its agent token may not read them."""
+    """Asks for the service and check ids of the caller's node, even if its token hides them."""
 
     method = "own-records"
     authorize = any_token  # the handler checks the proof
@@ -118,8 +119,8 @@ class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
 class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):
     """Asks which records the agents cannot sync, for one service or for all.
 
-    For one service, the answer also lists its agents that have stopped reporting. For all, it ends
-    with the client agents about which the leader knows nothing.
+    If `service` is set, the answer also lists that service's agents that have stopped reporting.
+    Otherwise it ends with the client agents about which the leader knows nothing.
     """
 
     method = "blocked-records"
@@ -137,7 +138,7 @@ class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
 
 
 class CheckLossCall(LeaderCall[int], frozen=True, array_like=True):
-    """Makes the leader record a loss of data if there was one. Returns its applied log index."""
+    """Makes the leader check for lost data, and record any loss. Returns the applied log index."""
 
     method = "check-loss"
     authorize = needs("operator", "write")

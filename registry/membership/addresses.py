@@ -14,7 +14,7 @@ Address: TypeAlias = tuple[str, int]
 
 @lru_cache(maxsize=4096)
 def pack_ip(text: str) -> bytes:
-    """Return 4 bytes for IPv4, also if it is written as IPv6. Raises `ValueError`."""
+    """Pack an address. IPv4-mapped IPv6 takes 4 bytes, like IPv4. Raises `ValueError`."""
     address = ipaddress.ip_address(text)
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
         return address.ipv4_mapped.packed

@@ -62,7 +62,8 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
     acls: int = 0  # 0 off, 1 on, 2 legacy
     #: The highest level of replicated commands that the agent understands; 0: no tag.
     feature_level: int = 0
-    #: How long other members remember this agent after it is gone; 0 = their own setting.
+    #: How long other members should remember this agent after it is gone. With 0, each member uses
+    #: its own timeout.
     reconnect_timeout_ns: int = 0
     is_server: bool = False
     #: The fields below apply to servers only.
@@ -164,7 +165,7 @@ def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:
         raft_version=numbers["raft_vsn"],
         wan_join_port=numbers["wan_join_port"],
         non_voter="nonvoter" in tags,
-        feature_level=_parse_count(tags.get(_LEVEL_TAG, "0")),  # validated with the other flags
+        feature_level=_parse_count(tags.get(_LEVEL_TAG, "0")),  # checked by `_validate_prefixed`
     )
 
 
@@ -175,9 +176,9 @@ def restart_grace_s(tags: Mapping[str, str]) -> int:
 
 
 def reconnect_timeout_ms(tags: Mapping[str, str], default_ms: int) -> int:
-    """How long to remember a failed or left member: as its tag asks, or else `default_ms`.
+    """How long to remember a failed or left member: the time in its tag, or else `default_ms`.
 
-    The tag cannot cut the time of an announced restart short.
+    The time in the tag is raised to at least `restart_grace_s`.
     """
     try:
         timeout_ms = parse_duration(tags[_RECONNECT_TIMEOUT_TAG]) // MILLISECOND
@@ -230,7 +231,7 @@ def cluster_of(tags: Mapping[str, str]) -> str:
 
 
 def with_cluster(tags: Mapping[str, str], cluster: str) -> dict[str, str]:
-    """Return the tags with this cluster id, sorted by name. An empty id has no tag."""
+    """Return the tags with the cluster tag set, sorted by name. An empty id removes the tag."""
     merged = sorted({**tags, _CLUSTER_TAG: cluster}.items())
     return {name: value for name, value in merged if value or name != _CLUSTER_TAG}
 
@@ -252,7 +253,7 @@ def _parse_count(text: str) -> int:
 
 
 def _validate_prefixed(tags: Mapping[str, str]) -> None:
-    """Raise `ValueError` if a feature flag is not a number or a segment listener not an address."""
+    """Raise `ValueError` unless each `ft_*` tag is a number and each `sl_*` tag is `host:port`."""
     for name, value in tags.items():
         if name.startswith("ft_"):
             _parse_count(value)

@@ -27,7 +27,7 @@ import msgspec
 
 from registry.errors import RemoteProtocolError
 
-#: The limit for every message. The largest kind is push/pull, and its reader enforces this limit.
+#: The size limit of any message. Push/pull messages are the largest kind.
 MESSAGE_BYTES_MAX = 10 << 20
 
 #: The decoder copies its input, so it is fed this many bytes at a time.
@@ -72,7 +72,7 @@ class ValueReader:
 
     @property
     def position(self) -> int:
-        """Number of bytes that the values so far occupied."""
+        """The number of bytes consumed by the values read so far."""
         position: int = self._unpacker.tell()
         return position
 
@@ -90,7 +90,7 @@ class ValueReader:
     def ends(self, count: int) -> list[int]:
         """Skip `count` values, and return the position after each. Raises like `next`.
 
-        After `Incomplete`, the same call continues where this one stopped.
+        After `Incomplete`, feed more data and repeat the call. It resumes where it stopped.
         """
         ends, skip, tell = self._ends, self._unpacker.skip, self._unpacker.tell
 
@@ -134,7 +134,7 @@ class WireType(msgspec.Struct, frozen=True):
     #: `read(key, value)` validates and converts a received value. A missing value is None.
     read: Callable[..., Any]
     write: Callable[[Any], Any] | None = None
-    #: For an address: the key of its port. `read` gets the port as third argument.
+    #: For an address field: the map key that holds the port, which `read` gets as third argument.
     port_key: bytes = b""
     omits_empty: bool = False
 
@@ -184,7 +184,7 @@ _codec_of: Callable[[Any], MapCodec[Any]] = cache(MapCodec)
 
 
 def from_map(kind: type[_T], value: Any) -> _T:
-    """Return the struct in a received value. Raises `RemoteProtocolError`."""
+    """Convert a received msgpack map to a `kind`. Raises `RemoteProtocolError`."""
     struct: _T = _codec_of(kind).read(value)
     return struct
 

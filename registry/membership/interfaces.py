@@ -67,7 +67,10 @@ class Delegate(Protocol):
         ...
 
     def broadcasts(self, limit: int, overhead: int, recipient: Recipient = ANYBODY) -> list[bytes]:
-        """Return messages to add to a packet: at most `limit` bytes, with `overhead` for each."""
+        """Return messages to add to a packet, up to `limit` bytes in total.
+
+        Each message counts with its length plus `overhead`.
+        """
         ...
 
     def local_state(self, *, join: bool) -> bytes:
@@ -99,9 +102,10 @@ class Delegate(Protocol):
         ...
 
     def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        """Return why a push/pull with Join must be refused, or None.
+        """Return why the push/pull of a join must be refused, or None.
 
-        `nodes` may omit nodes that we know unchanged, but never omits the sender or this node.
+        `nodes` may omit nodes that are already known and unchanged, but never omits the sender or
+        this node.
         """
         ...
 
@@ -110,7 +114,7 @@ class Delegate(Protocol):
         ...
 
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
-        """Return why a push/pull with these nodes is from another cluster, or None.
+        """Return an error text if these nodes of a push/pull are from another cluster, or None.
 
         Unless `join` is set, `nodes` has only this node and the nodes with new metadata.
         """
@@ -177,7 +181,7 @@ class JoinUnconfirmed(msgspec.Struct, frozen=True):
 
 
 class LeaveSent(msgspec.Struct, frozen=True):
-    """The announcement that this node leaves was sent often enough, or has no receiver."""
+    """This node's leave message has been gossiped often enough, or there is no node to tell."""
 
 
 class LogNotice(msgspec.Struct, frozen=True):

@@ -92,7 +92,7 @@ def has_server(members: Iterable[Member]) -> bool:
 
 
 class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
-    """Recognizes *foreign servers*, such as Consul's, and has the messages about them.
+    """Recognizes *foreign servers*, such as Consul's, and holds the error texts about them.
 
     They gossip like our servers but speak neither our RPC nor our Raft, so the two kinds must not
     share a pool.
@@ -104,8 +104,8 @@ class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
     has_service: Callable[[Service], bool]
     #: The error text for a refused join, with the placeholder `{names}`.
     refusal: str
-    #: Two log messages about a foreign server that entered the pool: if the pool has servers of
-    #: ours, and if it has none. The placeholders are `{name}` and `{address}`.
+    #: Log messages about a foreign server that entered the pool. The first is for a pool that has
+    #: servers of ours, the second for a pool without. Both take `{name}` and `{address}`.
     beside_ours: str
     instead_of_ours: str
 
@@ -113,7 +113,7 @@ class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
         return [m for m in members if m.status is MemberStatus.ALIVE and self.has_tags(m.tags)]
 
     def was_one(self, own_tags: Mapping[str, str], pool: Iterable[Member]) -> bool:
-        """Whether the pool lists our node id as a foreign server, which this agent replaced."""
+        """Whether this agent replaced a foreign server: the pool lists one with our node id."""
         own_id = own_tags.get("id", "")
         return any(self.has_tags(m.tags) and m.tags.get("id") == own_id for m in pool)
 

@@ -26,7 +26,7 @@ PoolOutput: TypeAlias = SwimOutput | SerfOutput | SnapshotWrite
 
 
 class PoolCore:
-    """One member. Inputs take the current time, and `take_output` returns their results.
+    """One pool member. Each input method takes the current time; `take_output` has the effects.
 
     Times may have a fraction, which only matters for measuring round trips.
     """

@@ -33,8 +33,8 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     serf: SerfConfig = msgspec.field(default_factory=SerfConfig)
     rules: MergeRules | None = None  # None accepts every member
     foreign_servers: ForeignServers | None = None
-    #: For a client agent: the gossip address of each server of its cluster, also from earlier
-    #: runs, by name. The agent keeps it current.
+    #: For a client agent: server name -> gossip address, including servers from earlier runs. The
+    #: agent keeps this mapping up to date.
     known_servers: Mapping[str, str] = msgspec.field(default_factory=dict)
     #: Encryption keys, primary first. A keyring file takes precedence. Without keys there is no
     #: encryption.

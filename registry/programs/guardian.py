@@ -42,7 +42,7 @@ _prctl: Any = ctypes.CDLL(None).prctl if sys.platform == "linux" else None
 
 
 def now() -> float:
-    """The clock of deadlines: equal in all processes, and running while the machine sleeps."""
+    """The clock for deadlines. All processes share it, and it runs while the machine sleeps."""
     if sys.platform == "win32":
         return time.monotonic()
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
@@ -55,7 +55,7 @@ def send(channel: socket.socket, *message: object) -> None:
 
 
 class Guardian:
-    """Starts one program, and ends it and all its descendants. `Program` describes the job."""
+    """Starts one program, and later ends it with all its descendants. `Program` has the options."""
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
@@ -112,7 +112,7 @@ class Guardian:
             raise OSError(int(number), "")
 
     def _step(self) -> bool:
-        """Collect ended children and send the signals that are due. Returns False at the end."""
+        """Reap ended children and send the signals that are due. Returns False when all is done."""
         if not self._reap():
             return False
         if self._status is not None and not (self._is_stopping or self._lingers):
@@ -234,7 +234,7 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
             os.dup2(descriptor, number)
         with suppress(OSError):  # the user may have no access to the working directory
             os.chdir(job["directory"])
-        # Restore the defaults: the program would inherit that Python ignores SIGPIPE and SIGXFSZ.
+        # Restore the default handlers. Python ignores SIGPIPE and SIGXFSZ, and `exec` keeps that.
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())

@@ -106,7 +106,10 @@ class Program:
         self._send("signal", number)
 
     def set_deadline(self, term_at: float, kill_at: float) -> None:
-        """Stop the program at these times of `guardian.now`, even if this process is paused."""
+        """Schedule SIGTERM and SIGKILL, on the clock `guardian.now`.
+
+        Works even if we are paused.
+        """
         self._send("deadline", term_at, kill_at)
 
     def stop(self) -> None:

@@ -83,7 +83,7 @@ class Script:
 
 
 def _spawn(words: list[str], environment: dict[bytes, bytes], files_max: int, output: int) -> int:
-    # Done here, because `posix_spawn` cannot copy a descriptor above the lowered file limit.
+    # Redirect before lowering the file limit: `posix_spawn` cannot copy a descriptor above it.
     os.dup2(output, 1)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max or soft, hard))
@@ -103,7 +103,8 @@ def _spawn(words: list[str], environment: dict[bytes, bytes], files_max: int, ou
 def _kill_on_close(pipe: tuple[int, int], group: int) -> None:
     """Let Linux kill a process group when this pipe closes, even if the reaper itself is killed.
 
-    The end that closes first makes the other end signal its owner (fcntl(2), "Managing signals").
+    When one end closes, the kernel signals the owner of the other end (fcntl(2), "Managing
+    signals"). Here the owner is the group, and the signal is SIGKILL.
     """
     if sys.platform == "linux":
         with suppress(OSError):  # a sandbox may not support these calls
@@ -199,8 +200,7 @@ def main() -> None:
     files, or 0.
     """
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    # Adopt orphans here. They would otherwise go to the agent if it is PID 1, which never reaps
-    # them.
+    # Adopt orphans here. Otherwise an agent that runs as PID 1 would get them and never reap them.
     if sys.platform == "linux":
         import ctypes
 

@@ -23,7 +23,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_ticks: int = 2
     max_entries_per_append: int = 64
     max_append_bytes: int = 1 << 20
-    #: Window of unanswered appends per peer (R-27). A learner gets a quarter of it (R-30).
+    #: The most unanswered appends per peer (R-27). For a learner the limit is a quarter (R-30).
     max_inflight_messages: int = 256
     max_inflight_bytes: int = 4 << 20
     #: The most proposals that may be waiting to be applied; more raise `Overloaded` (R-5).
@@ -31,8 +31,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_proposal_bytes: int = 32 << 20
     #: The largest entry: the API's limit for a transaction, plus its encoding (R-69).
     max_entry_bytes: int = USUAL.entry_bytes
-    #: Size of the committed entries in one `Ready`, and how many such batches may wait for
-    #: `applied`. A slow state machine thus delays further entries instead of filling the memory.
+    #: The most bytes of committed entries in one `Ready`, and how many such batches may wait for
+    #: `applied`. So entries do not pile up in memory if the state machine is slow.
     max_apply_bytes: int = 8 << 20
     max_apply_batches: int = 64
     #: The most reads that may wait for a heartbeat round or for the first commit of the term.

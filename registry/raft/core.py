@@ -59,8 +59,8 @@ __all__ = ["LogReader", "RaftConfig", "RaftCore"]
 
 _NO_VOTE_FLOOR = LogPosition()
 
-#: After a leader's process has died, the voters campaign one after the other. The first waits this
-#: many ticks beyond its stickiness. Each next voter waits another fifth of the stickiness.
+#: After a leader's process has died, the voters campaign one after another. The first voter waits
+#: for `stickiness_ticks` plus this margin, and each further voter a fifth of the stickiness longer.
 _TURN_MARGIN_TICKS = 2
 _TURNS_PER_STICKINESS = 5
 
@@ -108,12 +108,13 @@ class RaftCore:
         self._leader: Leader | None = None
         self._votes: dict[str, bool] = {}
         self._heard_leader_at: int | None = None  # tick of a leader's last message, in any term
-        self._led_at: int | None = None  # start of the last confirmed round of our last leadership
+        # Tick at which our last confirmed heartbeat round as leader began.
+        self._led_at: int | None = None
         self._votes_from = config.stickiness_ticks if restarted else 0
         self._is_leader_gone = False  # the last leader's process has ended, and no new one is known
         self._is_quarantined = quarantined
-        #: Vote for no log that ends before this position: it may lack entries that this server
-        #: acknowledged before it lost data.
+        #: Refuse to vote for a candidate whose log ends before this position. That log may lack
+        #: entries that this server acknowledged before it lost data.
         self._vote_floor = vote_floor
         self._abstains_until = 0
         self._election_at = 0  # tick at which the election timeout expires
@@ -206,8 +207,8 @@ class RaftCore:
     def last_contact_ticks(self) -> int | None:
         """Ticks since the last message from a leader; 0 on the leader, None if there was none yet.
 
-        A deposed leader counts from the start of its last confirmed round: before that, no other
-        server can have committed anything (section 7).
+        A deposed leader counts from the start of its last confirmed heartbeat round, because no
+        other leader can have committed anything before then (section 7).
         """
         if self._leader is not None:
             return 0
@@ -226,7 +227,7 @@ class RaftCore:
 
     @property
     def snapshot_floor(self) -> int:
-        """The lowest index that a snapshot must have, so that our log can continue it."""
+        """The lowest index of a usable snapshot: our log must have all entries after it."""
         return self._log.first_index - 1
 
     def accepts(self, message: AnyMessage) -> bool:
@@ -306,14 +307,16 @@ class RaftCore:
     def read(self, context: int, *, consistent: bool) -> None:
         """Request a read; its `context` later appears in `Ready.reads` or `Ready.failed_reads`.
 
-        Under the lease, default reads are confirmed at once. Without one, and for consistent reads,
-        a heartbeat round confirms all waiting reads together. Raises `NotLeader`, `Overloaded`.
+        While the leader has its lease, default reads are confirmed at once. All other reads wait
+        for a heartbeat round, which confirms them together. Raises `NotLeader`, `Overloaded`.
         """
         self._leader_or_raise().read(context, consistent=consistent)
 
     def lease_read_index(self) -> int | None:
-        """The index at which a default read can be served now, once it is applied; None without a
-        lease (use `read` then). The caller must have counted all due ticks before (R-37)."""
+        """The index that must be applied before a default read is served under the lease.
+
+        Returns None without a lease; use `read` then. Call `tick` for all due ticks first (R-37).
+        """
         return None if self._leader is None else self._leader.lease_index()
 
     def transfer(self, target: str | None) -> None:
@@ -331,7 +334,7 @@ class RaftCore:
             self._campaign("asked-to")
 
     def commit_seal(self, seal: LogPosition) -> None:
-        """Commit the entry that ends our segment, since a migrated server reports it committed."""
+        """Commit our segment's last entry, which an already migrated peer reports as committed."""
         if self._log.term(seal.index) == seal.term:
             self._log.commit_to(seal.index)
 
@@ -342,8 +345,8 @@ class RaftCore:
         """
         self._handed_hard_state = self._replica.durable_hard_state = HardState()
         self._abstains_until = former._abstains_until - former._replica.now
-        # Carry over the time of the last leader contact, which limits stale reads. Not for new
-        # servers that take over an existing log: their contact says nothing about that data's age.
+        # Carry over the time of the last leader contact, which tells how stale reads are. Skip this
+        # for new servers that take over an existing log: their own leader never saw that data.
         was_blank = former.configuration.segment.engine and not former.configuration.segment.name
         if (ticks := former.last_contact_ticks) is not None and not was_blank:
             self._led_at = -ticks
@@ -412,8 +415,8 @@ class RaftCore:
         if self._leader is not None or not peer or peer != self._leader_id:
             return
         self._is_leader_gone = True
-        # Voters take turns, so that they do not split the votes. The first one waits a little
-        # longer than its own stickiness, since the others may have heard the leader a moment later.
+        # Voters campaign in turn, so that they do not split the votes. The first voter adds a
+        # margin to the stickiness, since the others may have heard the leader a moment later.
         turns = sorted(voter for voter in self._replica.voters if voter != peer)
         turn = turns.index(self.id) if self.id in turns else len(turns)
         heard_at = self._replica.now if self._heard_leader_at is None else self._heard_leader_at
@@ -423,7 +426,7 @@ class RaftCore:
         self._election_at = min(self._election_at, turn_at)
 
     def compacted(self, meta: SnapshotMeta) -> None:
-        """Check that only applied entries were cut (R-51). The core does not store the cut."""
+        """Check that compaction has removed only applied entries (R-51). Changes no state."""
         if meta.index > self._log.applied_index:
             raise InvariantViolated(
                 "the log was compacted beyond what is applied",
@@ -436,7 +439,7 @@ class RaftCore:
         if self._leader is not None:
             self._leader.clock_jumped()
         elif self.role is RaftRole.CANDIDATE and self._replica.voters != (self.id,):
-            # Give up: `resume` assumes that no campaign lasts over two election timeouts.
+            # End the campaign: `resume` assumes that none lasts over two election timeouts.
             self._become_follower(self.term, "", "clock-jumped")
 
     # -- output ------------------------------------------------------------------------------
@@ -500,8 +503,11 @@ class RaftCore:
         return ready
 
     def _apply_limit(self) -> int:
-        """The highest index that may be handed out to be applied: committed and durable here
-        (R-12), and no further than the limit on unapplied batches allows."""
+        """The highest index that may be handed to the state machine.
+
+        Entries must be committed and durable here (R-12). Nothing new is handed out while
+        `max_apply_batches` batches are still unapplied.
+        """
         log = self._log
         if len(self._apply_batches) >= self.config.max_apply_batches:
             return log.handed_out
@@ -538,7 +544,7 @@ class RaftCore:
         if leader is None or not leader.resign_reason:
             return
         if leader.resign_reason != "no-quorum":
-            # The other servers can hear us and one of them can lead, so spare them the election
+            # We still reach a quorum, so ask a voter to campaign now instead of after its election
             # timeout (R-44, R-49).
             leader.ask_successor_to_campaign()
         self._become_follower(self.term, "", leader.resign_reason)
@@ -549,21 +555,22 @@ class RaftCore:
         """Draw a new election timeout, uniform in [T, 2T), so that servers that start together do
         not time out together (R-13).
 
-        Once the leader is known to be dead, stickiness replaces T: waiting longer could not bring
-        the leader back.
+        Once the leader is known to be dead, the stickiness is used as T, because waiting longer
+        would not bring the leader back.
         """
         config = self.config
         ticks = config.stickiness_ticks if self._is_leader_gone else config.election_ticks
         self._election_at = self._replica.now + ticks + self._random.randrange(ticks)
 
     def _may_campaign(self) -> bool:
-        """Whether this server may start an election: it is a voter in its latest configuration and
-        its disk works (R-19, R-29), or only an uncommitted configuration removes it.
+        """Whether this server may start an election.
 
-        The second case departs from the letter of R-19, as the thesis does (4.2.2). When {a, b}
-        becomes {b} and only a has the entry, b cannot win against a's longer log. So a must lead
-        until the change is committed; it does not count itself, neither as candidate nor as leader
-        (R-44).
+        Its disk must work (R-29). It must be a voter in its latest configuration (R-19), or be
+        removed only by a configuration that is not committed yet.
+
+        The second case is an exception to R-19 (thesis 4.2.2). Suppose the voters change from {a,
+        b} to {b}, and only a has that entry. Then b cannot win against a's longer log, so a must
+        lead until the change is committed. Meanwhile a does not count itself in any quorum (R-44).
         """
         if self._is_quarantined or self._may_have_forgotten(self._log.position):
             return False
@@ -576,7 +583,7 @@ class RaftCore:
         return self._replica.is_voter or self._replica.is_being_removed
 
     def _may_have_forgotten(self, position: LogPosition) -> bool:
-        """Whether this server must not vote for a log ending at `position`, as it lost data."""
+        """Whether our own data loss forbids a vote for a candidate whose log ends at `position`."""
         return self._replica.now < self._abstains_until or position < self._vote_floor
 
     def _on_election_timeout(self) -> None:
@@ -659,7 +666,7 @@ class RaftCore:
     def _hears_leader(self) -> bool:
         """Whether this server leads, or must assume that a leader is alive (R-37).
 
-        It assumes so shortly after hearing from a leader, and shortly after a restart.
+        It assumes a live leader shortly after hearing from one, and shortly after its own restart.
         """
         now = self._replica.now
         if self._leader is not None or now < self._votes_from:
@@ -695,7 +702,7 @@ class RaftCore:
         reply = VoteReply(
             sender=self.id,
             receiver=request.sender,
-            # A granted pre-vote names the candidate's next term, which no server is in yet.
+            # A granted pre-vote repeats the term of the planned election, not our own term.
             term=request.term if is_granted_pre_vote else self.term,
             cluster_id=self.config.cluster_id,
             granted=granted,
@@ -769,8 +776,8 @@ class RaftCore:
             handle_heartbeat(self._replica, request)
 
     def _on_snapshot_chunk(self, chunk: SnapshotChunk) -> None:
-        # The driver handles the data. To the core, a chunk only shows that the leader is alive.
-        # In a segment's first term there is no leader, and the chunk is from a candidate.
+        # The driver handles the data. To the core, a chunk only shows that the leader is alive. The
+        # exception is a segment's first term, which has no leader: a candidate sent that chunk.
         if chunk.term != self.config.segment.first_term:
             self._accept_leader(chunk)
 
@@ -779,7 +786,7 @@ class RaftCore:
     def _progress_of_sender(
         self, reply: AppendReply | HeartbeatReply | SnapshotReply
     ) -> Progress | None:
-        """The sender's progress; None if it is unknown, or if we do not lead in its term."""
+        """The sender's `Progress`. None if it is no peer, or we do not lead in the reply's term."""
         if reply.term > self.term:
             self._become_follower(reply.term, "", "higher-term")
         if self._leader is None or reply.term < self.term:

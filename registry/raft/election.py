@@ -23,7 +23,7 @@ from registry.raft.messages import VoteRequest
 class VoteDecision(enum.Enum):
     GRANT = "grant"
     REFUSE = "refuse"
-    IGNORE = "ignore"  # no answer, and the request's term is not taken over
+    IGNORE = "ignore"  # send no answer, and do not adopt the request's term
 
 
 class Voter(msgspec.Struct, frozen=True):

@@ -32,7 +32,7 @@ def handle_append(replica: Replica, request: AppendRequest) -> None:
     log = replica.log
     replica.leader_round = max(replica.leader_round, request.round)
     if request.entries and replica.disk_is_stuck:
-        return  # unsynced entries must not fill the memory (R-5)
+        return  # drop the append, or unsynced entries would fill the memory (R-5)
     prev_term = log.term(request.prev_index)
     if request.prev_index > log.commit_index:
         if prev_term != request.prev_term:
@@ -53,7 +53,7 @@ def handle_append(replica: Replica, request: AppendRequest) -> None:
         if fresh[0].index <= log.last_index:
             replica.truncate(fresh[0].index)
         replica.append(fresh)
-    # Entries after `verified` may not be in the leader's log (R-25).
+    # Commit only up to `verified`: our later entries may not be in the leader's log (R-25).
     log.commit_to(min(request.commit_index, verified))
     _accept(replica, request.sender, verified)
 
@@ -97,7 +97,7 @@ def _refuse(replica: Replica, request: AppendRequest) -> None:
 
 
 def handle_heartbeat(replica: Replica, request: HeartbeatRequest) -> None:
-    """Raise the commit index. The leader never sends one beyond this server's entries (R-29)."""
+    """Raise the commit index and reply. The leader caps that index at what we have (R-29)."""
     replica.leader_round = max(replica.leader_round, request.round)
     replica.log.commit_to(request.commit_index)
     replica.promise(
@@ -119,8 +119,8 @@ def handle_snapshot(replica: Replica, meta: SnapshotMeta, sender: str) -> None:
         _accept(replica, sender, log.commit_index)
         return
     if log.term(meta.index) == meta.term:
-        # The log already has all entries of the snapshot, and perhaps acknowledged ones after them:
-        # keep it.
+        # Keep the log. It already has all entries of the snapshot, and may have later entries that
+        # we have acknowledged.
         log.commit_to(meta.index)
     else:
         replica.writes.cut(log.commit_index)

@@ -47,14 +47,14 @@ from registry.raft.ready import ReadState
 from registry.raft.replica import Replica
 from registry.raft.transfer import Transfer, TransferInProgress, best_target, choose_target
 
-#: A learner gets a quarter of a voter's window, so that it does not slow down the voters (R-30). It
-#: still gets a minimum of messages, or network latency alone would keep it behind.
+#: A learner may have a quarter as many appends in flight as a voter, so that it does not slow down
+#: the voters (R-30). There is a minimum, or network latency alone would keep the learner behind.
 _LEARNER_SHARE = 4
 _LEARNER_MESSAGES_MIN = 8
 
 
 class Leader:
-    """One leadership: it ends with a higher term, or when `resign_reason` is set."""
+    """The leader's state for one term. It ends at a higher term, or when `resign_reason` is set."""
 
     __slots__ = (
         "_counts_self",
@@ -129,7 +129,7 @@ class Leader:
         return [(term, index) for index in range(first, log.last_index + 1)]
 
     def applied(self, index: int) -> None:
-        """Free the quota of proposals up to `index`."""
+        """Stop counting the proposals up to `index` against the limits on waiting proposals."""
         proposed = self._proposed
         while proposed and proposed[0][0] <= index:
             _, count, size = proposed.popleft()
@@ -148,7 +148,7 @@ class Leader:
         """Append the next configuration, in force at once (R-40); returns its (term, index).
 
         A change without effect appends a barrier instead, so that the caller has an entry to wait
-        for. Raises `ChangeRejected`, or `ChangePending` if it is only too early (R-41).
+        for. Raises `ChangeRejected`, or `ChangePending` if a later retry may succeed (R-41).
         """
         self._check_accepting()
         replica, log = self._replica, self._replica.log
@@ -175,9 +175,9 @@ class Leader:
         replica = self._replica
         if replica.configuration.index > replica.log.commit_index:
             raise ChangePending("another membership change is not committed yet; retry")
-        # Before an entry of our own term is committed, a change by an earlier leader that we never
-        # saw may still take effect, and its quorums may not overlap with ours (a bug of Raft's
-        # first version, found in 2015).
+        # Wait until an entry of our own term is committed. Until then, an earlier leader's change
+        # that we never saw may still take effect, and its quorums may not overlap with ours. (This
+        # bug in Raft's first version was found in 2015.)
         if not self.has_committed_in_term:
             raise ChangePending("the new leader has not committed anything yet; retry")
         if isinstance(change, Promote):
@@ -247,7 +247,7 @@ class Leader:
         return self._replica.log.commit_index >= self.noop_index
 
     def advance_commit(self) -> None:
-        """Commit the entries that a quorum has durably, if the last is of our term (R-31)."""
+        """Commit up to the last entry that is durable on a quorum, if it is of our term (R-31)."""
         replica, log = self._replica, self._replica.log
         index = self._reached_by_quorum([p.match for p in self._voting], log.durable_index)
         if index <= log.commit_index:
@@ -294,8 +294,8 @@ class Leader:
         if replica.is_sealed:
             return None  # a peer may already write in the next segment
         if not self._counts_self:
-            # We are being removed, and a sole remaining voter would not wait for our lease after a
-            # restart.
+            # No lease while we are being removed: if only one voter remains, it could elect itself
+            # after a restart without waiting for our lease to end.
             return None
         if not self._voting:
             return commit_index  # no other server can win an election
@@ -358,8 +358,8 @@ class Leader:
         self._drop_removed_peers()
         if self._transfer is not None and now >= self._transfer.deadline:
             self._give_up_transfer()
-        # The only voter stays leader: no other server could take over, so stepping down would turn
-        # a slow disk into an outage. It acknowledges nothing before its sync anyway.
+        # Resign only if there are other voters. If the sole voter stepped down, a slow disk would
+        # become an outage. Staying is safe, as nothing is acknowledged before the sync.
         if replica.disk_is_stuck and self._voting:
             self.resign_reason = "stuck-disk"
         elif replica.config.check_quorum and not self._hears_quorum():
@@ -399,17 +399,17 @@ class Leader:
             del self.peers[peer]
 
     def connection_lost(self, peer: str) -> None:
-        """Ignore what `peer` has acknowledged until it confirms that again.
+        """Distrust the acknowledgements of `peer` until it confirms them again.
 
-        It may have restarted with an older state of its disk. Its copies must not count for a
-        commit then, and replication must restart at the real end of its log.
+        The peer may have restarted from an older copy of its disk. Its earlier acknowledgements
+        must then not count for a commit, and replication must restart at the real end of its log.
         """
         # Drop unsent heartbeats: their commit index assumes entries that the peer may have lost.
         unsent = self._replica.at_once
         unsent[:] = [m for m in unsent if m.receiver != peer or not isinstance(m, HeartbeatRequest)]
         progress = self.peers.get(peer)
         if progress is not None and progress.connection_lost(self.rounds.current + 1):
-            self._begin_round()  # its reply to this round confirms the log
+            self._begin_round()  # the peer's reply to this round confirms its log
 
     def clock_jumped(self) -> None:
         self.rounds.void_lease()
@@ -481,7 +481,7 @@ class Leader:
         return found
 
     def _request_snapshot(self, peer: str, progress: Progress) -> None:
-        # Only for peers that answer: a transfer to a dead peer would block log compaction (R-54).
+        # Skip silent peers: a transfer to a dead peer would block log compaction (R-54).
         if self._is_alive(progress):
             progress.become_snapshot()
             self._replica.snapshots_wanted.append(peer)

@@ -133,8 +133,9 @@ class RaftLog:
         return LogPosition(self.last_term, self.last_index)
 
     def last_index_with_term_up_to(self, term: int, index: int) -> int:
-        """The greatest index <= `index` whose entry has a term <= `term`. Without one, the
-        snapshot's index, or 0.
+        """The greatest index <= `index` whose entry has a term <= `term`.
+
+        If there is no such entry, returns the snapshot's index, or 0.
 
         Terms never decrease along the log, so a binary search finds it: twenty reads for a million
         diverging entries (R-26).
@@ -213,8 +214,8 @@ class RaftLog:
         self._tail.clear()
         self._tail_first = self._first_unsaved = meta.index + 1
         self.last_index, self.last_term = meta.index, meta.term
-        # Durable entries after the commit index are gone. The snapshot's own index becomes durable
-        # once it is installed.
+        # The snapshot discards our uncommitted entries, so they no longer count as durable. Its own
+        # index becomes durable once it is installed.
         self.durable_index = min(self.durable_index, self.commit_index)
         self.commit_index = meta.index
         self.handed_out = meta.index
@@ -235,8 +236,10 @@ class RaftLog:
         return entries, snapshot
 
     def mark_durable(self, index: int) -> None:
-        """Record that the entries up to `index` are durable. The caller has lowered `index` if some
-        were overwritten meanwhile."""
+        """Record that the entries up to `index` are durable.
+
+        If entries were overwritten during the sync, the caller must lower `index` to exclude them.
+        """
         if index <= self.durable_index:
             return
         assert index <= self.last_index, "a dropped entry never counts as durable (I-7)"

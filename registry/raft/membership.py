@@ -54,9 +54,11 @@ class Remove(PeerChange, tag="remove", frozen=True, kw_only=True):
 
 
 class ChangeAddress(PeerChange, tag="change-address", frozen=True, kw_only=True):
-    """Change the address of a server that has moved. Another server may still be listed at that
-    address: two servers that swap addresses change one after the other. Servers are identified by
-    their ids."""
+    """Change the address of a server that has moved.
+
+    Another server may still be listed at the new address, because two servers that swap addresses
+    are updated one at a time. That is harmless: servers are identified by their ids.
+    """
 
     address: str
 
@@ -65,7 +67,7 @@ ConfigChange = AddLearner | Promote | Demote | Remove | ChangeAddress
 
 
 class Seal(msgspec.Struct, frozen=True, kw_only=True):
-    """A change that migrates the log: it continues in log `name` of `engine`, or on Raft."""
+    """A change that migrates the log to the log `name` in `engine`, or to Raft if that is empty."""
 
     based_on: int
     engine: str = ""
@@ -75,10 +77,11 @@ class Seal(msgspec.Struct, frozen=True, kw_only=True):
 def new_cluster_id(servers: tuple[Peer, ...], former: str = "") -> str:
     """Derive the id of a new cluster from its first servers.
 
-    `former` is mixed in: the cluster's id before a recovery, or a new cluster's log engine.
+    `former` is hashed in too. After a manual recovery it is the old cluster id; for a new cluster
+    it is the name of the log engine.
 
-    All servers compute the same id independently. Two clusters never share one, because a server
-    that lost its disk has a new id. So servers ignore messages from another cluster (R-4).
+    All servers compute the same id independently. Two clusters never share an id, because a server
+    that lost its disk has a new server id. Messages from another cluster are ignored (R-4).
     """
     digest = hashlib.sha256(former.encode() + b"\n" + msgspec.msgpack.encode(servers))
     return digest.hexdigest()[:16]

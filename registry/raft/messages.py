@@ -57,7 +57,8 @@ TERMS_PER_SEGMENT = 1_000_000_000
 class Segment(msgspec.Struct, frozen=True, array_like=True):
     """The part of the log between two migrations, and where it is kept.
 
-    An engine without a name marks a new cluster, whose first leader has yet to create the log.
+    If `engine` is set but `name` is empty, the cluster is new and its first leader has yet to
+    create the log.
     """
 
     number: int = 0  # how many migrations came before this segment
@@ -81,7 +82,8 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
     """The servers, sorted by id, and the index of their log entry (0: not in the log).
 
-    `segment` says where the following entries are kept. An entry that changes it is a *seal*.
+    `segment` says where the following entries are kept. An entry that changes the segment is a
+    *seal*.
     """
 
     servers: tuple[Peer, ...] = ()
@@ -90,7 +92,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def servers_index(self) -> int:
-        """The index of the entry that last changed the servers. A seal only repeats them."""
+        """The index of the entry that last changed the list of servers. Seals do not count."""
         return self.segment.servers_index if self.index == self.segment.seal.index else self.index
 
 
@@ -172,23 +174,25 @@ class AppendRequest(Message, tag="append", frozen=True, kw_only=True):
 class AppendReply(Message, tag="append-reply", frozen=True, kw_only=True):
     """A follower's answer to an `AppendRequest`.
 
-    Success names the last index of *that request* (R-24). A rejection names the follower's last
-    entry that may still match, so that the leader can skip whole terms (R-26).
+    On success, `match_index` is the last index of the request, not of the follower's log (R-24). A
+    rejection names the follower's last entry that may still match, so that the leader can skip
+    whole terms (R-26).
     """
 
     success: bool
     match_index: int = 0  # on success
     rejected_prev: int = 0  # on rejection: the prev_index that did not match
     last_index: int = 0  # the follower's last index
-    conflict_index: int = 0  # its last index before prev_index with a term <= prev_term
+    conflict_index: int = 0  # the follower's last index before prev_index with a term <= prev_term
     conflict_term: int = 0  # the follower's term at `conflict_index`
-    round: int = 0  # latest heartbeat round that it knows of in this term
+    round: int = 0  # the latest heartbeat round that the follower has seen in this term
 
 
 class HeartbeatRequest(Message, tag="heartbeat", frozen=True, kw_only=True):
     """The leader's periodic sign of life.
 
-    Under Raft, `commit_index` is capped at what the peer has (R-29). On a log engine it is not.
+    Under Raft, `commit_index` is capped at the peer's last matching entry (R-29). On a log engine
+    there is no cap.
     """
 
     commit_index: int = 0

@@ -91,14 +91,14 @@ class Progress:
     next: int  # index of the next entry to send
     inflight: Inflight
     heard_at: int  # tick of the peer's last reply; initially, of our election
-    match: int = 0  # highest index known to be durable there and to match; 0 = unknown
+    match: int = 0  # highest index known to match our log and be durable on the peer; 0 = unknown
     state: ProgressState = ProgressState.PROBE
     is_probe_sent: bool = False  # in PROBE: send no more until the peer replies
-    acked_round: int = 0  # highest heartbeat round that it has confirmed
-    commit_sent: int = 0  # highest commit index sent to it
-    last_index: int = 0  # its last index, as it last reported; a hint
-    since_round: int = 0  # ignore replies to earlier rounds: it may have restarted
-    departs_at: int = 0  # if removed: drop it at this tick; 0 = still in the configuration
+    acked_round: int = 0  # highest heartbeat round that the peer has answered
+    commit_sent: int = 0  # highest commit index sent to the peer
+    last_index: int = 0  # the last index that the peer has reported; only a hint
+    since_round: int = 0  # ignore replies to earlier rounds: the peer may have restarted since
+    departs_at: int = 0  # tick at which a removed peer is dropped; 0 = not removed
     # The engine problems that the peer last reported.
     condition: EngineCondition = field(default_factory=EngineCondition)
 
@@ -177,7 +177,7 @@ class Progress:
         return True
 
     def heartbeat_answered(self) -> None:
-        """Allow one more append: the peer is alive, so earlier appends may be lost (R-27)."""
+        """Allow one more append. The peer is alive, so unanswered appends may be lost (R-27)."""
         self.is_probe_sent = False
         if self.state is ProgressState.REPLICATE and self.inflight.is_full:
             self.inflight.free_one()

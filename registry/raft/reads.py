@@ -43,7 +43,7 @@ class Rounds:
         self._lease_ticks = lease_ticks
         self.current = 0  # number of the latest round
         self.confirmed = 0  # the latest round that a quorum has answered
-        self.confirmed_at: int | None = None  # the tick at which that round began
+        self.confirmed_at: int | None = None  # the tick at which the round `confirmed` began
         self.lease_until = 0  # the first tick after the lease
         self.waiting: list[int] = []  # reads that arrived after the latest round began
         self._begun: deque[tuple[int, int]] = deque(maxlen=_ROUNDS_MAX)  # (number, tick)
@@ -55,8 +55,11 @@ class Rounds:
         return len(self.waiting) + sum(len(r.contexts) for r in self._waiting_rounds)
 
     def begin(self, now: int, read_index: int | None) -> int:
-        """Begin a round and return its number. Waiting reads join it and will be answered at
-        `read_index`; with None they keep waiting (R-34)."""
+        """Begin a round and return its number.
+
+        Waiting reads join the round, and will be answered at `read_index`. If `read_index` is None,
+        they wait for a later round (R-34).
+        """
         self.current += 1
         self._begun.append((self.current, now))
         if self.waiting and read_index is not None:

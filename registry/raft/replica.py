@@ -34,7 +34,7 @@ class PendingWrite:
     """One `Ready` that needs a sync."""
 
     token: int
-    last_index: int  # the log is durable up to here after this write; lowered when overwritten
+    last_index: int  # the last index that this write makes durable; a truncation lowers it
     hard_state: HardState  # the term and vote that this write makes durable
     tick: int
 
@@ -52,8 +52,10 @@ class Writes:
         self._under_way.append(write)
 
     def cut(self, last_index: int) -> None:
-        """Record that the log was truncated after `last_index`. When earlier writes complete,
-        entries beyond it do not count as durable."""
+        """Record that the log was truncated after `last_index`.
+
+        Pending writes then no longer make the entries after that index count as durable.
+        """
         for write in self._under_way:
             write.last_index = min(write.last_index, last_index)
 
@@ -199,8 +201,8 @@ class Replica:
     def configuration_before(self, index: int) -> Configuration:
         """The configuration that was in force just before the entry at `index`.
 
-        Searches the log backwards. That takes long only if a change is undone long after the
-        previous one, which is rare, and it never reads more than compaction has left.
+        Searches the log backwards, which is slow only if the previous membership change is far
+        back. The search is rare, and stops at the start of the compacted log.
         """
         high = index
         while high > self.log.first_index:
@@ -211,7 +213,7 @@ class Replica:
             high = low
         if (meta := self.log.snapshot_meta) is not None:
             return meta.configuration
-        # The log has no configuration: use the one from the start.
+        # The log has no configuration entry: use the configuration that the core started with.
         return self._initial_configuration
 
     def _entries(self, low: int, high: int) -> list[Entry]:

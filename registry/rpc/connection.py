@@ -26,7 +26,7 @@ logger = logging.getLogger("registry.rpc")
 SEND_BUFFER_BYTES = 1 << 20
 
 #: Messages up to this size are batched into one write per event loop iteration. Larger messages are
-#: written at once, so that a full send buffer holds back the next.
+#: written at once, so that a full send buffer makes the next caller wait.
 GATHERED_BYTES_MAX = 4096
 
 #: How often an idle peer is pinged.
@@ -80,7 +80,7 @@ class Connection(asyncio.Protocol):
         self._pinged_at: float | None = None  # when the unanswered ping was sent, if there is one
         #: Loop times: when TCP connected, and when the peer was last heard and last used.
         self.opened_at = self.heard_at = self.used_at = self._loop.time()
-        self._asked_at = self.used_at  # like `used_at`, without long polls
+        self._asked_at = self.used_at  # like `used_at`, but long polls do not count
         self._on_end: list[Callable[[], None]] = []
         #: Whether the peer closed the connection, as happens when its process ends.
         self.ended_by_peer = False
@@ -338,7 +338,7 @@ async def _open(connection: Connection, bind_ip: str, timeout_s: float) -> Conne
     host = host.strip("[]")
     source = source_address(bind_ip, host)
     loop = asyncio.get_running_loop()
-    # Unless the connection is returned, it must be closed, even if the Hello has just arrived.
+    # Close the connection on any failure, even if the peer's Hello has just arrived.
     is_handed_out = False
     try:
         async with asyncio.timeout(timeout_s):

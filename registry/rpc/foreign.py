@@ -46,7 +46,7 @@ _CHUNK_BYTES = 64 << 10
 
 
 class ForeignProtocol(Protocol):
-    """Serves one connection. Protocols with the same `owner` run on the same event loop."""
+    """A plugin's handler for a protocol. Handlers with the same `owner` share an event loop."""
 
     @property
     def owner(self) -> str: ...
@@ -321,7 +321,7 @@ class ForeignConnection:
 
     def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
         self._validate_established()
-        # Once the socket is closed, nothing would release the claims.
+        # Claim memory only while the socket is open: afterwards nothing would release it.
         if self._socket.fileno() >= 0:
             self._unfinished.resize(unfinished_bytes)
             self._unsent.resize(unsent_bytes)

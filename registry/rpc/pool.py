@@ -34,8 +34,8 @@ SHORT_LIFE_S = 0.2
 #: The pause after the first failed attempt to reach a peer.
 BACKOFF_FIRST_S = 0.010
 
-#: How many connections in a row the peer must close without a Hello until we assume that it speaks
-#: another protocol. A busy or stopping peer may do that too, but not so often in a row.
+#: If a peer closes this many connections in a row without a Hello, assume that it speaks another
+#: protocol. A busy or stopping peer also closes connections, but not so many in a row.
 MISSING_HELLOS_MAX = 3
 
 _OTHER_CLUSTER = "is part of another cluster"
@@ -134,7 +134,7 @@ class Pool:
     async def connect(self, address: str) -> Connection:
         """Return the connection to `address`, and dial if necessary. Waits until `run` has started.
 
-        Raises `Unreachable`; at once if the peer must not be dialled yet.
+        Raises `Unreachable`. During the back-off after a failure, it raises without dialling.
         """
         await self._begun.wait()
         peer = self._peer(address)
@@ -201,7 +201,7 @@ class Pool:
         if not other_protocol:
             errors = (peer.handshake_error for peer in self._peers.values())
             return NoLeader(next(filter(None, errors), ""))
-        # A proxy whose server is down looks the same, so also say what we observed.
+        # A proxy in front of a stopped server also closes without a Hello, so name the symptom.
         names = ", ".join(sorted(other_protocol))
         return NoLeader(f"{names} speaks another protocol (it closes without a greeting)")
 

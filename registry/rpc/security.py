@@ -31,19 +31,19 @@ class SecurityRules(msgspec.Struct, frozen=True, kw_only=True):
     #: Outgoing connections come from this IP, which firewalls expect; "": the system chooses.
     bind_ip: str = ""
 
-    #: For outgoing connections; None: no TLS.
+    #: The TLS context for outgoing connections, or None for no TLS.
     dialling: ssl.SSLContext | None = None
     purpose: TlsPurpose = TlsPurpose.CONFIGURED
     awaits_certificate: bool = False  # the servers have not issued our first certificate yet
     dials_only_tls: bool = False
     verifies_server_name: bool = False
 
-    #: For incoming connections; None: no TLS.
+    #: The TLS context for incoming connections, or None for no TLS.
     accepting: ssl.SSLContext | None = None
     accepts_only_tls: bool = False
     #: Whether only a caller with a server's certificate may act as a server.
     tells_servers: bool = False
-    #: For callers that ask for a certificate; None: they are refused.
+    #: The TLS context for callers that request a certificate. With None they are refused.
     accepting_applicants: ssl.SSLContext | None = None
 
     has_gossip_key: bool = False
@@ -69,11 +69,12 @@ class RpcSecurity:
     wan_keys: Callable[[], Sequence[bytes]]
     #: Set when the pools have read their keyrings.
     keys_loaded: asyncio.Event
-    #: Returns the context for callers with an issued certificate; None: they are refused.
-    #: Only a server that issues certificates has it.
+    #: Returns the TLS context for callers with an `auto_encrypt` certificate, or None to refuse
+    #: them. Set only on a server that issues certificates.
     accepting_issued: Callable[[], ssl.SSLContext | None] | None = None
-    #: Returns the context that verifies callers of a foreign protocol. It also trusts the issued
-    #: certificates, and the authorities in its argument (PEM text). None: they are refused.
+    #: Returns the TLS context for callers of a foreign protocol, or None to refuse them. The
+    #: context also trusts `auto_encrypt` certificates, and the authorities in the argument (PEM
+    #: text).
     accepting_foreign: Callable[[str], ssl.SSLContext | None] | None = None
     #: Set when a handshake with a server fails.
     rejected: asyncio.Event = field(default_factory=asyncio.Event)

@@ -76,8 +76,8 @@ DRAIN_S = 0.5
 #: Log each refused host once per period, and at most `REFUSAL_LINES_MAX` hosts.
 REFUSAL_LINES_MAX, REFUSAL_PERIOD_S = 1000, 3600.0
 
-#: How often we ping a caller while its large frame arrives. Its own pings are stuck behind that
-#: frame, so it would think that we are dead.
+#: How often we ping a caller while its large frame arrives. The caller's own pings are queued
+#: behind that frame, so without ours it would hear nothing and think that we are dead.
 _ARRIVING_PING_S = 0.25
 
 _NOT_SERVED = (
@@ -92,8 +92,8 @@ RpcHandler = Callable[[Caller, bytes], Awaitable[bytes]]
 NoticeHandler = Callable[[Caller, bytes], None]
 #: Returns why a peer is refused, or "" if it is accepted.
 Admit = Callable[[Hello], str]
-#: Checks that the caller at an IP address is the server that its Hello names. Returns "", or why it
-#: is refused. Only used for callers that sent a nonce; they get our Hello after the check.
+#: Checks that the caller at an IP address is the server that its Hello names. Returns why the
+#: caller is refused, or "". It runs only for callers that sent a nonce, before we send our Hello.
 Identify = Callable[[Hello, str], Awaitable[str]]
 #: Returns the urgency and the kind of a request, given by method and body.
 Classify = Callable[[str, bytes], tuple[Urgency, str]]
@@ -128,7 +128,7 @@ class RpcServer:
         #: Verifies that a caller is the server it claims to be. With None, no caller is verified.
         self.identify = identify
         self.classify = classify
-        #: The budget that all client agents share. Each server has its own, in `_reserves`.
+        #: The call budget that all client agents share. Each server has its own, in `_reserves`.
         self.calls = CallBudget(CALLS_SCALE)
         self.unfinished = Budget(self.settings.unfinished_bytes_max, "unfinished requests")
         self.waiting = Budget(
@@ -166,7 +166,7 @@ class RpcServer:
         self.notices.update(notices or {})
 
     def validate_method(self, caller: Caller, method: str) -> None:
-        """Raise `Rejected` if a caller without a certificate does anything but request one."""
+        """Raise `Rejected` unless a caller without a certificate is only applying for one."""
         if caller.is_applicant and method not in self.settings.applicant_methods:
             raise Rejected("a caller without a certificate can only ask for one")
 
@@ -276,7 +276,7 @@ class RpcServer:
         return True
 
     def give_away(self, accepted: Accepted, transport: asyncio.Transport, received: bytes) -> bool:
-        """Hand the socket to the plugin that serves its first byte. Returns False if none does."""
+        """Hand the socket to a plugin, chosen by the first byte. Returns False if none takes it."""
         assert self._tasks is not None, "sessions end before the tasks do"
         if self.end_reason:
             return False
@@ -287,7 +287,7 @@ class RpcServer:
             original = transport.get_extra_info("socket")
             original.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock = original.dup()
-        except OSError:  # the caller has left, or the process has no file left
+        except OSError:  # the caller has left, or we are out of file descriptors
             return False
         sock.setblocking(False)
         ForeignSession(self.foreign, protocol, accepted, sock, received, self._tasks)

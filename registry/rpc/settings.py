@@ -15,11 +15,11 @@ class RpcServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The timeouts and limits of incoming connections. Times are in seconds."""
 
     handshake_timeout_s: float = 5.0
-    #: A caller that was silent for this long is gone, as callers ping every few seconds.
+    #: A caller that is silent for this long counts as gone, since callers ping every few seconds.
     silence_max_s: float = 30.0
     connections_per_address_max: int = 100  # 0 or less: no limit
-    #: A request that takes longer to arrive ends its connection. Otherwise a caller could occupy
-    #: the memory for as long as it sends a byte now and then.
+    #: If a request takes longer than this to arrive, its connection is closed. Otherwise a caller
+    #: could hold on to the buffer's memory by sending a byte now and then.
     frame_timeout_s: float = 30.0
     #: Limits for all unidentified callers together: requests that have partly arrived, and answers
     #: that wait for a slow reader.

@@ -64,7 +64,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     nonce: str = ""
     #: The id of the dialler's cluster; "" if it has none, or calls another datacenter.
     cluster: str = ""
-    #: The largest frame that an acceptor takes on this connection, if that is more than usual.
+    #: The largest frame that the acceptor takes on this connection; 0 for the default limit.
     request_bytes_max: int = 0
     #: The feature level of the server's version, even if `feature_level_max` is lower.
     feature_level: int = 1
@@ -73,7 +73,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=2):
-    """No more requests. Open ones may still be answered, then the connection ends."""
+    """Announces that no new requests are allowed. Open requests may still be answered."""
 
     reason: str
 
@@ -139,7 +139,8 @@ class StreamPhase(enum.Enum):
     CLOSED = "closed"
 
 
-#: The frames that each side may receive, after the opening and during it. Others are an error.
+#: The frames that each side may receive after the Hellos, and (`_ALLOWED_FIRST`) as its first
+#: frame.
 _ALLOWED: dict[Side, tuple[type[Frame], ...]] = {
     Side.DIALLER: (RpcResponse, RpcFailure, RpcPing, Pong, Goodbye),
     Side.ACCEPTOR: (RpcRequest, Cancel, RpcNotice, RpcPing, Pong, Goodbye),
@@ -160,8 +161,8 @@ class ConnectionLimits(msgspec.Struct, frozen=True):
     request_bytes_max: int = CALL.maximum
     #: The largest Hello. This limits what is buffered for a host that is not yet accepted.
     hello_bytes_max: int = 4096
-    #: The most open requests. It exceeds what an agent allows its clients
-    #: (`registry.runtime.shares`), so the agent's own calls always fit.
+    #: The most open requests on one connection. An agent allows its clients fewer than this
+    #: (`registry.runtime.shares`), which leaves room for the agent's own calls.
     requests_max: int = 32_768
 
 
@@ -257,7 +258,7 @@ class Stream:
             self._send(RpcPing(token))
 
     def goodbye(self, reason: str) -> None:
-        """Announce the end of the connection. An acceptor also refuses a new peer with it."""
+        """Announce the end of the connection. This is also how an acceptor refuses a new peer."""
         if self.phase is StreamPhase.CLOSED:
             return
         self.phase = StreamPhase.LEAVING
@@ -292,7 +293,7 @@ class Stream:
     # Receiving
 
     def receive(self, data: bytes) -> list[AnyFrame]:
-        """Return the frames that `data` completes and that the caller must handle.
+        """Parse received bytes, and return the complete frames that the caller must handle.
 
         Other frames are handled here: pings are answered, answers to cancelled requests are
         dropped, and requests beyond the limit are refused. Raises `RemoteProtocolError`; the stream
@@ -385,7 +386,7 @@ class Stream:
         return True
 
     def _handle_end(self, request_id: int, unknown: str) -> bool:
-        """Close a request. False if it was already closed, as when answer and Cancel cross."""
+        """Close a request. Returns False if it was already answered or cancelled."""
         if not 0 < request_id <= self._last_id:
             raise RemoteProtocolError(unknown.format(request_id))
         return self._close_request(request_id)

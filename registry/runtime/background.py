@@ -42,7 +42,7 @@ _ITEMS_PER_LOOK: Final = 32
 _NOTICED_S: Final = 0.00002
 
 _workers = ThreadPoolExecutor(WORKERS, thread_name_prefix="background")
-#: Urgent work has its own threads, because any caller can keep the others busy with long reads.
+#: Urgent work has its own threads, because any caller can occupy the normal ones with long reads.
 _urgent_workers = ThreadPoolExecutor(WORKERS, thread_name_prefix="urgent")
 _throttles: set[Throttle] = set()
 

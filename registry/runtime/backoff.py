@@ -13,18 +13,18 @@ class Backoff(NamedTuple):
     max_s: float
 
     def pause_s(self, retries: int, rng: random.Random | None = None) -> float:
-        """Return the pause in seconds after this many retries in a row; `first_s` after none.
+        """Return the pause in seconds after this many retries in a row; `first_s` for 0.
 
-        With `rng` it is shortened at random by up to half, so that many callers of one server do
-        not return at once.
+        With `rng` the pause is shortened at random by up to half, so that the callers of one server
+        do not all retry at the same moment.
         """
         # Cap the exponent, which would overflow after a very long outage.
         longest_s = min(self.first_s * 2.0 ** min(retries, 32), self.max_s)
         return longest_s * rng.uniform(0.5, 1.0) if rng else longest_s
 
 
-#: The back-off during an outage. It is short, so that work resumes within two seconds. That causes
-#: little load, because an agent holds each request for seconds while there is no leader.
+#: The back-off during an outage. It is short, so that work resumes within two seconds. The retries
+#: cause little load, because an agent holds each request for seconds while there is no leader.
 OUTAGE: Final = Backoff(0.1, 1.0)
 #: The back-off after a refusal. It is long, because a refusal lasts until a person acts.
 REFUSAL: Final = Backoff(0.1, 15.0)

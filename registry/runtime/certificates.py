@@ -23,7 +23,7 @@ from registry.errors import Rejected
 from registry.values.certificate_names import dns_name_error
 from registry.values.fingerprints import fingerprint
 
-#: A certificate is valid from this long ago, for hosts whose clocks are behind.
+#: Certificates are backdated by this much, for hosts whose clocks are behind.
 CLOCK_SKEW = timedelta(minutes=5)
 
 #: The longest common name in a certificate (RFC 5280, appendix A).
@@ -54,7 +54,7 @@ def new_authority(
     is_numbered: bool = True,
     uri: str = "",
 ) -> str:
-    """Return the certificate of an authority. With `domains`, it can sign only names in them.
+    """Create the certificate of an authority. If `domains` is given, it can sign only for those.
 
     With `is_numbered`, a random number follows the name.
     """

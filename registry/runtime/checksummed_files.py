@@ -47,8 +47,9 @@ def read_checksummed(
 ) -> T | None:
     """Return the parsed content, or None if the file does not exist.
 
-    A deleted file is an error, unless `reset` is given. That is for files which Consul's operators
-    delete on purpose; its text completes the warning "PATH was deleted, so …".
+    A file that has a checksum but was deleted is an error, unless `reset` is given. Pass `reset`
+    for files that Consul's operators delete on purpose. It completes the warning "PATH was deleted,
+    so …".
 
     Raises `Corrupt`, `OSError`, and the errors of `parse`.
     """

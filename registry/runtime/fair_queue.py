@@ -31,15 +31,16 @@ WAIT_S_MAX: Final = 0.4
 #: The shortest time between two checks for overload. A stall of any length counts as one round.
 ROUND_S: Final = 0.25
 
-#: Overload begins after this many rounds with a new highest excess. Any other round subtracts one.
+#: Overload can begin only after this many rounds in which the excess reached a new high. Each round
+#: without a new high lowers that count by one.
 GROWING_ROUNDS: Final = 4
 
 #: Overload ends after this time without a new highest excess. An empty queue does not end it,
 #: because senders that back off empty the queue for a moment.
 CALM_S: Final = 1.5
 
-#: An excess up to this size starts no overload: by default, one address may have this many requests
-#: open.
+#: An excess (arrivals minus starts) up to this size is no overload, because by default a single
+#: address may have this many requests open.
 EXCESS_MAX: Final = 256
 
 #: The excess that is tolerated while no client is giving up, as when many clients start up.
@@ -59,7 +60,7 @@ _REFUSAL_PAUSE_S: Final = 0.05
 #: Counts over all queues of this process, for the metrics.
 totals = Counter({"waiting": 0, "refused": 0, "abandoned": 0})
 
-#: The requests that share a turn: a caller, followed by ever narrower kinds of request.
+#: Identifies the requests that share one turn in the queue: (caller, kind, narrower kind, …).
 Flow = tuple[Hashable, ...]
 
 
@@ -72,7 +73,7 @@ class Ticket:
     start: Callable[[], object]
     refuse: Callable[[], object]
     arrived_s: float
-    #: Asked when the request's turn comes. If the client has disconnected, the request is refused.
+    #: Called at the request's turn. If it says that the client has left, the request is refused.
     has_left: Callable[[], bool] | None = None
 
     def withdraw(self) -> None:
@@ -174,7 +175,7 @@ class FairQueue:
             self._next_refusals_s = now_s + _REFUSAL_PAUSE_S
 
     def refuse_older(self, wait_s: float) -> bool:
-        """Refuse one batch of requests older than `wait_s`. Returns whether that was all."""
+        """Refuse one batch of requests older than `wait_s`. Returns False if more may be left."""
         now_s = time.monotonic()
         for _ in range(_REFUSED_AT_ONCE):
             if not self.tickets or now_s - self.oldest.arrived_s <= wait_s:

@@ -56,11 +56,11 @@ _SEND_LAST: Final = _DONT_WAIT | int(getattr(socket, "MSG_MORE", 0))
 #: The poll event for "the client closed its side". Only Linux has `POLLRDHUP`.
 _INPUT_ENDED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
-#: What to do with a new connection: (flow, response if it is refused). The flow names the client
-#: and kind of request under which it waits. Without a flow, it is refused at once.
+#: What to do with a new connection: (flow, bytes to send if it is refused). The flow is the client
+#: and kind of request under which the connection is queued. A flow of None refuses it at once.
 Verdict = tuple[Flow | None, bytes]
 
-#: Pause after `accept` has failed, as it does when the process has no file left.
+#: Pause after `accept` has failed, as it does when the process is out of file descriptors.
 RETRY_S: Final = 0.1
 
 
@@ -82,13 +82,13 @@ class _Connections:
         self.total = open_files.connections_max()
         self.opening = Budget(self.total, "connections without a request")
         self.established = Budget(self.total, "connections")
-        #: The `Port.closing` of the port that last admitted a connection. A displaced connection
-        #: adds itself to this set, which slows down the port that displaced it.
+        #: The `Port.closing` set of the port that last admitted a connection. Displaced connections
+        #: are added to this set, so that they slow down the port that displaced them.
         self.closing: set[Accepted] = set()
 
     def make_room(self) -> None:
         if self.opening.held + self.established.held >= self.total:
-            # Leave an eighth to opening connections: the newest have had no time to send a request.
+            # Reserve an eighth for opening connections, which need time to send a request.
             (self.opening if self.opening.held > self.total // 8 else self.established).displace()
 
 
@@ -123,7 +123,7 @@ class Accepted:
         self._of_port.release()
 
     def close_with(self, close: Callable[[], object]) -> None:
-        """Set the function with which `abort` closes the socket, after its owner has changed."""
+        """Set how `abort` closes the socket. Call this when the socket gets a new owner."""
         self._close = close
 
     def abort(self) -> None:
@@ -140,7 +140,7 @@ class Accepted:
         self._is_over = True
         self.exempt()
         self._closing.discard(self)
-        # Reference cycles would keep the connection's memory until the next collection.
+        # Break the reference cycles, or the memory would stay until the next garbage collection.
         self._close = self._of_agent.on_displaced = self._of_port.on_displaced = _nothing
 
     def count(self) -> None:
@@ -317,14 +317,15 @@ class Listener(Port):
             if self._needs_handshake(sock):
                 self._queue_handshake(sock, peer, address)
                 continue
-            # Skip the verdict for a single connection on a quiet port. Its client may have just
-            # closed another connection that we still count, and would wrongly seem over its limit.
+            # Skip the verdict for a single connection on a quiet port. We may still be counting a
+            # connection that its client has just closed, and wrongly find the client over its
+            # limit.
             verdict = self._verdict(sock, address, verdicts) if is_busy or self._attaching else None
             flow, refusal = verdict or (None, b"")
             if verdict is None or (flow and not is_busy):
                 self._attach(self.admit(peer, partial(_shut_down, sock)), sock)
-            # At the address's limit, refuse instead of displacing. A flood would otherwise displace
-            # a health probe from that address before it is read.
+            # At the address's limit, refuse the new connection instead of displacing an old one.
+            # Otherwise a flood would displace an unread health probe from the same address.
             elif flow is None or self._lane.refuses(flow) or self._is_full(address):
                 _refuse(sock, refusal)
             else:

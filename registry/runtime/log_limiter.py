@@ -53,7 +53,7 @@ class LogLimiter:
         return False
 
     def end_period(self) -> None:
-        """Report the lines beyond the limit now, and admit lines again."""
+        """Report the number of suppressed lines now, and allow logging again."""
         if self._report is not None and self._timer is not None:
             self._timer.cancel()
             self._report(self._count - self._lines_max)

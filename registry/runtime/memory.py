@@ -19,7 +19,7 @@ from typing import Final
 _CHILD_BYTES: Final = 256 << 20
 _CHILDREN_MAX: Final = 4
 
-#: Bounds for a job's address space. Python itself takes 45 MiB of it, two thirds of them shared.
+#: Bounds for a job's address space. Python itself takes 45 MiB, of which 30 MiB are shared.
 _JOB_BYTES_MIN, _JOB_BYTES_MAX = 64 << 20, 512 << 20
 
 
@@ -47,22 +47,22 @@ def cgroup_limits(root: str) -> Iterator[int]:
 
 
 def children_max() -> int:
-    """How many children may exist. Together they get half of the limit."""
+    """How many sandbox processes may exist. Together they get half of the memory limit."""
     return max(1, min(limit_bytes() // 2 // _CHILD_BYTES, _CHILDREN_MAX))
 
 
 def job_bytes_max() -> int:
     """The memory for a job that starts now: an equal part of the children's budget.
 
-    The budget is half of the memory limit, or less if the agent would otherwise have under an
-    eighth left to grow into.
+    The budget is half of the memory limit. It shrinks if needed, to keep an eighth of the limit
+    free for the agent's own growth.
     """
     budget_bytes = min(limit_bytes() // 2, limit_bytes() * 7 // 8 - _own_bytes())
     return max(_JOB_BYTES_MIN, min(budget_bytes // children_max(), _JOB_BYTES_MAX))
 
 
 def _own_bytes() -> int:
-    """The resident memory of this process, without the files that the kernel can drop."""
+    """The resident memory of this process, without file-backed pages that the kernel can drop."""
     if not (pages := _read("/proc/self/statm").split()):
         return 0
     return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGE_SIZE")

@@ -30,7 +30,8 @@ OUTGOING_PARTS: Final = {"checks": 4, "recursors": 8, "gossip": 8}
 _IDLE_FILES: Final = 64
 
 #: The soft limit before `raise_limit`, or 0 if it was not raised. Child processes get this limit
-#: back, because `select` fails on high descriptors, and some programs loop over all possible ones.
+#: back, because `select` fails on high descriptors, and some programs loop over every possible
+#: descriptor.
 original_limit = 0
 
 

@@ -46,7 +46,7 @@ CPU_S_MAX: Final = 5.0
 #: the team with the most waiting bytes is refused.
 QUEUED_BYTES_MAX: Final = 128 << 20
 
-#: A job that takes this much CPU time, or whose child must be replaced, marks its team as costly.
+#: A team is marked as costly if a job takes this much CPU time, or its child must be replaced.
 COSTLY_CPU_S: Final = 1.0
 MARKED_S: Final = 60.0
 
@@ -138,7 +138,8 @@ _queues: WeakValueDictionary[int, _Jobs] = WeakValueDictionary()
 
 _Inbox = SimpleQueue[tuple[bytes, bool, Future[Reply]]]
 
-#: The inboxes of idle threads, by whether they serve costly teams. Popping one reserves its thread.
+#: The inboxes of idle threads, keyed by whether they serve costly teams. Popping an inbox reserves
+#: its thread.
 _idle: dict[bool, list[_Inbox]] = {False: [], True: []}
 
 #: The inboxes of all live threads. Idle ones count too, since their children still use memory.
@@ -189,7 +190,7 @@ def _serve(inbox: _Inbox) -> None:
 
 
 class _Child:
-    """A process that starts with its first job. The kernel kills it when its thread ends."""
+    """A sandbox process, started for its first job. It is killed when its parent thread ends."""
 
     _process: subprocess.Popen[bytes] | None = None
 

@@ -1,7 +1,7 @@
 """The child process of `registry.runtime.sandbox`, and the messages that it exchanges.
 
-It reads jobs from its standard input, each after a message with its limit of memory, and runs one
-at a time. Its imports are few, so that it starts fast.
+The child reads jobs from its standard input and runs one at a time. Each job is preceded by a
+message with its memory limit. The module imports little, so that it starts fast.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ def _restrict_process() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
-        score.write("1000")  # a host without memory kills this process, not the agent
+        score.write("1000")  # the OOM killer should pick this process, not the agent
     with suppress(ImportError, AttributeError):  # without prctl, an orphan exits after its job
         import ctypes
 

@@ -36,7 +36,7 @@ T = TypeVar("T")
 K = TypeVar("K")
 E = TypeVar("E", bound=Exception)
 
-#: A caller, from its widest group to itself: ("10.1", "10.1.2", "10.1.2.3"). Groups share fairly at
+#: A caller and its groups, widest first: ("10.1", "10.1.2", "10.1.2.3"). Groups share fairly at
 #: each level, so a caller gains little from using many addresses.
 CallerPath = tuple[str, ...]
 
@@ -59,8 +59,8 @@ WORKING_BYTES: Final = 8 << 20
 QUEUED_BYTES_MAX: Final = 64 << 20
 QUEUED_S_MAX: Final = 5.0
 
-#: The most blocking reads that a sender may have open. Each KiB of a read's size counts as one
-#: more.
+#: The most blocking reads that a sender may have open. A large request counts as one more read for
+#: each KiB.
 BLOCKING_MAX: Final = 16_384
 
 #: The largest request that can be `Urgency.VITAL`. It has room for the output of a check.
@@ -73,10 +73,10 @@ VITAL_WAIT_S_MAX: Final = 2.0
 class Urgency(enum.IntEnum):
     """The class of a request. Each class has its own queue, so no class waits behind another."""
 
-    #: Cheap requests that keep something alive: renewals, reports of TTL checks, the status.
+    #: Cheap requests that keep something alive: renewals, TTL check updates, status requests.
     VITAL = enum.auto()
     USUAL = enum.auto()
-    #: Blocking reads. Their clients wait anyway, so they are never refused for a wait.
+    #: Blocking reads. Their clients expect to wait, so they are never refused for queueing long.
     BLOCKING = enum.auto()
 
 
@@ -178,7 +178,7 @@ class Budget:
     """A limited resource that evicts from its heaviest user when full. Not thread-safe."""
 
     def __init__(self, total: int, things: str) -> None:
-        """`things` is for the log and for errors: "too many `things`"."""
+        """`things` names the resource in logs and errors, as in "too many connections"."""
         self.total, self.things = total, things
         self._all = _Holder(None)
         self._log_limiter = LogLimiter()
@@ -210,7 +210,7 @@ class Budget:
         return holder
 
     def displace(self, within: CallerPath = ()) -> None:
-        """Evict the largest claim of the caller that holds the most. On a tie, the oldest.
+        """Evict the largest claim of the caller that holds the most; among equals, the oldest.
 
         `within` limits the choice to a group or a caller, which must hold something.
         """
@@ -241,7 +241,10 @@ class Budget:
         work: Callable[[], Awaitable[T]],
         limit_s: float | None = None,
     ) -> T:
-        """Hold `amount` during `work`. On eviction or timeout, cancel it and raise `Overloaded`."""
+        """Hold `amount` while `work` runs.
+
+        If the claim is evicted or `limit_s` passes, cancel `work` and raise `Overloaded`.
+        """
         try:
             async with asyncio.timeout(limit_s) as limit:
                 with self.claim(caller, amount, partial(expire, limit)):
@@ -303,7 +306,7 @@ class Irrevocable:
 
 
 class Slots:
-    """Limits the total size of the running calls. A caller waits once it holds a quarter."""
+    """Limits the total size of the running calls. One caller gets about a quarter of `total`."""
 
     def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX, small_size: int = 0) -> None:
         """A call up to `small_size` never waits if its caller has no other call running."""
@@ -335,13 +338,13 @@ class Slots:
                 self.queue.note_wasted(turn.waited_s)
             raise
         except NoLeader:
-            # Refuse the calls that have queued for long. Otherwise each would wait for a leader in
-            # turn.
+            # There is no leader, so refuse the calls that have been queued for long. Otherwise each
+            # of them would wait for a leader, one after another.
             self.queue.refuse_older(QUEUED_S_MAX)
             raise
         else:
             if self.queue.tickets:
-                # Only after a success, so that an outage is not taken for overload.
+                # Check for overload only after a success, so that an outage does not count.
                 self.queue.shed()
             return result
         finally:
@@ -385,7 +388,7 @@ class Slots:
             self._give_turns()
 
     def _give_turns(self) -> None:
-        """Start waiting calls round-robin while slots are free. The last call may overshoot."""
+        """Start waiting calls round-robin while slots are free. The last may exceed the total."""
         # Skipping callers is cheap: only a few can be at their limit at the same time.
         callers, passed = self.queue.callers, 0
         while self._free > 0 and passed < len(callers):
@@ -428,8 +431,8 @@ class CallBudget:
     ) -> Awaitable[T]:
         """Run a call of `size` bytes when `current_caller` and this `kind` have their turn.
 
-        While running, it counts as `weight` calls. Raises `Overloaded` before `work` starts; for a
-        blocking read, at any time.
+        While running, the call counts as `weight` calls. `Overloaded` is raised only before `work`
+        starts, except for a blocking read, which can be evicted at any time.
         """
         if not (caller := current_caller.get()):
             return work()

@@ -67,9 +67,9 @@ class SingleFlight:
                 await asyncio.wait([flight.task])
 
     async def together(self, key: Hashable, work: Callable[[], Awaitable[T]]) -> T:
-        """Share only work that starts after this call, so the result is never older than it.
+        """Share only work that starts after this call, so the result cannot be outdated.
 
-        The callers of one iteration of the event loop share it.
+        All callers from the same iteration of the event loop share one run.
         """
 
         def start() -> Awaitable[T]:
@@ -79,7 +79,7 @@ class SingleFlight:
         return await self.join(key, start)
 
     async def queued(self, key: Hashable, work: Callable[[], Awaitable[T]]) -> T:
-        """Like `together`, but one at a time. Callers that come meanwhile share the next run."""
+        """Like `together`, but runs never overlap. Callers during a run share the next run."""
 
         async def start() -> T:
             async with self._locks.setdefault(key, asyncio.Lock()):

@@ -12,8 +12,8 @@ T = TypeVar("T")
 class TaskSupervisor(Generic[T]):
     """Runs `serve` for each item of the latest `replace`, while `run` is running.
 
-    If an item is replaced by another one with the same name, its task is cancelled and has ended
-    before the new one starts. `run` may be called again after it has ended, but not twice at once.
+    If an item is replaced by another item with the same name, the old task is cancelled, and ends
+    before the new task starts. `run` may be called again after it has ended, but not twice at once.
     """
 
     def __init__(self, serve: Callable[[T], Coroutine[Any, Any, None]]) -> None:

@@ -62,9 +62,9 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
     try:
         async with _Group() as group:
             yield group
-            # A group cancels its owner when a child fails, and undoes that at the end of the block.
-            # If a child failed after that, the cancellation would look like one from outside. So
-            # wait for all children here.
+            # Wait for all children inside the block. A group cancels its owner when a child fails,
+            # but undoes that only as the block ends. For a child that failed later, the
+            # cancellation would seem to come from outside.
             await group.ended()
     except BaseExceptionGroup as failures:
         cause = min(_causes(failures), key=lambda error: isinstance(error, Unavailable))
@@ -93,7 +93,7 @@ async def is_set_within(event: asyncio.Event, seconds: float | None) -> bool:
 
 
 async def result_within(future: asyncio.Future[T], seconds: float | None) -> T:
-    """Await a future that has no other waiter. It gets a `TimeoutError` if `seconds` pass first."""
+    """Await a future that has no other waiter. After `seconds`, fail it with `TimeoutError`."""
     if seconds is None:
         return await future
 
@@ -111,7 +111,8 @@ async def result_within(future: asyncio.Future[T], seconds: float | None) -> T:
 def shielded(work: asyncio.Future[T]) -> asyncio.Future[T]:
     """Return a future with the outcome of `work`. Cancelling it does not cancel `work`.
 
-    From Python 3.14 on, `asyncio.shield` logs a traceback if the work fails after such a cancel.
+    Unlike `asyncio.shield` since Python 3.14, it logs no traceback if `work` fails after the
+    returned future was cancelled.
     """
     if work.done():
         return work

@@ -6,5 +6,5 @@ import time
 
 
 def now_ms() -> int:
-    """Return the milliseconds since 1970. The clock may jump, so it does not measure durations."""
+    """Return the milliseconds since 1970. This clock may jump: do not use it for durations."""
     return time.time_ns() // 1_000_000

@@ -59,7 +59,7 @@ class GetAuthorityCertificate(Query, frozen=True, kw_only=True, tag="authority-c
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, str | None]:
-        # The authority never changes, so a constant index will do. It must exceed 1, which clients
-        # see while there is no authority.
+        # The authority never changes, so a constant index will do. It is 2, because clients see the
+        # index 1 while there is no authority.
         authority = stored_authority(reader)
         return (2, authority.certificate) if authority else (0, None)

@@ -49,7 +49,7 @@ def author_of(tx: Transaction) -> Author | None:
 def shown_author(permissions: Permissions, author: Author | None) -> Author | None:
     """Return the part of `author` that a token may see.
 
-    A token needs acl read to see the author of another token's write.
+    A token sees the author of its own writes. For any other write it needs acl read.
     """
     if author is None:
         return None

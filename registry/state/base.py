@@ -159,7 +159,7 @@ class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
     # The node's name, if the write is an agent's sync of its own services and checks.
     agent: str = ""
-    via: str = ""  # the name of the node whose agent has received the request of `client`
+    via: str = ""  # the name of the node whose agent received the client's request
 
 
 class Listener(NamedTuple):
@@ -198,7 +198,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     is_slow: ClassVar[bool] = False
 
     #: Whether the command is safe to run twice, and so is retried after an unknown outcome (R-66).
-    #: Leave it False if a sender can make it expensive: a retry could stall the next leader too.
+    #: Leave this False if a sender can make the command slow: a retry could stall the next leader.
     repeatable: ClassVar[bool] = False
 
     #: Whether a concurrent write can change which permissions the command needs. If so, `apply`
@@ -234,7 +234,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
         raise NotImplementedError
 
     def visible(self, permissions: Permissions, value: Any) -> Any:
-        """The part of the result, which may be a `Refused`, that the token may see."""
+        """Return the part of the result that the token may see. `value` may be a `Refused`."""
         return value
 
     def stamped(self, now_ms: int) -> Command:
@@ -283,11 +283,13 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     #: Returns true for a query whose topics miss some changes, or are too costly to compute. Any
     #: write then invalidates that query's cached responses.
     is_untracked: Callable[[Any], object] = lambda query: False
-    #: Whether blocking reads in the default mode wait on a view too. The leader still answers each
-    #: of them, so this pays only if many clients of one agent watch the same result.
+    #: Whether blocking reads in the default consistency mode also wait on the agent's view. The
+    #: leader still answers each read, so this helps only if many clients of one agent watch the
+    #: same result.
     has_many_watchers: bool = False
-    #: Whether a view also answers reads without `?cached`: stale and blocking reads always, and
-    #: default reads while no server is reachable. `?consistent` and `?max_stale` need a server.
+    #: Whether a view also answers reads without `?cached`. It then answers all stale and blocking
+    #: reads, and default reads while no server is reachable. `?consistent` and `?max_stale` always
+    #: need a server.
     outlasts_servers: bool = False
     #: Whether a client agent writes its views to disk. Query and result must have no secret.
     is_stored: bool = False
@@ -316,8 +318,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     hold_s: ClassVar[float | None] = None
     #: Whether the query is CPU-heavy. If so, it always runs in a thread, on a snapshot.
     is_slow: ClassVar[bool] = False
-    #: Throttles a costly query that most writes wake. After a rerun that found nothing new or that
-    #: updated a view, the server pauses the query for this multiple of the rerun's duration.
+    #: Throttles a costly query that most writes wake. If a rerun finds nothing new, or updates a
+    #: view, the server pauses the query for `rest_factor` times the duration of that rerun.
     rest_factor: ClassVar[int] = 0
     #: Whether clients get the index of the last change to the query's topics, instead of the index
     #: that `run` returns (`registry.state.subjects`).
@@ -327,8 +329,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
     rpc_name: ClassVar[str] = ""
-    #: False for a query that a rate limit must never hold back. For example, the reload that lifts
-    #: a limit needs a token lookup.
+    #: False for a query that a rate limit must never hold back. For example, token lookups must
+    #: work, or an operator could not reload the configuration to lift the limit.
     is_rate_limited: ClassVar[bool] = True
 
     #: Whether an unknown token is treated as having no permissions, instead of being refused.
@@ -369,7 +371,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     def further_topics(self, value: Any) -> tuple[Topic, ...]:
         """Return extra topics that are only known from the result `value`.
 
-        A blocking read that was not yet waiting for them adds them, and runs the query again.
+        If these topics are new to a blocking read, it subscribes to them and runs the query again.
         """
         return ()
 
@@ -384,7 +386,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     def under_key_list_policy(self) -> Query:
         """Return the query to run when `acl.enable_key_list_policy` is on.
 
-        It may ask for fewer keys, to avoid being denied.
+        The returned query may ask for fewer keys than this one, to avoid being denied.
         """
         return self
 
@@ -463,8 +465,8 @@ class Listing(Query, frozen=True, kw_only=True):
         return rows.index, value
 
 
-#: How long a view or a follower waits to catch up with the index of a blocking read. After that it
-#: forwards the read, because only the leader knows whether that index exists.
+#: How long a view or a follower waits to catch up with the index of a blocking read. After this
+#: time it forwards the read, because only the leader knows whether that index exists.
 LAG_S = 0.2
 
 
@@ -477,9 +479,9 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     #: A server whose state has not reached this index passes a stale read on to the leader.
     min_position: int = 0
     min_index: int = 0  # block until the index is greater than this; 0 = do not block
-    wait_ms: int = 0  # default, maximum and jitter are already applied
-    #: Whether the caller accepts a long list as `registry.state.pages.Pages`. Such a caller must
-    #: not modify a plain list that it gets, because other reads may share the rows.
+    wait_ms: int = 0  # the time to block, with default, maximum and jitter already applied
+    #: Whether the caller accepts a long list as `registry.state.pages.Pages`. If it gets a plain
+    #: list instead, it must not modify that list, because other reads may share the rows.
     takes_pages: bool = False
 
 

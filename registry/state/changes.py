@@ -13,9 +13,9 @@ it. It has a gap if the whole state was replaced, if the state changed while the
 or if the journal was full. Then the span starts after the gap, and a sink with an older cursor gets
 the whole state instead (`ChangeJournal.covers`).
 
-A large tree is deleted as one range, without reading its keys. Their rows are written later from a
-snapshot, a limited number at a time (`note_deleted`). Until then `read` stops before the missing
-rows. After a crash in between, the span starts behind them.
+A large tree is deleted as one range, without reading its keys. The journal rows for those keys are
+written later from a snapshot, a limited number at a time (`note_deleted`). Until then `read` stops
+before the missing rows. After a crash in between, the span starts after that deletion.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True):
-    """The journal has all `count` rows of the indexes `after < index <= until`."""
+    """The journal is complete for the indexes `after < index <= until`, and has `count` rows."""
 
     after: int
     until: int
@@ -89,7 +89,7 @@ RowPosition = tuple[Cursor, ChangedRow]
 #: How many rows of a deleted tree are written at a time. This takes 5 ms.
 _TREE_ROWS_PER_WRITE: Final = 1000
 
-#: The sequence numbers reserved for each tree that a command deletes. More than `ROWS_MAX`.
+#: How many sequence numbers are reserved for the keys of each deleted tree; more than `ROWS_MAX`.
 _SEQUENCES_PER_TREE: Final = 1 << 24
 
 
@@ -126,7 +126,7 @@ class ChangeJournal:
         raw = store.get(_SPAN)
         span = _decode_span(raw) if raw is not None else None
         if span is None or span.until != applied_index:
-            # The state changed without a journal.
+            # The state has changed while no journal was kept, so start a new journal.
             span = self._restart(applied_index)
         self.span = span
 
@@ -171,8 +171,8 @@ class ChangeJournal:
     def _put_span(self, batch: Batch, span: Span) -> None:
         """Set the span, and add it to the batch.
 
-        The stored span starts after any deleted tree that is only partly recorded, because a
-        restart could not record the rest.
+        If a deleted tree is only partly recorded, the span on disk starts after that deletion,
+        because a restart could not record the tree's remaining keys.
         """
         self.span = span
         if self._trees:
@@ -215,7 +215,7 @@ class ChangeJournal:
             event.set()
 
     def state_replaced(self, applied_index: int) -> None:
-        """Restart the journal after the whole state was replaced. Sinks then read all of it."""
+        """Restart the journal after the state was replaced. Sinks then read the whole state."""
         self._drop_trees()
         self.span = self._restart(applied_index)
         self.batch_written()
@@ -250,7 +250,7 @@ class ChangeJournal:
         if not count:
             return
         batch.delete_range(_ROWS, stop)
-        # If the cursor is in the middle of an index, the rest of that index is still complete.
+        # If only a part of an index was delivered, keep that index in the span for the rest.
         after = max(
             self.span.after, delivered.index if delivered.sequence == LAST else delivered.index - 1
         )
@@ -258,7 +258,7 @@ class ChangeJournal:
         self._store.write(batch)
 
     def _count_before(self, stop: bytes) -> int:
-        """Count the rows before `stop`. To save time, scan only as far as the shorter side."""
+        """Count the rows before `stop`, or subtract the rows after it if those are fewer."""
         before = self._store.scan(_ROWS, stop)
         others = self._store.scan(stop, _ROWS_STOP)
         count = 0
@@ -293,7 +293,7 @@ class ChangeJournal:
             key for key, _ in self._store.scan(_ROWS, _ROWS_STOP, limit=_ROWS_DROPPED_AT_ONCE)
         ]
         last = _cursor_of(places[-1][len(_ROWS) :])
-        # Drop whole indexes, so that `after` is exact.
+        # Drop all rows of the last index too, so that the span has no partial index.
         self.trim(Cursor(last.index, LAST))
 
     def _restart(self, applied_index: int) -> Span:

@@ -87,8 +87,8 @@ class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=Tr
             _save_indexes(tx, replace(raised, rebuilt_index=raised.floor))
 
 
-#: The highest index of a former cluster that an agent may report. This leaves a billion writes
-#: until indexes outgrow signed 32 bits.
+#: The highest index of a former cluster that an agent may report. That leaves room for a billion
+#: writes before indexes overflow a signed 32-bit integer.
 FORMER_INDEX_MAX: Final = 1 << 30
 
 

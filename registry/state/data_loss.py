@@ -31,7 +31,8 @@ class DataLoss(msgspec.Struct, frozen=True, kw_only=True):
     is_cold: bool = False
 
 
-#: The name starts with "restore" on purpose: a restore ignores such rows in a backup.
+#: The table's name starts with "restore" on purpose: a backup's rows in such tables are not
+#: restored.
 _TABLE: Table[DataLoss] = Table("restored-loss", DataLoss)
 LOSS_KEY: Final = _TABLE.key("last")
 

@@ -23,7 +23,8 @@ MARK: Final = b"digest:"
 #: The name reported for rows outside any table, so that no part of a damaged key is shown.
 NO_TABLE: Final = "(no table)"
 
-#: Limits the tables of a damaged state. Rows of further tables count as `NO_TABLE`.
+#: A damaged state may seem to have any number of tables. Beyond this many, rows count as
+#: `NO_TABLE`.
 TABLES_MAX: Final = 500
 
 #: One call of `advance` reads about `_STEP_BYTES`. Each row counts `_ROW_COST_BYTES` extra.
@@ -43,7 +44,7 @@ class StateDigest:
         self._hashes: dict[str, hashlib._Hash] = {}
 
     def advance(self, snapshot: Reader) -> dict[str, bytes] | None:
-        """Read some more rows. Returns the SHA-256 of each table with rows, or None if not done."""
+        """Hash the next rows. Returns each non-empty table's SHA-256 when done, until then None."""
         if self._add(snapshot.scan(self._next_key, STATE_STOP)):
             return {table: each.digest() for table, each in self._hashes.items()}
         return None

@@ -52,7 +52,8 @@ def freeze_of(reader: Reader) -> Freeze:
 class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
     """Set the stage of the freeze.
 
-    Its index rises even if the stage is unchanged, so that another caller's `cas_index` fails.
+    The freeze's index rises even if the stage is unchanged, so that another caller's `cas_index`
+    fails.
     """
 
     stage: Stage

@@ -32,7 +32,7 @@ class Indexes(msgspec.Struct, frozen=True, array_like=True):
     rebuilt_index: int = 0
 
     def raised(self, index: int, above: int) -> Indexes:
-        """Return a copy in which the current `index`, and every answer, exceeds `above`."""
+        """Return a copy whose offset and floor lift the current `index` higher than `above`."""
         floor = max(index, above + 1)
         return replace(self, offset=self.offset + floor - index, floor=floor)
 

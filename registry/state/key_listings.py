@@ -17,8 +17,8 @@ from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader, prefix_stop
 
-#: After this many keys in one folder, a listing starts a new scan behind the folder. A new scan
-#: costs about as much as reading that many keys.
+#: After this many keys in one folder, a listing skips the rest of the folder by starting a new
+#: scan. A new scan costs about as much as reading that many keys.
 _SKIP_AFTER = 8
 
 
@@ -117,8 +117,8 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
 class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     """The keys that start with `prefix`, in order.
 
-    With a `separator`, each key is cut after its first occurrence behind the prefix, and duplicates
-    are removed.
+    With a `separator`, each key is cut after the first separator that follows the prefix, and
+    duplicates are removed.
     """
 
     prefix: bytes = b""
@@ -141,7 +141,10 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     def rows_as(
         self, permissions: Permissions, reader: Reader, highest: int | None = None
     ) -> Generator[bytes, None, int]:
-        """`highest` is the index of the last change below the prefix, if the caller knows it."""
+        """Yield the visible keys.
+
+        Pass `highest`, the prefix's last change index, if it is known.
+        """
         if permissions.hides_all("key", self.prefix):
             return _shown_index(permissions, reader, self.prefix, 0, sees_any=False)
         # With an empty prefix the table's index is used, so no entry has to be decoded.

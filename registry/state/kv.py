@@ -54,15 +54,15 @@ TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
 #: The most rows that one `KvReap` removes, so that other commands do not wait long.
 REAP_MAX: Final = 1024
 
-#: A tree with more keys is deleted as one range, which takes the same time for any size. Smaller
-#: trees are deleted key by key, because many deleted ranges make a store slow to read. Both ways
-#: lead to the same state. All trees of one transaction count together.
+#: A tree with more keys than this is deleted as one range, which takes the same time for any size.
+#: Smaller trees are deleted key by key, because many deleted ranges make a store slow to read. Both
+#: ways lead to the same state. The limit applies to all trees of one transaction together.
 TREE_KEYS_MAX: Final = 512
 
 #: The most locks of ended sessions that one command releases. This takes 5 ms.
 RELEASED_MAX: Final = 128
 
-#: `_locks_under` starts a new scan after this many locks of one session outside the prefix.
+#: After this many locks of one session that are outside the prefix, `_locks_under` skips ahead.
 _SKIP_AFTER: Final = 16
 
 _INDEX = "kvs"
@@ -224,7 +224,7 @@ def _trees_index(reader: Reader, key: bytes) -> int:
 
 
 def set_key(tx: Transaction, key: bytes, value: bytes, flags: int) -> KvEntry:
-    """Write unconditionally. As in Consul, a lock keeps its holder but `lock_index` becomes 0."""
+    """Write unconditionally. As in Consul, a lock keeps its holder but `lock_index` is reset."""
     existing = entry_to_change(tx, key)
     return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
@@ -311,7 +311,7 @@ def delete_tree(tx: Transaction, prefix: bytes) -> None:
         for key, _ in entries:
             if (entry := entry_to_change(tx, key)) is not None:
                 _remove(tx, key, entry)
-    if prefix:  # a listing of all keys uses the index of the table
+    if prefix:  # the empty prefix needs no tombstone: its listing uses the table's index
         _put_tombstone(tx, _TOMBSTONES, _TOMBSTONE_DUE, prefix)
     _put_tombstone(tx, _TREES, _TREE_DUE, prefix)
 
@@ -331,7 +331,7 @@ def _locks_under(reader: Reader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]
     """Session and key of each lock on a key that starts with `prefix`.
 
     The rows are ordered by session. Most sessions hold few locks, which are read one by one. If a
-    session holds many, the search skips its locks on other keys.
+    session holds many locks, the scan jumps over those outside the prefix.
     """
     start: bytes | None = _LOCKS
     while start is not None:
@@ -603,7 +603,7 @@ class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
             keys = held_keys(tx, session, room)
             for key in keys:
                 _release(tx, key, get_entry(tx, key), _decode_release(raw))
-                tx.delete(_lock_row(session, key))  # for a restored lock without an entry
+                tx.delete(_lock_row(session, key))  # needed if a restored lock has no entry
             room -= len(keys)
             if not room:
                 break
@@ -629,7 +629,7 @@ class KvReap(Command, tag="kv-reap", frozen=True, kw_only=True):
 
 
 def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
-    # The row may be outdated, if the key was deleted or delayed again.
+    # Check the due time again: the key may have got a newer tombstone or lock delay since.
     kind, key = kind_and_key[:1], kind_and_key[1:]
     if kind == _DELAY_DUE:
         if not is_lock_delayed(tx, key, now_ms):
@@ -654,7 +654,7 @@ def next_reap_ms(reader: Reader) -> int | None:
 
 
 class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
-    """One entry or None. The index is its modify index, or that of its deletion."""
+    """One entry, or None. The answer's index is that of the key's last change or deletion."""
 
     key: bytes
 

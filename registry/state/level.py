@@ -69,7 +69,8 @@ def validate_state_level(reader: Reader, where: str) -> None:
 class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
     """Raise the level of the state, which never falls. Returns True.
 
-    Applying it stops a server that was downgraded below this level after the leader's check.
+    If a server was downgraded below this level after the leader's check, applying the command stops
+    that server.
     """
 
     to: Unsigned

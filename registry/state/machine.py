@@ -106,7 +106,7 @@ _tag_decoder = msgspec.msgpack.Decoder(_Tagged)
 def _command_bounds(kind: type) -> msgspec.msgpack.Decoder[Any]:
     """The decoder that checks the bounds of one type of command.
 
-    Each is created at its first use, because all together take 70 ms.
+    Each decoder is created at its first use, because creating them all takes 70 ms.
     """
     known = [each for each in SCHEMA.commands if issubclass(each, kind)]
     # For an unknown type, fall back to the decoder of all commands, which rejects it.
@@ -127,8 +127,7 @@ def _encode(value: Command | Query) -> bytes:
     try:
         return _encoder.encode(value)
     except (UnicodeEncodeError, OverflowError, RecursionError) as error:
-        # For example half of a surrogate pair, or an integer of more than 64 bits, that the API let
-        # through.
+        # The API let a bad value through, such as a lone surrogate or an integer over 64 bits.
         raise OutOfRange(f"a value cannot be stored: {error}") from error
 
 
@@ -208,9 +207,9 @@ class _Prepared(NamedTuple):
 class StateMachine:
     """Applies committed entries to the store.
 
-    It belongs to the thread that writes the store. Only `dump`, `prepare` and `topics_of` may
-    run in other threads. A crash during `install` can leave an empty state with an `applied_index`
-    of 0; then the snapshot must be installed again.
+    Use it only in the thread that writes the store; only `dump`, `prepare` and `topics_of` may run
+    in other threads. A crash during `install` can leave an empty state with an `applied_index` of
+    0. The snapshot must then be installed again.
     """
 
     def __init__(
@@ -329,8 +328,8 @@ class StateMachine:
     def _run_command(self, tx: Transaction, entry: LogEntry) -> Any:
         """The result of one command. It changes only `tx`, so it may run in any thread.
 
-        If a command raises an exception, it is refused. All servers with the same state do the
-        same, because the exception follows from the entry and the state.
+        A command that raises an exception is refused. All servers refuse it alike, because the
+        exception depends only on the entry and the state.
         """
         tx.begin(entry.index + self._indexes.offset, 0)
         if self._skipped and (entry.index, entry.term) in self._skipped:
@@ -350,7 +349,7 @@ class StateMachine:
         except (StorageError, OSError, ComputationCancelled):
             raise  # a problem of this server, so it must not become the command's result
         except (MemoryError, RecursionError) as error:
-            # Another server may have more memory or stack, and succeed.
+            # Stop instead of refusing: a server with more memory or stack may apply the command.
             raise CannotApply(
                 entry.index, entry.term, f"{type(error).__name__}: {error}"
             ) from error
@@ -366,7 +365,8 @@ class StateMachine:
     def _failed(self, entry: LogEntry, error: Exception) -> Refused:
         tag = _known_tag(entry.data)
         if tag is None:
-            # Stop the server: newer servers apply this command, so refusing it would diverge.
+            # Stop the server. Newer servers apply this command, so if we refused it, our state
+            # would differ from theirs.
             reason = f"not a command that this version knows ({error})"
             raise CannotApply(entry.index, entry.term, reason) from error
         self._report(ApplyFailure(entry.index, entry.term, tag, error))
@@ -388,7 +388,7 @@ class StateMachine:
     def topics_of(
         self, entries: Sequence[LogEntry], state: Snapshot, throttle: Throttle
     ) -> set[Topic]:
-        """The topics that these entries would touch after `state`. It may run in any thread."""
+        """The topics that applying these entries to `state` would touch. May run in any thread."""
         tx = Transaction(ThrottledReader(state, throttle))
         for entry in throttle.through(each for each in entries if each.kind == COMMAND):
             if parse_switch(entry.data) is not None:

@@ -60,7 +60,7 @@ UNSET_INDEX = 1
 
 
 class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot"):
-    """Replace the settings. Returns False if `cas_index` is set and is not their index."""
+    """Replace the settings. Returns False if `cas_index` is set and not their modify index."""
 
     settings: AutopilotSettings
     cas_index: Unsigned | None = None

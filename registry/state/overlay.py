@@ -44,8 +44,8 @@ class Overlay:
         self._unsorted: list[bytes] = []
         # Deleted ranges of the store, `start <= key < stop`. They may overlap.
         self._ranges: list[tuple[bytes, bytes]] = []
-        # The undo log, oldest first: the key, whether it had been changed before, and its old
-        # change. A deleted range is stored as (start, None, stop).
+        # The undo log, oldest first: (key, whether it was in `_changes`, its value there). A
+        # deleted range is logged as (start, None, stop).
         self._undo_log: list[tuple[bytes, bool | None, bytes | None]] = []
 
     def move_onto(self, below: Reader) -> None:
@@ -193,8 +193,8 @@ class Overlay:
 class DeletedRange(msgspec.Struct, frozen=True):
     """A deleted range. `pairs` returns its old content.
 
-    That is the store as it was before the batch is written, with the changes of earlier commands in
-    the same batch (`before`).
+    The old content is what the store had before this batch, plus the changes by earlier commands of
+    the batch (`before`).
     """
 
     start: bytes

@@ -36,7 +36,7 @@ class StoreEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Usage(msgspec.Struct, frozen=True, gc=False):
-    """How much one plugin stores. The row is never deleted, so that its index never falls."""
+    """How much one plugin stores. The row is never deleted, so `modify_index` never falls."""
 
     keys: int = 0
     size: int = 0

@@ -59,7 +59,7 @@ TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "key": (_KEY,),
     "prefix": (_KEY,),
     "service": _topic_kinds(service_topic("")),
-    # The list of services shows which of them have a mesh proxy.
+    # Includes the mesh topics, because the list shows which services have a proxy.
     "services": _topic_kinds(service_topic(""), connect_topic("")),
     "node": _topic_kinds(node_topic(""), node_services_topic(""), node_checks_topic("")),
     "nodes": _topic_kinds(node_topic(""), node_services_topic(""), node_checks_topic("")),
@@ -178,7 +178,7 @@ class RecentChanges:
         return self._last[_KEY].latest()
 
     def has_more_after(self, index: int, part: Followed, count: int) -> bool:
-        """Whether over `count` items of `part.kind` changed after `index`, under any name."""
+        """Whether over `count` items of `part.kind` changed after `index`. Ignores `part.name`."""
         tables = (self._last[kind] for kind in TOPIC_KINDS[part.kind])
         return any(True for last in tables for _ in islice(last.after(index), count, None))
 

@@ -41,8 +41,9 @@ class Changed(msgspec.Struct, frozen=True, array_like=True):
 class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     """The items of `parts` that changed after `index`: a `Changed`.
 
-    With index 0 it has None for every part. A blocking read returns when something has changed. It
-    also returns when the server stops leading, so that the client can ask the next leader.
+    With index 0, every part of the result is None. A blocking read returns when something has
+    changed. It also returns when the server stops leading, so that the client can ask the next
+    leader.
     """
 
     index: int
@@ -98,7 +99,8 @@ def _readable(
     resource, names = _RESOURCES.get(part.kind, part.kind), memory.recent.after(index, part)
     if not names or part.kind == "feed" or _reads_all(permissions, resource):
         return names  # a feed's items are filtered when the feed is read
-    if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
+    # A released lock's key is unknown, so its permission cannot be checked.
+    if part.kind == "locks" or len(names) > _CHECKED_MAX:
         return None
     verdicts = [_may_read_item(permissions, memory.reader, resource, name) for name in names]
     if None not in verdicts:

@@ -16,7 +16,7 @@ from registry.state.secret_rows import SECRET_TABLES, SECRETS_INDEX
 
 class NewCiphertext(msgspec.Struct, frozen=True, array_like=True):
     row: bytes
-    old_digest: bytes  # SHA-256 of the ciphertext that it replaces
+    old_digest: bytes  # SHA-256 of the old ciphertext, which `sealed` replaces
     sealed: bytes
 
 

@@ -72,7 +72,7 @@ def _encodable(text: str) -> str:
 
 
 def _reason(error: Exception) -> str:
-    """RE2's error message `what: where` in the spelling of Consul's API."""
+    """Convert RE2's message "what: where" to Consul's form, with `where` in backticks."""
     first = error.args[0] if error.args else error
     text = first.decode("utf-8", "replace") if isinstance(first, bytes) else str(first)
     what, colon, where = text.partition(": ")

@@ -1,4 +1,4 @@
-"""Types with which a feature declares the rows that hold its encrypted secrets, and reads them."""
+"""Types with which a feature declares and reads the rows that hold its encrypted secrets."""
 
 from __future__ import annotations
 
@@ -45,9 +45,10 @@ class SecretRows(NamedTuple):
     prefix: bytes
     #: Returns the ciphertext in the value of a row; empty if it has none.
     sealed: Callable[[bytes], bytes]
-    #: Takes a row and its value, and returns the name of the key to which the ciphertext is bound.
+    #: Takes a row's key and value. Returns the key name that the ciphertext is bound to.
     key: Callable[[bytes, bytes], bytes]
-    #: Takes a row, its value and a new ciphertext of the same secret, and stores that.
+    #: Stores a new ciphertext of the same secret. Takes `tx`, the row's key and value, and the
+    #: ciphertext.
     reseal: Callable[[Transaction, bytes, bytes, bytes], None]
 
 

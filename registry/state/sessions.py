@@ -48,7 +48,7 @@ from registry.values.durations import MILLISECOND
 from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
 from registry.values.uuids import loose_uuid_error
 
-#: The longest lock delay. A longer one is reduced when the session ends.
+#: The longest lock delay. A longer delay is accepted, but cut to this when the session ends.
 LOCK_DELAY_MAX_MS: Final = 60 * 1000
 
 
@@ -254,16 +254,16 @@ class SessionDestroy(Command, tag="session-destroy", frozen=True, kw_only=True):
 
 def _was_renewed(tx: Transaction, session: Session) -> bool:
     raw = tx.get(_RENEWALS + _normalized_id(session.id).encode())
-    # If the clock of an earlier leader was ahead, its timestamps must not keep a session alive for
-    # long.
+    # Ignore a renewal time in the future. It comes from an earlier leader whose clock was ahead,
+    # and would keep the session alive for too long.
     return raw is not None and 0 <= tx.now_ms - decode_u64(raw) < session.ttl_ns // MILLISECOND
 
 
 class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
     """Store the time of a renewal. Returns the `Session`, or None if it does not exist.
 
-    This raises no index and wakes no readers. A leader with its lease answers the command without
-    the log.
+    This raises no index and wakes no readers. A leader that holds its read lease answers the
+    command without writing to the log.
     """
 
     id: str

@@ -91,8 +91,8 @@ def prefixes_of(
 ) -> Iterator[bytes]:
     """The values under `table` whose keys are prefixes of `text`, the longest first.
 
-    The number of reads depends on where stored keys differ from `text`, not on its length: a client
-    may send a text of a megabyte.
+    It does not look up every prefix, because a client may send a text of a megabyte. The number of
+    reads depends only on the stored keys near `text`.
     """
     rest: bytes | None = text
     while rest is not None:
@@ -104,15 +104,15 @@ def prefixes_of(
             yield row[1]
             rest = key[:-1] if key else None
         else:
-            # If a longer prefix of `rest` existed, the scan would have returned it instead of this
-            # key.
+            # Continue with the common prefix. No longer prefix of `rest` is stored, or the scan
+            # would have returned it instead of `key`.
             rest = commonprefix([rest, key]) or b""  # noqa: RUF071 - keys, not paths
 
 
 # Rows without a `Table`
 
-#: Reads a row: its key without the table's prefix, and its value. Returns the highest index in it,
-#: and raises `ValueError` if it is invalid.
+#: Validates a row, given its key (without the table's prefix) and its value. Returns the highest
+#: index in the row, or raises `ValueError`.
 ReadRow = Callable[[bytes, bytes], int]
 
 

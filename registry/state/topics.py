@@ -18,8 +18,8 @@ from typing import Any, Generic, Self, TypeVar
 
 T = TypeVar("T")
 
-#: The kind, then a name within the kind. Keys of the KV store are bytes. Topics are sorted, so
-#: all names of one kind must have the same type.
+#: A topic is (kind, name), such as ("service", "web"). KV keys are bytes. Topics get sorted, so all
+#: names of one kind must have the same type.
 Topic = tuple[str | bytes, ...]
 
 #: Touched when any large tree is deleted. Wait for it, but do not publish it.
@@ -28,7 +28,8 @@ ANY_TREE: Topic = ("kv-trees",)
 #: Published when the whole state was replaced. Wakes all waiters.
 ALL: Topic = ("*",)
 
-#: Above this many touched items, `touch_all` is called. This many single calls take about 5 ms.
+#: Above this many touched items, `touch_all` replaces the `touch` calls, which would take over 5
+#: ms.
 _TOUCHED_MAX = 2000
 
 
@@ -167,7 +168,8 @@ class TopicHub:
 
     def __init__(self) -> None:
         self._waiters = TopicIndex[Waiter](lambda waiter: waiter.event.set())
-        #: Every index here is notified of a change before any waiter runs. Caches append theirs.
+        #: Each `TopicIndex` here is notified of a change before any waiter runs. Caches add their
+        #: own.
         self.indexes: list[TopicIndex[Any]] = [self._waiters]
         self._listeners: list[Callable[[frozenset[Topic]], None]] = []
 

@@ -47,7 +47,8 @@ OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
 #: the command.
 READ_KEYS_MAX: Final = 4096
 READ_BYTES_MAX: Final = 4 << 20
-#: The most bytes that a transaction's gets may return. Values of the default size cannot exceed it.
+#: The most bytes that a transaction's gets may return. With the default limit on values, it is
+#: never reached.
 GET_BYTES_MAX: Final = 144 << 20
 
 TOO_MANY: Final = "Transaction contains too many operations"

@@ -15,8 +15,8 @@ import os
 import struct
 from pathlib import Path
 
-#: This file's birth time counts as well as the directory's. The default engine never recreates it,
-#: and changes it at every sync, so even a tool that skips unchanged files copies it.
+#: `born_at` also checks this file, in case a copy is put into an existing directory. The default
+#: engine never recreates the file. It changes at every sync, so even incremental copies replace it.
 _LASTING_FILE = "SYNCED"
 
 _AT_FDCWD = -100
@@ -27,7 +27,7 @@ _STATX_BYTES, _MASK_AT, _BTIME_AT = 256, 0, 0x50
 def born_at(directory: Path) -> int:
     """When the directory or its `SYNCED` file was created, in ns since 1970; 0 if unknown.
 
-    The later one counts, because a copy may be placed in a directory that already existed.
+    The later of the two times counts, because a copy may be placed in an existing directory.
     """
     return max(_birth(directory), _birth(directory / _LASTING_FILE))
 

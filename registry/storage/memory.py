@@ -24,12 +24,11 @@ from weakref import WeakSet
 from registry.errors import StorageError
 from registry.storage.store import Batch, Staged
 
-# Keys per page before it is split. At around 500, moving keys inside a page (4 KB of pointers)
-# costs as little as the binary searches, and a million keys need a list of only a few thousand
-# pages.
+# Keys per page before it is split. At this size, shifting the keys of a page costs no more than the
+# binary searches, and a million keys need only a few thousand pages.
 _PAGE_KEYS_MAX = 512
 
-# Epoch of staged pages: they are copied before their first change.
+# Staged pages get an epoch that no view has, so they are copied before their first change.
 _STAGED_EPOCH = -1
 
 
@@ -87,7 +86,7 @@ class _Pages:
         self.firsts[begin : number + 1] = [each.keys[0] for each in pages]
         self.pages[begin : number + 1] = pages
         if (behind := begin + len(pages)) < len(self.pages):
-            # The next page may have started within the deleted range.
+            # Reset the next page's lower bound, which may lie within the inserted range.
             self.firsts[behind] = self.pages[behind].keys[0]
 
     def put(self, key: bytes, value: bytes) -> None:

@@ -105,7 +105,8 @@ _FIRST_RUN_PAIRS, _RUN_PAIRS_MAX, _RUN_BYTES_MAX = 8, 128, MIB
 # two more seeks.
 _SHORT_SCAN_PAIRS = 32
 
-# The largest staged table. It is large because RocksDB slows down writes at twenty new tables.
+# The size limit of a staged table file. It is high because RocksDB throttles writes once it has
+# twenty new tables.
 _STAGED_BYTES_MAX = 256 * MIB
 
 # Up to this total size, all tables are verified at startup. A larger store would start too slowly,
@@ -126,9 +127,9 @@ _DAMAGED = ("Corruption", "checksum mismatch", "No such file or directory")
 def translate(error: Exception, directory: Path, suspects: str = "") -> StorageError:
     """Convert an error of rocksdict or the OS into ours, naming the place and the remedy.
 
-    `suspects` are the files to name for damage, if RocksDB names no table.
+    `suspects` names the files that may be damaged, in case RocksDB's error names no table.
     """
-    # Any other exception (TypeError for a key that is not bytes) is a bug of the caller.
+    # rocksdict raises plain `Exception`s. Other types, such as `TypeError`, are bugs of the caller.
     if type(error) is not Exception and not isinstance(error, (OSError, DbClosedError)):
         raise error
     text = " ".join(str(error).split())
@@ -175,8 +176,8 @@ def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
     options.create_if_missing(True)
     options.set_wal_recovery_mode(recovery)
     options.set_block_based_table_factory(table)
-    # Most bytes of new tables are log entries and values that are soon deleted or overwritten.
-    # Compressing them at each merge would double the cost of a large write.
+    # Do not compress the two newest levels: most of their data is soon deleted or overwritten.
+    # Compressing it at each merge would double the cost of a large write.
     options.set_compression_per_level(
         [DBCompressionType.none(), DBCompressionType.none(), DBCompressionType.lz4()]
     )
@@ -202,13 +203,13 @@ def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
 
 
 def _finish_table(writer: Any, path: Path) -> None:
-    """Sync a new table, and read it back into the page cache, from which RocksDB evicts it.
+    """Finish a new table file, then read it once: RocksDB has evicted it from the page cache.
 
-    Without that, each read of a state that was just installed waits for the disk: 1 ms instead of
-    15 µs, and the server falls behind again.
+    Otherwise each read of a newly installed state waits for the disk (1 ms instead of 15 µs), and
+    the server falls behind again.
     """
     with path.open("rb", buffering=0) as file:
-        # `finish` blocks all threads while it syncs, so leave it little to sync.
+        # Sync most of the file now, because the sync inside `finish` blocks all threads.
         os.fsync(file.fileno())
         writer.finish()
         while file.read(MIB):
@@ -262,14 +263,15 @@ class _Opening(msgspec.Struct, frozen=True):
         return not self.synced and not any(name.endswith((".log", ".sst")) for name in names)
 
     def _checked_logs(self) -> list[Path]:
-        """Refuse damage, cut a torn end, and return the logs that are still needed.
+        """Return the logs that are still needed, after cutting off a torn end. Raises on damage.
 
-        This comes first, because an opening for writing deletes the files that it does not know.
+        Call this before opening for writing, because RocksDB then deletes the files that it does
+        not know.
         """
         manifest = current_manifest(self.directory)
         in_tables, oldest_log, tables = self._read_tables(manifest)
         logs = [path for path in log_files(self.directory) if log_number(path) >= oldest_log]
-        # Tables that the manifest does not list suggest that the manifest is truncated, not a log.
+        # If the manifest lacks some table files, the manifest itself may be truncated.
         suspects = [manifest] if set(self.directory.glob("*.sst")) - tables else []
         end = follow_logs(logs, in_tables)
         reached = end.reached if isinstance(end, Tear) else end
@@ -306,7 +308,7 @@ class _Opening(msgspec.Struct, frozen=True):
                 "start the agent on it once"
             )
         reached = tear.reached
-        # `tear.reached` ignores checksums and may rest on a damaged count, so ask RocksDB too.
+        # `tear.reached` comes from headers whose checksums were not verified, so ask RocksDB too.
         if not any(map(has_recyclable_record, logs)):
             reached = min(reached, self._last_readable())
         if self.synced is None or reached < self.synced:
@@ -556,7 +558,7 @@ class RocksStore:
             _seek(cursor, start, stop, reverse)
             valid, key, value = cursor.valid, cursor.key, cursor.value
             step = cursor.prev if reverse else cursor.next
-            left = limit or 0  # without a limit this goes negative, and so counts the pairs
+            left = limit or 0  # without a limit it counts down from 0, one step per pair
             while valid():
                 found = key()
                 if reverse and found < start:
@@ -566,8 +568,9 @@ class RocksStore:
                 if not left:
                     return
                 if left == -_SHORT_SCAN_PAIRS and not reverse:
-                    # `items` is twice as fast, but ends without an error at a damaged block. So the
-                    # cursor continues after its last pair, and finds either the end or the damage.
+                    # Switch to `items`, which is twice as fast but ends silently at a damaged
+                    # block. The cursor then continues from there, and finds either the end or the
+                    # damage.
                     last = (found, b"")
                     for last in self._open().items(from_key=found + b"\x00", read_opt=bounds):
                         yield last
@@ -603,9 +606,8 @@ class RocksStore:
         staged = _StagedTables()
         try:
             self._write_tables(pairs, staged.paths)
-            # `replace` must write out the memtable, so leave it nearly empty. This does not hold
-            # the lock of `sync`, because a concurrent `sync` would have to wait for the whole
-            # memtable.
+            # Flush the memtable now, so that `replace` has little left to flush. Do not take
+            # `_sync_lock`: a concurrent `sync` would have to wait for the whole flush.
             with self._flush_lock:
                 self._open().flush(wait=True)
         except BaseException as error:
@@ -640,9 +642,9 @@ class RocksStore:
             return
         try:
             database = self._open()
-            # An added table is durable at once, and takes a sequence number that is in no log. So
-            # the memtable is written out first: all earlier writes are then durable too, and a new
-            # log begins after that number, which leaves no gap in the logs that are still needed.
+            # Flush the memtable first, for two reasons. An added table is durable at once, so all
+            # earlier writes must be durable too. It also takes a sequence number that is in no log,
+            # which would look like a gap unless a new log begins here.
             database.flush(wait=True)
             self._range_deletions = 0
             options = IngestExternalFileOptions()

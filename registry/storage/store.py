@@ -146,7 +146,7 @@ def prefix_stop(prefix: bytes) -> bytes | None:
 
 @runtime_checkable
 class CachingStore(Protocol):
-    """The optional method of a store that follows the setting `storage_cache_mb`."""
+    """An optional method of a store, through which it gets the setting `storage_cache_mb`."""
 
     def resize_caches(self, size_bytes: int) -> None:
         """Use about this much memory for caching reads. Called once, after opening."""

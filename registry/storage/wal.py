@@ -45,9 +45,9 @@ _sequence_and_count = struct.Struct("<QI").unpack
 class LogContent(msgspec.Struct, frozen=True):
     """The complete batches of one log file.
 
-    `end` is the offset after the last one. `first` is the sequence number of its first operation,
-    `next` that of the operation that would follow; both are None without a batch. `whole` is True
-    if only zeros follow `end`.
+    `end` is the file offset after the last batch. `first` is the sequence number of the file's
+    first operation, and `next` the number after its last; both are None without a batch. `whole` is
+    True if only zeros follow `end`.
     """
 
     end: int
@@ -57,9 +57,9 @@ class LogContent(msgspec.Struct, frozen=True):
 
 
 class Tear(msgspec.Struct, frozen=True):
-    """Where the logs stop being valid: at offset `end` of `path`. `later` are the logs after it.
+    """The place where the logs stop being valid: offset `end` of the file `path`.
 
-    `reached` is the last sequence number before it.
+    `reached` is the last sequence number before that place. `later` are the log files after `path`.
     """
 
     path: Path
@@ -71,9 +71,9 @@ class Tear(msgspec.Struct, frozen=True):
 class SyncedFile:
     """The file `SYNCED`: the sequence number up to which the log is known to be durable.
 
-    It has eight bytes of number and four of CRC-32, in one sector. The process that has the store
-    open for writing holds the lock on it. The file is empty until the first opening succeeds, and
-    is then synced once with its directory. So only damage can make it unreadable later.
+    The file holds an 8-byte number and a 4-byte CRC-32, within one disk sector. The process that
+    has the store open for writing locks the file. It is empty until the store first opens, and is
+    then synced once. So only damage can make it unreadable later.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -94,7 +94,10 @@ class SyncedFile:
         os.pwrite(self._file, raw + zlib.crc32(raw).to_bytes(4, "big"), 0)
 
     def begin(self, directory: Path) -> None:
-        """Write a first number after a successful opening, if there is none."""
+        """Initialize the file with 0 if it has no valid number.
+
+        Call this once the store is open.
+        """
         if self.number is None:
             self.note(0)
             os.fsync(self._file)
@@ -127,7 +130,7 @@ def log_number(path: Path) -> int:
 
 
 def follow_logs(logs: Sequence[Path], in_tables: int) -> Tear | int:
-    """The last sequence number of complete logs, or the position after which they are invalid.
+    """Return the last sequence number if the logs are intact, else the `Tear` where they break.
 
     `logs` are those that are still needed. They must continue from `in_tables`, the last sequence
     number in the tables.

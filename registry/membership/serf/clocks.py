@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-#: A forged message with the highest 64-bit time could never be superseded. To prevent that, a clock
-#: accepts only small steps beyond this value.
+#: A forged message with the highest 64-bit time could never be superseded. So above `TIME_MAX`, a
+#: clock advances only in small steps.
 TIME_MAX = 2**63
 
 #: The largest step that is accepted beyond `TIME_MAX`.
@@ -31,7 +31,7 @@ class LamportClock:
     time: int = 1
 
     def take(self) -> int:
-        """Return the current time and advance the clock, so that the time is used once."""
+        """Return the current time and advance the clock, so that no time is used twice."""
         taken = self.time
         self.time += 1
         return taken
@@ -52,7 +52,7 @@ class LamportClock:
 
 
 class SeenMessages(Generic[_T]):
-    """Detects which events or queries are new, as gossip and push/pull bring each several times.
+    """Detects duplicate events and queries, which gossip and push/pull deliver routinely.
 
     It is a ring buffer that remembers the last `size` Lamport times. An older message may be a
     repeat, so it is dropped (gossip.md, 8.4 to 8.6).

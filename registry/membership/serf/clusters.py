@@ -95,7 +95,7 @@ class ClusterFilter:
         expected: dict[str, str] = {}
         for member in named:
             if member.name in changed and member is not members[0]:
-                continue  # second-hand and possibly outdated: only `members[0]` is the sender
+                continue  # may be outdated: only the sender's own entry is surely current
             if (datacenter := _datacenter(member)) not in expected:
                 expected[datacenter] = self._expected(datacenter, ignored=changed)
             if expected[datacenter] not in ("", cluster_of(member.tags)):
@@ -121,7 +121,7 @@ class ClusterFilter:
             self._witnesses[datacenter] = witness.name
         return cluster_of(witness.tags)
 
-    # The cluster of a client agent.
+    # How a client agent chooses its cluster.
 
     def _enter_first(self, members: Sequence[Member]) -> None:
         if members:
@@ -131,7 +131,7 @@ class ClusterFilter:
     def _server_met(self, server: Member, members: Sequence[Member]) -> None:
         """Handle a push/pull from `server`, and switch to its cluster if ours is gone.
 
-        `members` are the members that it lists as alive.
+        `members` are the members that `server` lists as alive.
         """
         context, new = self._context, cluster_of(server.tags)
         if new == self._own:
@@ -158,7 +158,8 @@ class ClusterFilter:
             return False
         if self.accepts_new_servers:
             return context.now_ms >= self._has_live_server_until_ms
-        # An agent that has just started knows nothing yet about its other servers.
+        # An agent that has just started cannot know whether its other servers are alive, so it
+        # switches only if all its servers were replaced.
         has_seen_servers = any(name in context.members for name in known)
         return bool(replaced) and (has_seen_servers or len(replaced) == len(known))
 

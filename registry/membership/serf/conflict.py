@@ -50,14 +50,15 @@ class Vote:
 
 
 class ConflictNotes:
-    """Logs name conflicts, for each pair of addresses the 1st, 2nd, 4th, 8th … time.
+    """Logs name conflicts, but only the 1st, 2nd, 4th, 8th … for each pair of addresses.
 
     Every alive message of either node causes a conflict, and that must not fill the log.
     """
 
     def __init__(self, context: SerfContext) -> None:
         self._context = context
-        #: Conflicts per name and pair of addresses; None counts the rest once the table is full.
+        #: Counts conflicts by name and pair of addresses. Once the table is full, new conflicts are
+        #: counted under the key None.
         self._counts: Counter[tuple[str, Address, Address] | None] = Counter()
 
     def add(self, existing: SwimNode, other: SwimNode) -> None:

@@ -136,7 +136,7 @@ class SerfCore:
     # Time and effects.
 
     def at(self, now_ms: int) -> None:
-        """Set the time of the calls that follow."""
+        """Set the current time, which the following method calls use."""
         self._context.now_ms = now_ms
 
     def take_output(self) -> list[SerfOutput]:
@@ -272,7 +272,7 @@ class SerfCore:
     # Delegate: push/pull (8.6).
 
     def local_state(self, *, join: bool) -> bytes:
-        """Return our part of a push/pull, which is the same with and without Join."""
+        """Return Serf's part of our push/pull. `join` makes no difference."""
         members = self._context.members
         state = State(
             l_time=self.intents.clock.time,
@@ -293,7 +293,7 @@ class SerfCore:
         except RemoteProtocolError as error:
             self._context.refuse(error)
             return
-        # The sender's clocks have the next time to be used; the last one used is one less.
+        # The sender's clocks hold the next unused time, so subtract 1 for the last used time.
         self._catch_up(state.l_time - 1, state.event_l_time - 1, state.query_l_time - 1)
         self.intents.merge(state)
         self.events.merge(state.events, state.event_l_time, join=join)

@@ -19,8 +19,8 @@ class GoneMembers:
         self._coordinates = coordinates
         self._reap_at_ms = context.now_ms + context.config.reap_interval_ms
         self._prunes: list[tuple[int, str]] = []  # (time, name)
-        # Start at a random point of the interval. If all members tried at the same moment, a
-        # partition that ends just after it would last a whole interval longer.
+        # Start at a random point of the interval. If all members reconnected at the same moment, a
+        # repaired network could go unnoticed for a whole interval.
         delay_ms = int(context.rng.random() * context.config.reconnect_interval_ms)
         self._reconnect_at_ms = context.now_ms + delay_ms
 
@@ -66,8 +66,9 @@ class GoneMembers:
     def prune(self, name: str) -> None:
         """Erase a member. If it is still leaving, wait and erase it only once it is gone.
 
-        A member that was forced to leave may have refuted that without us hearing it. If we erased
-        it, it would be missing for good: SWIM never saw it go, and so would not report it again.
+        A member that was forced to leave may still be alive, and we may have missed its refutation.
+        If we erased it now, it would never come back: SWIM has not seen it go, and so would not
+        report a new join.
         """
         member = self._context.members.get(name)
         if member is not None and member.status is MemberStatus.LEAVING:

@@ -1,7 +1,7 @@
 """Join and leave intents: a member announces that it joins or leaves, or that another member left.
 
-Each intent has a Lamport time, and the latest one counts. If another member sends a false intent
-about this one, this one sends a new join intent with a later time.
+Each intent has a Lamport time, and the latest intent wins. A member refutes a false intent about
+itself by sending a new join intent with a later time.
 
 Source: gossip.md, sections 8.3 and 8.6.
 """
@@ -55,7 +55,7 @@ class IntentHandling:
         return verdict.gossip_on
 
     def is_about_us(self, name: str) -> bool:
-        """Whether `name` is this member, and it is not leaving."""
+        """Whether `name` is our own name, and we have not begun to leave."""
         return name == self._context.name and self._context.phase is MemberPhase.ALIVE
 
     # This member's intents.
@@ -73,12 +73,12 @@ class IntentHandling:
         self.receive_leave(name, l_time)
         if not self._context.lower.has_hearers:
             return None
-        # Members that seem dead get the intent too: perhaps this member was too slow to hear them.
-        # Without the intent they would soon declare it failed.
+        # Members that seem dead get the intent too, because they may be alive and we too slow to
+        # hear them. Without the intent they would soon list us as failed.
         return self.outbox.put(encode(LeaveIntent(l_time, name)))
 
     def force_leave(self, name: str, *, prune: bool = False) -> None:
-        """Declare that another member has left. If it is alive, it refutes that."""
+        """Declare that another member has left. A member that is still alive refutes the claim."""
         l_time = self.clock.take()
         self.receive_leave(name, l_time, prune=prune)
         self.outbox.put(encode(LeaveIntent(l_time, name, prune)))
@@ -113,7 +113,7 @@ class IntentHandling:
             self._context.lower.send_user((after.address, after.port), intent)
 
     def _merge_join(self, name: str, l_time: int) -> None:
-        """Handle a member that a push/pull lists as present, with its latest intent's time."""
+        """Handle a member that a push/pull does not list as left. `l_time` is its status time."""
         if self.is_about_us(name) and not self._context.members.is_stale(name, l_time):
             # We did not send this intent. It is from our previous run or from a forced leave, so
             # supersede it with a new join.

@@ -22,7 +22,7 @@ class LeaveStep(enum.Enum):
     INTENT = "intent"
     #: The SWIM layer announces that this node has left.
     DEAD = "dead"
-    #: This node still answers probes, so that no node suspects it before it hears of the leave.
+    #: We still answer probes, so that nodes that have not heard of the leave do not suspect us.
     PROPAGATE = "propagate"
 
 

@@ -29,10 +29,12 @@ from registry.membership.swim.wire import NodeState, SwimNode
 from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
 
-#: The most intents kept about unknown members, since anyone can send them. The oldest is dropped.
+#: The most intents kept about unknown members, since anyone can forge intents. Beyond this limit,
+#: the oldest intent is dropped.
 INTENTS_MAX = 4096
 
-#: SWIM's state -> member status, for the merge rules. In `MemberTable`, intents set the status.
+#: SWIM's state -> the member status that the merge rules see. `MemberTable` sets its own status,
+#: which also depends on intents.
 _STATUSES = {
     NodeState.ALIVE: MemberStatus.ALIVE,
     NodeState.SUSPECT: MemberStatus.ALIVE,
@@ -118,7 +120,8 @@ class MemberTable:
 
     def __init__(self, *, recent_intent_timeout_ms: int) -> None:
         self._entries: dict[str, _Entry] = {}
-        # Name -> status time. Like `left`, it is kept ready for sending in each push/pull.
+        # Name -> status time. It is a separate dict, so that a push/pull need not collect the
+        # times.
         self._times: dict[str, int] = {}
         #: The names of the members that have left.
         self.left: dict[str, None] = {}

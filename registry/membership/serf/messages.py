@@ -124,7 +124,7 @@ class QueryResponse(msgspec.Struct, frozen=True):
 
 
 class ConflictResponse(msgspec.Struct, frozen=True):
-    """What a node knows about a member. Only sent as the payload of a query response."""
+    """A node's record of the member whose name is disputed, sent inside a query response."""
 
     member: Member
     address: bytes
@@ -225,11 +225,11 @@ def decode(data: bytes) -> SerfMessage:
     return message
 
 
-# Values in fields of the SWIM layer.
+# Serf's data inside SWIM messages: tags and coordinates.
 
 
 def encode_tags(tags: dict[str, str]) -> bytes:
-    """Return the tags in the form of a node's meta."""
+    """Encode the tags for the `meta` field of a SWIM node."""
     return bytes([_TAGS_MAGIC]) + pack(tags)
 
 

@@ -51,7 +51,7 @@ PING = "_serf_ping"
 #: pool's size.
 TIMEOUT_MULT = 16
 
-#: The longest timeout of a query. A longer one in the query is cut to this.
+#: Longer timeouts of queries are reduced to this value.
 TIMEOUT_MS_MAX = 3_600_000
 
 #: Members with at least this maximum protocol version understand relay frames.
@@ -91,7 +91,7 @@ class OpenQuery:
     l_time: int
     query_id: int
     deadline_ms: int
-    #: Set for a vote on our name. The vote then gets the answers instead of the application.
+    #: Set if the query is a vote on our name. Answers then go to the vote, not to the application.
     vote: conflict.Vote | None = None
     _seen: set[tuple[str, bool]] = field(default_factory=set)
 

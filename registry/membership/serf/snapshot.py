@@ -23,7 +23,7 @@ import msgspec
 #: restart needs them to rejoin.
 FLUSH_INTERVAL_MS = 500
 
-#: The file is rewritten when it is longer than the greater of these.
+#: The file is compacted once it exceeds max(minimum, bytes per node * live nodes).
 COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE = 128 * 1024, 256
 
 
@@ -36,7 +36,7 @@ _INCARNATION = "#incarnation:"
 
 @dataclass(slots=True)
 class SnapshotState:
-    """The result of all lines of a snapshot. A clock of 0 is unknown."""
+    """The state after replaying all lines of a snapshot file. A clock of 0 means unknown."""
 
     alive: dict[str, str] = field(default_factory=dict)  # name -> "ip:port"
     clocks: dict[str, int] = field(default_factory=lambda: dict.fromkeys(CLOCKS, 0))

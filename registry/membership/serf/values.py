@@ -80,7 +80,7 @@ class Left(msgspec.Struct, frozen=True):
 
 
 class NameLost(msgspec.Struct, frozen=True):
-    """Most of the pool knows another node by this member's name: stop, without leaving."""
+    """This member lost the vote on its name. It must stop, without announcing a leave."""
 
     matching: int
     answers: int

@@ -5,7 +5,8 @@ section 10). `registry.membership.serf.snapshot` describes the snapshot.
 
 The keyring file overrides the configured key, so that a rotated key does not return at a restart.
 But an operator must be able to correct a mistyped key. So a file `*.untried` marks the keyring
-until the agent has met another member, and a new configured key replaces a marked keyring.
+until the agent has met another member. While the mark exists, a new configured key replaces the
+keyring.
 """
 
 from __future__ import annotations
@@ -142,7 +143,7 @@ def _is_untried(path: Path, keys: Sequence[bytes]) -> bool:
 
 
 def load_keyring(path: Path, reset: str = "") -> tuple[bytes, ...]:
-    """Return the keys in the file, or none without a file. Raises `ConfigError`, `Corrupt`."""
+    """Return the keys in the file, or () if it is missing. Raises `ConfigError`, `Corrupt`."""
     try:
         return read_checksummed(path, lambda raw: parse_keyring(raw, path), _REMEDY, reset) or ()
     except OSError as error:
@@ -150,7 +151,7 @@ def load_keyring(path: Path, reset: str = "") -> tuple[bytes, ...]:
 
 
 def parse_keyring(raw: bytes, path: Path) -> tuple[bytes, ...]:
-    """Return the keys in the content of the file `path`. Raises `ConfigError`."""
+    """Parse the content of a keyring file. `path` is for error texts. Raises `ConfigError`."""
     try:
         keys = json.loads(raw)
     except ValueError as error:
@@ -196,7 +197,7 @@ def load_snapshot(path: Path, *, rejoin_after_leave: bool) -> tuple[SnapshotStat
 
 
 def write_snapshot(path: Path, write: SnapshotWrite) -> None:
-    """Append to the file, or replace it atomically. Raises `OSError`; the file stays readable."""
+    """Append to the file, or replace it atomically. Raises `OSError`."""
     path.parent.mkdir(parents=True, exist_ok=True)
     target = path.with_name(path.name + ".compact") if write.replace else path
     with target.open("w" if write.replace else "a") as file:

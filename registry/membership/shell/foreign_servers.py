@@ -41,9 +41,9 @@ class ForeignServerGuard:
     async def validate_join(self, address: Address) -> Sequence[SwimNode]:
         """Check that joining `address` does not bring our servers together with foreign servers.
 
-        If our servers enter that pool for the first time, returns its foreign servers, which have
-        all stopped or failed. Raises `RemoteProtocolError` if a foreign server may still run, or if
-        the address does not answer.
+        If that pool has none of our servers yet, returns its foreign servers, all of which have
+        stopped or failed. Raises `RemoteProtocolError` if a foreign server may still run, or if the
+        address does not answer.
         """
         if (rule := self._rule) is None:
             return ()

@@ -113,8 +113,9 @@ class Joins:
     async def rejoin(self, addresses: Mapping[str, str]) -> None:
         """Join the pool of the last run again. `addresses` has its members by name.
 
-        A client stops at the first member that answers. A server continues with the members that it
-        still lacks, because the first may have just restarted too and know no other members.
+        A client stops at the first member that answers. A server also tries each member that is
+        still missing from its list, because the first member may have just restarted and know
+        nobody else.
         """
         known = list(addresses.items())
         random.shuffle(known)

@@ -32,7 +32,7 @@ class PoolMetrics:
             self.sample(measured.name, measured.took_ms)
 
     def count_event(self, event: SerfEvent) -> None:
-        """Count an event. Names of events and queries stay out of metrics: ACLs protect them."""
+        """Count an event. Its name is left out of the metric, because ACLs protect such names."""
         if not isinstance(event, MemberEvent):
             self.count("serf.events" if isinstance(event, UserEvent) else "serf.queries")
             return

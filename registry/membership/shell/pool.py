@@ -79,7 +79,7 @@ class GossipPool:
     # Start and end.
 
     async def start(self) -> None:
-        """Read the files, bind the port, and be the only member of a pool. Raises `ConfigError`."""
+        """Read the files, bind the port and start a pool of one member. Raises `ConfigError`."""
         ring, snapshot = await self._files.read()
         self._ring, self.is_encrypted = ring, ring is not None
         alive = snapshot.state.alive if snapshot else {}
@@ -215,9 +215,9 @@ class GossipPool:
     async def join(self, addresses: Sequence[str], *, default_port: int = 8301) -> int:
         """Join through each address (`host`, `host:port`). Returns the number of nodes reached.
 
-        Earlier events are not delivered. Raises `Unavailable`, with the reason for each address, if
-        no node was reached; it is an `OtherCluster` if a node belongs to another cluster. A pool
-        that refuses this member reports that only in its own log; a warning follows in ours a few
+        User events from before the join are not delivered. If no node was reached, raises
+        `Unavailable` with the reason for each address, or `OtherCluster` if a node belongs to
+        another cluster. A pool that refuses this member sends no error; we log a warning a few
         seconds later.
         """
         return await self._joins.join(addresses, default_port)
@@ -336,7 +336,7 @@ class GossipPool:
         return key_queries.tally(*await self.ask_all(question), wan=self.settings.label == "wan")
 
     async def ask_all(self, question: NewQuery) -> tuple[int, dict[str, bytes]]:
-        """Return the number of live members, and by name the answers that came in time."""
+        """Query all members. Returns the number of live members, and the answers by node name."""
         alive = sum(member.status is MemberStatus.ALIVE for member in self.members())
         answers: dict[str, bytes] = {}
         async with aclosing(self.query(question)) as stream:

@@ -19,14 +19,14 @@ INBOX_MAX = 4096
 #: The size of the kernel's receive buffer, which holds packets while this process is busy.
 _RECEIVE_BUFFER_BYTES = 2 << 20
 
-#: Attempts to find a port that is free for UDP and TCP, if the port does not matter.
+#: With port 0: how often to look for a port that is free for both UDP and TCP.
 _ATTEMPTS = 16
 
 
 def bind(address: Address) -> tuple[socket.socket, socket.socket]:
     """Return a UDP and a TCP socket, bound to `address`. Port 0 means any port free for both.
 
-    Raises `ConfigError`, in one line, if the port is in use or the address not local.
+    Raises `ConfigError` if the port is in use or the address is not local.
     """
     for attempt in range(_ATTEMPTS):
         stream = _bound_socket(address, socket.SOCK_STREAM)
@@ -79,7 +79,7 @@ class PacketInbox(asyncio.DatagramProtocol):
         self.transport: asyncio.DatagramTransport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Some event loops have datagram transports that are not subclasses of this class.
+        # Not `isinstance`: the transports of some event loops do not inherit from this class.
         self.transport = cast("asyncio.DatagramTransport", transport)
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:

@@ -41,13 +41,13 @@ CONNECTIONS_MAX: Final = 4 * STREAMS_MAX
 #: The most requests in the decoding thread. The rest wait in a queue that can still refuse them.
 _DECODING_MAX: Final = 4
 
-#: How long a request may wait for decoding, and again for serving. A peer gives up after 10 s.
+#: The longest wait in the decoding queue, and again in the serving queue. Peers time out at 10 s.
 _WAIT_S_MAX: Final = 4.0
 
 _CHUNK_BYTES = 64 << 10
 
-#: After a reply, wait this long per chunk of it, so that the next push/pulls can share one reply.
-#: With 5,000 members that is 0.1 s, ten times the cost of building a reply.
+#: After building a reply, delay the next reply this long per chunk, so that more push/pulls can
+#: share it. With 5,000 members the delay is 0.1 s, ten times the cost of building a reply.
 _GATHER_MS_PER_CHUNK = 4
 
 _thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-streams")
@@ -113,9 +113,10 @@ class Streams:
     async def _decode_in_turn(self, memory: Claim, data: bytes) -> StreamResult:
         """Decode a long request in the thread, once a slot is free.
 
-        Under overload, the memory budget and the timeout would both hit the oldest request first,
-        which is the one being decoded. So it leaves the budget while it is decoded, and keeps its
-        slot even after a timeout. The number of slots then bounds the memory.
+        Under overload, both the memory budget and the timeout drop the oldest request first, which
+        is the request being decoded. To protect that request, its memory is not charged during
+        decoding, and it keeps its slot even after a timeout. The number of slots bounds the
+        uncharged memory.
         """
 
         def start() -> Irrevocable:
@@ -166,7 +167,7 @@ class Streams:
         return validate_reply(await self._ask(request)).nodes
 
     async def is_refused(self, address: Address) -> bool:
-        """Whether the host answers that nothing listens at the address."""
+        """Whether a TCP connection to the address is refused. A timeout does not count."""
         settings = self._live.settings
         source = source_address(settings.bind[0], address[0])
         try:
@@ -217,7 +218,7 @@ async def read_message(
     """Read one complete message, or b"" if the peer closes first. Raises `RemoteProtocolError`.
 
     `received` is called with the size of each chunk. If `is_refused` returns True for the first
-    chunk, only that is read and returned.
+    chunk, reading stops and that chunk is returned.
     """
     buffer = StreamBuffer()
     is_first = True
@@ -262,7 +263,7 @@ def dial_error(error: Exception) -> str:
 
 
 def count_received(memory: Claim) -> Callable[[int], None]:
-    """Return a callback that charges a message's bytes to `memory` once the message is long."""
+    """Return a callback that counts received bytes, and charges `memory` beyond `SHORT_BYTES`."""
     total = 0
 
     def received(byte_count: int) -> None:

@@ -37,7 +37,7 @@ class Broadcast:
     number: int
     transmits: int = 0
     is_finished: bool = False
-    #: Addresses that it was sent to; only kept in a small pool.
+    #: The addresses that have got this message. Tracked only in a small pool.
     sent_to: set[Address] = field(default_factory=set)
 
     @property
@@ -100,7 +100,10 @@ class TransmitQueue:
     def take(
         self, limit: int, overhead: int, node_count: int, recipient: Recipient = ANYBODY
     ) -> list[bytes]:
-        """Return messages for one packet: at most `limit` bytes, with `overhead` for each."""
+        """Return messages for one packet, up to `limit` bytes in total.
+
+        Each message counts with its length plus `overhead`.
+        """
         taken: list[Broadcast] = []
         position = 0
         while position < len(self._ranks):
@@ -131,7 +134,7 @@ class TransmitQueue:
 
 
 class Outbox(TransmitQueue):
-    """The queue of one kind of Serf messages, so that a flood of one kind cannot displace another.
+    """A queue of Serf messages. Each kind has its own, so a flood cannot displace other kinds.
 
     No message replaces another, so the queue needs a limit.
     """

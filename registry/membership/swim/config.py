@@ -23,7 +23,7 @@ class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
     awareness_max: int = 8
     gossip_interval_ms: int = 200
     gossip_nodes: int = 3
-    #: Gossip goes to a dead node for this long, so that it learns of its death and can refute.
+    #: A node that was declared dead still gets gossip for this long, so that it can refute.
     gossip_to_the_dead_ms: int = 30 * SECOND_MS
     retransmit_mult: int = 4
     push_pull_interval_ms: int = 30 * SECOND_MS

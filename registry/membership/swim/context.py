@@ -39,12 +39,12 @@ _CRC_SINCE = 5
 #: extra probes. That costs little: ten nodes send a message 90 times instead of 80.
 SMALL_POOL_NODES = 10
 
-#: Handles the reply of a stream; the returned iterator does it step by step.
+#: Handles the reply on a stream. Each step of the returned iterator does part of the work.
 OnReply = Callable[[StreamResult], Iterator[None]]
 
 
 class Measured(NamedTuple):
-    """One measurement for the metrics: a count, or with `took_ms` a duration."""
+    """One measurement for the metrics: a duration if `took_ms` is set, otherwise a count of one."""
 
     name: str
     took_ms: float | None = None
@@ -96,7 +96,7 @@ class SwimContext:
     def hears_gossip(self, entry: NodeEntry) -> bool:
         if entry.state is NodeState.LEFT or not self.is_other(entry):
             return False
-        # A node may be dead by mistake: gossip lets it learn of that and refute.
+        # A node may have been declared dead by mistake. Gossip tells it so, and it can refute.
         dead_for_ms = self.now_ms - entry.changed_ms
         is_dead = entry.state is NodeState.DEAD
         return not is_dead or dead_for_ms <= self.config.gossip_to_the_dead_ms
@@ -120,9 +120,9 @@ class SwimContext:
         self.outputs.append(LogNotice(text, is_warning))
 
     def drop(self, reason: str, detail: str) -> None:
-        """Count received data that is not used. Log the 1st, 2nd, 4th, 8th … time.
+        """Count dropped input. Log only the 1st, 2nd, 4th, 8th … drop for each reason.
 
-        Any sender can cause this, and it must not fill the log.
+        Otherwise any sender could fill the log.
         """
         self.dropped[reason] += 1
         count = self.dropped[reason]

@@ -67,7 +67,7 @@ class SwimCore:
         former_incarnation: int = 0,
     ) -> None:
         self._config, self._former_incarnation = config, former_incarnation
-        #: The shell needs it to read streams.
+        #: Public, because the shell needs the envelope to read streams.
         self.envelope = GossipEnvelope(
             keyring, config.compresses, config.verifies_incoming, config.encrypts_outgoing
         )
@@ -87,7 +87,7 @@ class SwimCore:
     # Time.
 
     def at(self, now_ms: float) -> None:
-        """Set the time of the calls that follow."""
+        """Set the current time, which the following method calls use."""
         context = self._context
         context.now_ms = now_ms
         if self._gossip_ms < now_ms and self._is_quiet():
@@ -146,7 +146,7 @@ class SwimCore:
                 return  # the queue is empty, so there is nothing for the other nodes either
 
     def _gossip_targets(self) -> list[NodeEntry]:
-        """Return random nodes. In a small pool, return those that got gossip longest ago."""
+        """Pick nodes to gossip to: at random, or in a small pool those that have waited longest."""
         context, count = self._context, self._config.gossip_nodes
         if not context.is_small_pool:
             return context.nodes.choose(count, context.hears_gossip)
@@ -203,8 +203,8 @@ class SwimCore:
     def _refute_directly(self, accused: str, source: Address) -> None:
         """Refute at once, straight to the node that accuses this one.
 
-        Gossip may have missed that node when it spread an earlier refutation. Unknown addresses get
-        no answer: they may be forged, and the answer is longer than the accusation.
+        The accuser may have missed an earlier refutation that was spread by gossip. Unknown source
+        addresses get no answer, because a forged source would let an attacker amplify traffic.
         """
         context = self._context
         is_about_us = accused == context.name and not context.is_leaving
@@ -239,10 +239,10 @@ class SwimCore:
         self._precedence.expel(name)
 
     def declare_dead(self, node: SwimNode) -> None:
-        """Tell all nodes that a node is dead, without a suspicion first. A live one refutes it."""
+        """Announce that a node is dead, skipping the suspicion. If it is alive, it will refute."""
         context = self._context
         message = Dead(node.incarnation, node.name, context.name)
-        # Unknown here, because a join skips suspected nodes. Only spread the message.
+        # We may not know the node, because a join skips suspects. Then only gossip the message.
         if context.nodes.get(node.name) is None:
             context.queue.add(node.name, encode(message))
         else:

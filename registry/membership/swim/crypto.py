@@ -110,7 +110,7 @@ class Keyring:
 
 
 def encrypted_length(plaintext_length: int, version: int = PLAIN) -> int:
-    """Return the length after encryption. Streams send and authenticate it before the message."""
+    """Return the length after encryption, which a stream needs beforehand for its header."""
     padding = _BLOCK_BYTES - plaintext_length % _BLOCK_BYTES if version == PADDED else 0
     return plaintext_length + padding + OVERHEAD_BYTES
 

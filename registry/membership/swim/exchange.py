@@ -52,8 +52,8 @@ _NODES_PER_STEP = 50
 #: Delay between a join and the check that it was accepted. The other node merges in milliseconds.
 _CONFIRM_AFTER_MS = 1000
 
-#: A storm of joins is at least 1/16 of the pool and at least 8 nodes since the last push/pull. This
-#: keeps the cost of extra push/pulls proportional to the number of joins.
+#: A *storm* means that at least 1/16 of the pool, and at least 8 nodes, have joined since the last
+#: push/pull. So the cost of extra push/pulls stays proportional to the number of joins.
 _STORM_SHARE = 16
 _STORM_NODES_MIN = 8
 
@@ -73,7 +73,7 @@ class Exchange:
         #: The shared reply that waiting requests will get: one for joins, one for other requests.
         self._next_replies: dict[bool, Callable[[], StreamContent]] = {}
         self._newcomers = 0
-        #: When to do the extra push/pull after a storm. More joins do not change it.
+        #: When the extra push/pull after a storm of joins is due. Further joins do not delay it.
         self._after_storm_ms = math.inf
         precedence.newcomers.subscribe(lambda _: self._count_newcomer())
 
@@ -137,7 +137,10 @@ class Exchange:
         self._open(address, partial(self._log_failure, address), join=True)
 
     def reconnect(self, name: str, address: Address) -> None:
-        """Rejoin through a node if it answers a ping: another agent may have its address by now."""
+        """Ping a node by name, and rejoin through it if it answers.
+
+        The ping comes first because another agent may have taken over the address.
+        """
         context = self._context
 
         def answered(result: StreamResult) -> Iterator[None]:
@@ -195,7 +198,8 @@ class Exchange:
     def serve(self, result: StreamResult) -> StreamSteps:
         """Handle a received message step by step. Returns the response, or None to send nothing.
 
-        Call it when the message arrives, even if the first step has to wait (`_next_reply`).
+        Call this as soon as the message arrives, even if the steps run later, so that waiting
+        requests can share a reply (`_next_reply`).
         """
         if isinstance(result, PushPull):
             return self._serve_push_pull(result, self._next_reply(join=result.join))
@@ -204,8 +208,8 @@ class Exchange:
     def _next_reply(self, *, join: bool) -> Callable[[], StreamContent]:
         """Return a function that builds one shared reply for all requests that are waiting.
 
-        Requests that arrive after it was built get a new reply, so no reply is older than its
-        request. Sharing saves work and memory when many nodes join at once.
+        A request that arrives after the reply was built gets a new reply, so no reply is older than
+        its request. Sharing saves work and memory when many nodes join at once.
         """
 
         def make() -> StreamContent:
@@ -248,7 +252,7 @@ class Exchange:
         return reply
 
     def _local_state(self, *, join: bool) -> StreamContent:
-        """Return everything that this node knows now. It is assembled when it is sent."""
+        """Capture this node's state for a push/pull. The message is built only when it is sent."""
         context = self._context
         nodes = list(context.nodes.listing.encoded.values())
         state = context.delegate.local_state(join=join)

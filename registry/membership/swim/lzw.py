@@ -29,8 +29,8 @@ _TABLE_FULL = (1 << _WIDTH_MAX) - 1
 #: The decoder reads this many codes into one integer. It must be a power of two.
 _CODES_AT_ONCE = 512
 
-#: Clearing the table is costly, so an input may use two tables plus one per 256 bytes. That stops
-#: only attackers: real encoders clear the table after about 5 KB.
+#: Clearing the table is costly, so an input may use at most two tables, plus one for every 256
+#: input bytes. Only attackers hit this limit: real encoders clear the table after about 5 KB.
 _TABLES_MIN, _TABLE_BYTES_MIN = 2, 256
 
 _LITERALS = [bytes([value]) for value in range(256)] + [b"", b""]
@@ -39,7 +39,7 @@ _LITERALS = [bytes([value]) for value in range(256)] + [b"", b""]
 def encode(data: bytes, *, leading_clear: bool = True) -> bytes:
     """Compress `data`. Consul always sends the leading clear code, but does not require it."""
     out = bytearray()
-    table: dict[int, int] = {}  # (code << 8 | next byte) -> code of both together
+    table: dict[int, int] = {}  # (prefix code << 8 | next byte) -> code of the longer string
     width, top, overflow = _WIDTH_MIN, _END, 1 << _WIDTH_MIN
     bits, bit_count = 0, 0
     if leading_clear or not data:
@@ -106,7 +106,7 @@ def decode(data: bytes, bytes_max: int) -> bytes:
 class _Table:
     """The decoder's dictionary.
 
-    Each code adds an entry: its bytes plus the next code's first byte.
+    Each code that is read adds an entry: that code's bytes plus the first byte of the next code.
     """
 
     def __init__(self) -> None:
@@ -135,14 +135,17 @@ class _Table:
         except IndexError:
             raise RemoteProtocolError(f"compressed data is damaged: unknown code {code}") from None
         self._previous = previous
-        del entries[_TABLE_FULL + 1 :], firsts[_TABLE_FULL + 1 :]  # a full table stays as it is
+        del entries[_TABLE_FULL + 1 :], firsts[_TABLE_FULL + 1 :]  # a full table takes no entries
         return b"".join(parts)
 
 
 def _read_codes(
     data: bytes, position: int, width: int, count: int
 ) -> tuple[Sequence[int], int | None]:
-    """Read up to `count` codes from the bit `position`, and the clear or end code after them."""
+    """Read up to `count` codes, starting at bit `position`.
+
+    Stops at a clear or end code, which is returned as the second value.
+    """
     if not (count := min(count, (8 * len(data) - position) // width)):
         raise RemoteProtocolError("compressed data is cut off")
     start, skipped = divmod(position, 8)

@@ -41,8 +41,9 @@ class NodeEntry:
     changed_ms: float  # when `state` changed last
     suspicion: Suspicion | None = None
     is_dropped: bool = False
-    gossiped_ms: float = 0.0  # when the gossip timer last chose it
-    #: An alive message from this agent at a new address, held until the old address is dead.
+    gossiped_ms: float = 0.0  # when this node was last picked as a gossip target
+    #: An alive message that this node sent from a new address. It is held back until the node is
+    #: declared dead at its old address.
     alive_elsewhere: Alive | None = None
 
     @property
@@ -167,5 +168,4 @@ class NodeTable:
 
 
 def _ring_key(name: str) -> tuple[int, str]:
-    """Return the node's position in the ring."""
     return zlib.crc32(name.encode()), name

@@ -37,7 +37,7 @@ _PACKET_WORK_BYTES_MAX = _NESTING_MAX * _PACKET_DECODED_BYTES_MAX
 #: The largest accepted compression ratio. Normal data shrinks to a quarter, a list of identical
 #: nodes to a thirtieth; anything beyond this is an attack.
 _RATIO_MAX = 100
-#: Enough for the state of 40,000 nodes, which takes a second to decompress.
+#: The limit on compressed input. It fits the state of 40,000 nodes, and decompresses in a second.
 _COMPRESSED_BYTES_MAX = 4 << 20
 
 PLAIN_REFUSED = "Encryption is configured but remote state is not encrypted"

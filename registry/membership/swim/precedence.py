@@ -114,7 +114,7 @@ class Precedence:
             return
         if not self._is_acceptable(message):
             return
-        if entry is None or entry.is_dropped:  # the layer above may have dropped it just now
+        if entry is None or entry.is_dropped:  # the Serf layer may have just dropped the node
             if len(context.nodes) >= NODES_MAX:
                 context.drop("too-many-nodes", f"node={message.node}")
                 return
@@ -146,8 +146,8 @@ class Precedence:
     def suspect_if_foreign(self, node: SwimNode) -> None:
         """Suspect a known node that now reports another cluster from the same address.
 
-        It still answers pings, so it would stay alive for good. If the report is false, the node
-        refutes the suspicion.
+        Such a node still answers pings, so probes would never remove it. If the report is false,
+        the node refutes the suspicion.
         """
         context = self._context
         entry = context.nodes.get(node.name)
@@ -172,8 +172,8 @@ class Precedence:
     def _may_reclaim(self, entry: NodeEntry, message: Alive) -> bool:
         """Whether another address may take over the name.
 
-        It may if the node has left, or has been dead for the configured time. If the same agent
-        returns with a new address, it may as soon as the old node is dead.
+        The name is free if the node has left, or has been dead for `dead_node_reclaim_ms`. The same
+        agent at a new address may take its name as soon as the old node is dead.
         """
         if entry.state is NodeState.LEFT:
             return True
@@ -274,7 +274,7 @@ class Precedence:
         return None
 
     def advance(self) -> None:
-        """Declare the suspects dead that have not refuted in time."""
+        """Declare each suspect dead that has not refuted in time."""
         context = self._context
         while True:
             deadline_ms = self.next_deadline_ms()
@@ -307,7 +307,7 @@ class Precedence:
             self.alive(entry.alive_elsewhere)
 
     def expel(self, name: str) -> None:
-        """Mark a node as dead without gossiping that: other nodes may still accept it."""
+        """Mark a node as dead locally, without gossip: other nodes may still accept the node."""
         entry = self._context.nodes.get(name)
         if entry is not None and not entry.is_gone:
             entry.suspicion = entry.alive_elsewhere = None
@@ -324,9 +324,10 @@ class Precedence:
 
 
 def _is_repeat(message: Alive, entry: NodeEntry, *, is_self: bool) -> bool:
-    """Whether the message repeats what is known. This is checked first, as nearly all messages do.
+    """Whether the message brings nothing new. Checked first, as nearly all messages are repeats.
 
-    A message about this node itself, with the current incarnation, must still be compared.
+    A message about this node itself with the current incarnation is no repeat, because its content
+    may need a refutation.
     """
     if message.address != entry.address:
         return False

@@ -47,11 +47,12 @@ from registry.membership.swim.wire import (
     encode,
 )
 
-#: Nodes with at least these maximum protocol versions answer pings by stream, and send nacks.
+#: The `protocol_max` from which a node answers pings over TCP, and from which it sends nacks.
 _STREAM_PING_SINCE = 3
 _NACK_SINCE = 4
 
-#: How many nodes probe a new suspect at once: enough for the shortest timeout, plus spares.
+#: How many nodes probe a new suspect immediately. That gives enough accusers to reach the shortest
+#: suspicion timeout, plus some spares.
 _CHALLENGERS = 8
 
 #: The most suspects that one node challenges at a time. A partition creates many suspects at once,
@@ -177,7 +178,7 @@ class Prober:
         return self._context.nodes.next_to_probe(self._is_worth_probing, self._drop_dead_nodes)
 
     def _successor(self) -> NodeEntry | None:
-        """Return the next alive node in the ring. Suspects are skipped, as they are challenged."""
+        """Return the next alive node in the ring. Skips suspects, which `challenge` probes."""
         nodes = self._context.nodes
         if self._context.is_small_pool:
             return None
@@ -299,7 +300,7 @@ class Prober:
         if probe is None:
             return False
         if not probe.has_asked_helpers:
-            # Once helpers are asked, an ack may come through them and does not measure the path.
+            # Measure the round trip only for direct acks. Later acks may come through a helper.
             rtt_ms = max(0.0, self._context.now_ms - probe.sent_ms)
             self._context.delegate.ping_completed(probe.node.name, rtt_ms, message.payload)
         self._succeed(probe)

@@ -73,7 +73,8 @@ class StreamBuffer:
 def _measure(data: bytearray, values: ValueReader, bytes_max: int) -> Iterator[int | None]:
     """Yield None while more bytes are needed, and then the message's length.
 
-    As a method of `StreamBuffer` it would form a reference cycle, and keep megabytes alive.
+    This is not a method of `StreamBuffer`, because the generator would then form a reference cycle
+    with the buffer and keep megabytes alive.
     """
     message_type = data[0]
     if message_type == MessageType.ENCRYPT:

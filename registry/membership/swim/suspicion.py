@@ -32,7 +32,7 @@ import msgspec
 
 from registry.membership.swim.config import SwimConfig
 
-#: How many accusers beyond k shorten the timeout from min to certain.
+#: This many accusers beyond `confirmations` shorten the timeout from `min_ms` to `certain_ms`.
 _CERTAINTY = 3
 
 
@@ -43,12 +43,15 @@ def spread_ms(gossip_interval_ms: int, gossip_nodes: int, node_count: int) -> in
 
 
 class SuspicionLimits(msgspec.Struct, frozen=True):
-    """The timeouts of a suspicion. `confirmations` further accusers shorten max to min."""
+    """The timeouts of a suspicion.
+
+    It starts with `max_ms`, which drops to `min_ms` once `confirmations` more nodes accuse.
+    """
 
     confirmations: int
     min_ms: int
     max_ms: int
-    #: The timeout with `_CERTAINTY` accusers beyond k. In small pools it equals `min_ms`.
+    #: The timeout after `confirmations + _CERTAINTY` further accusers. In small pools: `min_ms`.
     certain_ms: int
 
     @classmethod

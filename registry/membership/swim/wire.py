@@ -123,7 +123,7 @@ def _read_listed_versions(key: str, value: Any) -> Versions:
 
 @lru_cache(maxsize=256)
 def _versions(raw: bytes) -> Versions:
-    # Never pass on a wrong length: Consul does not check it, and crashes on fewer bytes.
+    # Reject any other length. If we gossiped fewer than 6 bytes on, Consul's agents would crash.
     if len(raw) != 6:
         raise RemoteProtocolError(f"Vsn of {len(raw)} bytes")
     return Versions(*raw)
@@ -202,7 +202,7 @@ class ErrorReply(msgspec.Struct, frozen=True):
 
 
 class UserMessage(msgspec.Struct, frozen=True):
-    """A message of the Serf layer. `decode` returns it; `encode_user` encodes its data."""
+    """A message of the Serf layer, which SWIM carries as opaque bytes."""
 
     data: bytes
 
@@ -263,12 +263,12 @@ PacketMessage: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | 
 StreamMessage: TypeAlias = Ping | Ack | ErrorReply | UserMessage | PushPull
 Encodable: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | ErrorReply
 
-#: Looks up an already known node by its encoded bytes. None means that they must be decoded.
+#: Looks up an already known node by its encoded bytes. Returns None for unknown bytes.
 KnownNode: TypeAlias = Callable[[bytes], SwimNode | None]
 
 
 def encode(message: Encodable) -> bytes:
-    """Return the type byte and the map, with the field names in byte order."""
+    """Encode a message as its type byte and a map with sorted keys."""
     return bytes([_TYPES[type(message)]]) + pack(to_map(message))
 
 

@@ -54,7 +54,7 @@ class ExternalLogCore(RaftCore):
     holder: LeaseHolder | None = None
     #: Whether to read the engine now, because its notification of new entries may have been lost.
     is_overdue = False
-    #: Whether the engine's log has other entries than this server at some indexes.
+    #: Whether the engine's log and ours have different entries at the same index.
     differs_from_engine = False
     _contradicted_at: int | None = None  # tick of the last heartbeat, if it contradicted our log
     #: Set by the shell: the engine problems to report to the leader, and whether to fetch entries
@@ -63,9 +63,9 @@ class ExternalLogCore(RaftCore):
     wants_relay = False
     #: Set by the shell: the voters that neither answer probes nor show life in the engine.
     dead_voters: frozenset[str] = frozenset()
-    _trimmed_at = 0  # our last index when the engine no longer had the entries after it
+    _trimmed_at = 0  # our last index when we found that the engine had trimmed the entries after it
     _reported_index = 0
-    # (commit index, tick) of a heartbeat that we have not caught up with.
+    # (commit index, tick) of a heartbeat whose commit index our log has not reached yet.
     _awaited: tuple[int, int] | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -73,7 +73,8 @@ class ExternalLogCore(RaftCore):
         super().__init__(*arguments, **options)
         # Peer -> tick at which it last closed or refused a connection.
         self._gone_at: dict[str, int] = {}
-        # All local entries are committed. Say so now: if the last is a seal, no later entry would.
+        # Mark all local entries as committed now. Usually the next entry from the engine would do
+        # that, but no entry follows a seal.
         self._log.commit_to(self._log.last_index)
         self._lag = relay.Lag()
 
@@ -106,7 +107,7 @@ class ExternalLogCore(RaftCore):
 
     @property
     def patience_ticks(self) -> int:
-        """How long a leader waits for the engine before it resigns. Outlasts etcd's elections."""
+        """How long a leader waits for the engine before resigning; longer than an etcd election."""
         return max(self.config.election_ticks, 2 * self.engine_lease_ticks)
 
     @property
@@ -118,7 +119,8 @@ class ExternalLogCore(RaftCore):
         """Whether to read more entries from the engine.
 
         A follower pauses while its disk or state machine is behind, so that entries do not fill its
-        memory. A busy leader still reads, which confirms reads and appends whose answer was lost.
+        memory. A busy leader keeps reading, because that confirms waiting reads, and shows whether
+        an unanswered append has succeeded.
         """
         unapplied = self._log.last_index - self._log.applied_index
         is_busy = self.holder is None and unapplied > BATCH_ENTRIES
@@ -155,7 +157,7 @@ class ExternalLogCore(RaftCore):
         return relay.contradicts(self._log, entries)
 
     def has_entry(self, entry: Entry) -> bool:
-        """Whether the local log agrees with this entry, as far as it can tell."""
+        """Whether the local log has this entry. If it was compacted, only the term is compared."""
         log = self._log
         if log.first_index <= entry.index <= log.last_index:
             return log.entries(entry.index, entry.index + 1, 0) == [entry]
@@ -201,13 +203,16 @@ class ExternalLogCore(RaftCore):
             self._become_follower(self.term, "", "lease-unused")
 
     def matches_engine(self) -> None:
-        """Record that our log matches the engine's, which overrules a silent leader's objection."""
+        """Record that our log matches the engine's.
+
+        If a leader's heartbeat contradicted our log more than `patience_ticks` ago, forget that.
+        """
         at = self._contradicted_at
         if at is not None and self._replica.now - at > self.patience_ticks:
             self._contradicted_at = None
 
     def request_sync(self) -> None:
-        """Make the next `Ready` write the term again, and so sync all earlier writes."""
+        """Force a disk sync, by making the next `Ready` write the term again."""
         self._handed_hard_state = HardState()
 
     def stop_if_diverged(self) -> None:
@@ -268,7 +273,7 @@ class ExternalLogCore(RaftCore):
             self._report()
 
     def gone(self, peer: str) -> None:
-        """Record that `peer` has ended. If it was the leader, ask for the lease at once."""
+        """Record that the process of `peer` has ended. If it led, ask for the lease at once."""
         self._gone_at = {each: at for each, at in self._gone_at.items() if self.is_gone(each)}
         self._gone_at[peer] = self._replica.now
         if peer == self._leader_id:
@@ -281,7 +286,7 @@ class ExternalLogCore(RaftCore):
     # -- the rules that differ from Raft -----------------------------------------------------
 
     def _apply_limit(self) -> int:
-        """Apply up to the commit index without a local sync: the engine has made it durable."""
+        """Apply committed entries without a local sync: they are durable in the engine."""
         is_full = len(self._apply_batches) >= self.config.max_apply_batches
         return self._log.handed_out if is_full else self._log.commit_index
 
@@ -314,7 +319,7 @@ class ExternalLogCore(RaftCore):
         return not self.is_diverged and super()._may_campaign()
 
     def _is_eligible(self) -> bool:
-        """Also allow a learner to lead once all voters are dead, since none could promote it."""
+        """Also let a learner lead once all voters are dead, as no leader is left to promote it."""
         replica = self._replica
         is_listed = find_server(replica.configuration, self.id) is not None
         return super()._is_eligible() or (is_listed and self.dead_voters.issuperset(replica.voters))

@@ -64,7 +64,7 @@ class LeaseHolder:
         self.renewed_at = replica.now  # start of the last renewal that succeeded
         self._renewal_began_at: int | None = None
         self._lease_until = 0
-        # When the engine last made progress, or nothing was waiting for it.
+        # The last tick at which the engine made progress, or had no work from us.
         self._progress_at = replica.now
         self._heartbeat_at = replica.now
         # The index of our latest membership change.
@@ -160,7 +160,8 @@ class LeaseHolder:
     def confirm_reads(self, count: int) -> None:
         """Confirm the oldest `count` reads.
 
-        A call that began after they arrived must have shown that the engine's log ends with ours.
+        Call this only after an engine call, begun after those reads arrived, has shown that the
+        engine has no entries beyond ours.
         """
         replica = self._replica
         replica.reads += [ReadState(each, replica.log.commit_index) for each in self.reads[:count]]
@@ -168,8 +169,8 @@ class LeaseHolder:
         self._progress_at = replica.now
 
     def lease_index(self) -> int | None:
-        # No lease once a migration is proposed: other servers may see it committed before we do,
-        # and write to the new log.
+        # No lease once a migration is proposed: other servers may learn of its commit before we do,
+        # and start writing to the new log.
         if self._is_sealing or self._replica.now >= self._lease_until:
             return None
         return self._replica.log.commit_index

@@ -1,6 +1,6 @@
 """Lets a follower that cannot reach the engine get its entries from the leader instead.
 
-A follower that has no leader either asks the other servers whether it is behind.
+If the follower cannot reach a leader either, it asks the other servers whether it is behind.
 
     follower                                            leader
     HeartbeatReply(wanted_index) ─────────────────────>
@@ -77,7 +77,8 @@ def ask_whether_behind(replica: Replica) -> None:
 class Lag:
     """Measures how long other servers have shown newer entries while our log has not grown.
 
-    One such sign proves nothing: when all servers lose the engine, some lack the last entries.
+    A single message that shows newer entries (a *sign*) proves nothing: when all servers lose the
+    engine at once, some of them lack the last entries.
     """
 
     def __init__(self) -> None:

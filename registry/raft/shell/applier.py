@@ -18,8 +18,8 @@ from registry.runtime.background import in_background
 class Applier:
     """Applies committed entries in order.
 
-    An entry that takes long is first prepared in a thread. It and all later entries wait for that,
-    while replication continues.
+    An entry that is slow to apply is first prepared in a thread. Applying pauses until that is
+    done, while replication continues.
     """
 
     def __init__(

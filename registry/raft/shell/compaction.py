@@ -144,7 +144,7 @@ class Compaction:
             self._sent = None
 
     def drop_snapshot(self, meta: SnapshotMeta) -> None:
-        """Delete the snapshot's file. A restart needs it until the installation is durable."""
+        """Delete the snapshot's file. Call this only once its installation is durable."""
         self._parts.executor.submit(self._parts.snapshots.drop, meta.id)
 
     # -- cutting the log ---------------------------------------------------------------------
@@ -157,7 +157,7 @@ class Compaction:
             self._compact_if_due()
 
     def _compact_if_due(self) -> None:
-        """Cut the log when it has grown enough beyond the tail kept for slow followers (R-50)."""
+        """Compact the log if it exceeds the tail for slow followers by the threshold (R-50)."""
         parts, settings = self._parts, self._parts.settings
         base, applied = parts.log.first_index() - 1, parts.machine.applied_index
         kept = settings.trailing_entries if base else 0
@@ -182,8 +182,8 @@ class Compaction:
     def is_needed(self, meta: SnapshotMeta) -> bool:
         """Whether the snapshot is ahead of us.
 
-        A new cluster that takes over an engine's log always needs it, because its own indexes
-        belong to another log.
+        A new cluster that takes over an engine's log needs the snapshot whatever its index, because
+        the cluster's own indexes belong to another log.
         """
         is_first = self._parts.log.is_founding and meta.configuration.segment.number > 0
         return is_first or meta.index > self._state.core.commit_index

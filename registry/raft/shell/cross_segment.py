@@ -57,8 +57,8 @@ class CrossSegmentMessages:
         if message.term < core.config.segment.first_term:
             self._compaction.observe(message)
             self.announce(core, message.sender)
-            # A `VoteReply` in term 0 asks for a snapshot. Send none after a manual recovery (no
-            # seal), where each surviving server keeps its own data.
+            # A `VoteReply` in term 0 asks for a snapshot. Ignore it if our segment began with a
+            # manual recovery, and so has no seal: each surviving server then keeps its own data.
             if (
                 isinstance(message, VoteReply)
                 and not message.term
@@ -86,7 +86,7 @@ class CrossSegmentMessages:
 
     def _buffer(self, message: AnyMessage, core: RaftCore) -> None:
         if not self._early:
-            # Usually this server reaches the seal a moment later, and needs no snapshot.
+            # Wait before asking for a snapshot: this server usually migrates itself a moment later.
             settings = self._parts.settings
             patience_s = settings.sticky_ticks * settings.tick_ms / 1000 if core.last_index else 0
             self._asks_from_s = self._clock() + patience_s

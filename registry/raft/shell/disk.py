@@ -69,7 +69,7 @@ _ENTRY_OVERHEAD_BYTES = 120
 
 
 class ServerIdentity(msgspec.Struct, frozen=True, array_like=True):
-    """The ids of this server and its cluster. If the disk is lost, so are they (R-10)."""
+    """The ids of this server and its cluster. A server that loses its disk loses both (R-10)."""
 
     server_id: str
     cluster_id: str = ""
@@ -87,7 +87,7 @@ class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LeftLog(msgspec.Struct, frozen=True):
-    """An engine's log that a manual recovery left behind, and this server's last index in it."""
+    """The engine's log that the cluster left by a manual recovery, and our last index in it."""
 
     segment: Segment
     cluster_id: str
@@ -95,13 +95,13 @@ class LeftLog(msgspec.Struct, frozen=True):
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """Records that a cluster took over an engine's log. The engine stores the latest as JSON."""
+    """Records a cluster's takeover of an engine's log. The engine stores the latest as JSON."""
 
     cluster_id: str
     term: int  # all later leaders have higher terms
     successors: tuple[str, ...] = ()  # the ids of the blank servers that took over
     is_abandoned: bool = False  # the cluster has continued on Raft, after a manual recovery
-    id: str = ""  # random, because terms repeat after a restore
+    id: str = ""  # random, because a restored database may repeat a term
     earlier: tuple[str, ...] = ()  # the ids of the takeovers before this one
 
 
@@ -112,7 +112,8 @@ class EngineNotes(msgspec.Struct, frozen=True):
     highest_generation: int = 0
     matched_generation: int = 0  # the last generation of the engine that had all our entries
     is_diverged: bool = False
-    was_bound: bool = False  # whether this directory, or its original, has ever used the log
+    # Whether this data directory, or the one that it was copied from, has ever used the log.
+    was_bound: bool = False
     # Set after a manual recovery, until the old log is marked as abandoned.
     left_log: LeftLog | None = None
     owner: Owner | None = None  # the last takeover that this server has seen
@@ -146,8 +147,8 @@ class DiskLog:
         self.origin = _read(store, _ORIGIN, TrustedStart) or TrustedStart()
         self._engine_notes = _read(store, _ENGINE_NOTES, EngineNotes) or EngineNotes()
         self._base = _read(store, _BASE, SnapshotMeta) or _EMPTY_BASE
-        # Term and size of every entry: about 12 bytes each. So neither a term nor the index to cut
-        # at is ever read back from the store.
+        # The term and size of every entry, at about 12 bytes each. They are kept in memory, so that
+        # term lookups and compaction need not read the store.
         self._terms = array("Q")
         self._sizes = array("I")
         self._bytes = 0
@@ -214,7 +215,7 @@ class DiskLog:
         return self._read_back(low, high)
 
     def snapshot_meta(self) -> SnapshotMeta | None:
-        """The position that the log begins after; None if it begins at index 1."""
+        """The snapshot position just before the first entry; None if the log begins at index 1."""
         return self._base if self._base.index else None
 
     @property
@@ -308,9 +309,9 @@ class DiskLog:
     def recover(
         self, meta: SnapshotMeta, hard_state: HardState, identity: ServerIdentity, recovery: str
     ) -> None:
-        """Restart the log after the applied state, as an operator ordered (R-59), in one batch.
+        """Empty the log for a manual recovery (R-59), so that it continues after `meta`.
 
-        `recovery` names the order, so that it is not executed twice.
+        `recovery` identifies the operator's order, so that the order is not executed twice.
         """
         batch = Batch()
         batch.put(_IDENTITY, _frame(identity))
@@ -358,7 +359,7 @@ class DiskLog:
                 batch.delete(_key(index))
             batch.operations += map(_put_entry, entries)
         self._store.write(batch)
-        # Only after the write: if the store refuses the batch, this object stays unchanged.
+        # Update the memory only after the write, so that a failed write changes nothing.
         self.hard_state = hard_state or self.hard_state
         if entries:
             self._truncate(entries[0].index)
@@ -430,7 +431,7 @@ class DiskLog:
         self.bytes_written += total
         self._window += entries
         self._window_bytes += total
-        # Trim a sixteenth at a time: the cost per entry is constant, and one trim stays short.
+        # Trim only at a sixteenth over the limit, so that trims are neither frequent nor long.
         if self._window_bytes > self._window_bytes_max * 17 // 16:
             self._trim_window()
 

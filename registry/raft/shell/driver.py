@@ -82,7 +82,7 @@ class RaftDriver:
         """
         settings = settings or RaftSettings()
         self.server_id = server_id
-        #: Returns the name of the server with an id, for logs and errors; the id if it is unknown.
+        #: Maps a server id to its name, for logs and errors. An unknown id is returned unchanged.
         self.name_of = name_of
         self._settings = settings
         self._log = log = DiskLog(store)
@@ -160,11 +160,11 @@ class RaftDriver:
         #: same error, but a hanging disk can delay that.
         self.failures = transitions.failures
         self.engine_health = segments.health
-        #: Engine name -> why the last `has_cluster_in` for it failed.
+        #: Engine name -> why the last `has_cluster_in(engine)` failed.
         self.search_failures: dict[str, str] = {}
-        #: Set while a leader may conclude that a silent agent has failed. On a log engine it is
-        #: cleared while this server may be cut off itself, and shortly after. Always set under
-        #: Raft.
+        #: Set while a leader may conclude that a silent agent has failed. Under Raft it is always
+        #: set. On a log engine it is cleared while this server itself may be cut off, and for a
+        #: short time afterwards.
         self.may_judge = parts.may_judge
 
     async def run(self) -> None:
@@ -202,7 +202,7 @@ class RaftDriver:
 
     @property
     def is_founding(self) -> bool:
-        """Whether this new server waits to create its log in an engine, or to take it over."""
+        """Whether this new server is waiting to create or take over a log in an engine."""
         return self._segments.is_founding
 
     @property
@@ -314,16 +314,16 @@ class RaftDriver:
         return found
 
     async def take_over(self, *, force: bool) -> None:
-        """Take the log in an engine from its former servers, as an operator has ordered.
+        """Take over an engine's log from its former servers, on an operator's order.
 
-        Raises `Rejected` if that makes no sense here, or if one of them is alive and `force` is not
-        set. Raises `EngineUnavailable`; then the call can be repeated.
+        Raises `Rejected` if this server cannot take over, or if a former server is alive and
+        `force` is not set. After `EngineUnavailable` the call can be repeated.
         """
         if self.leader_id:
             raise Rejected("this server's cluster has a leader")
         await self._segments.take_over(self._state.core, force=force)
         if self.is_quarantined:
-            # Forgotten votes do not matter on an engine.
+            # End the quarantine. It guards against forgotten votes, and an engine uses no votes.
             await self.resume(self.term, LogPosition())
 
     async def _replace_core(self, new_core: Callable[[], RaftCore]) -> None:
@@ -367,8 +367,8 @@ class RaftDriver:
     async def wait_for_leader(self) -> str:
         """Return the leader's id, which may be this server's, once it is known.
 
-        Yields to other tasks at least once, so that a loop of this and `propose` cannot block them.
-        Raises `NotLeader` once `run` has ended.
+        Always yields to the event loop, so that a retry loop around this and `propose` cannot
+        starve other tasks. Raises `NotLeader` once `run` has ended.
         """
         return await self._transitions.wait_for_leader()
 
@@ -421,7 +421,7 @@ class RaftDriver:
 
     @property
     def leader_id(self) -> str:
-        """The leader's id as this server knows it, or "" if unknown, refusing or not running."""
+        """The leader's id. "" if it is unknown, or this server is stopped or refuses requests."""
         return "" if self.engine_health.refusal else self._state.leader_id
 
     @property

@@ -32,7 +32,7 @@ from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import wait_despite_cancellation
 
-#: How long the applied state waits for a sync of the log, before it gets its own sync.
+#: If no log write causes a disk sync within this time, the applied state is synced on its own.
 STATE_SYNC_S = 0.5
 
 
@@ -144,7 +144,7 @@ class GroupCommit:
             self._start_sync()
 
     def sync_state_soon(self) -> None:
-        """Make the applied entries durable, unless a sync of the log does that first."""
+        """Schedule a disk sync for the applied state, in case no log write causes one soon."""
         if self._state_timer is None and self._parts.machine.applied_index != self._covered_index:
             loop = asyncio.get_running_loop()
             self._state_timer = loop.call_later(STATE_SYNC_S, self._sync_state, self.syncs)

@@ -183,8 +183,8 @@ class Ticks:
             self._cancel_timer()
             return
         ticks = min(ticks, self._sleep_ticks_max)
-        # Keep a timer that fires on time or at the next tick. A busy leader would otherwise reset
-        # it for every write.
+        # Keep the current timer if it fires at the wanted tick or at the next tick. A busy leader
+        # would otherwise reset the timer for every write.
         if self._timer is not None and self._wakes_at - self._count in (1, ticks):
             return
         self._cancel_timer()

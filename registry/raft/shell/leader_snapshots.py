@@ -87,8 +87,8 @@ class LeaderSnapshots:
         if isinstance(message, SnapshotReply):
             sending.answer(message)
         elif isinstance(message, AppendReply) and message.success:
-            # The peer acknowledges an installed snapshot like entries, once it is durable (section
-            # 3).
+            # Once an installed snapshot is durable, the peer acknowledges it with an ordinary
+            # `AppendReply` (section 3).
             sending.reached(message.match_index)
 
     def end(self) -> None:
@@ -99,7 +99,7 @@ class LeaderSnapshots:
             task.cancel()
 
     async def _send_snapshot(self, peer: str) -> None:
-        """Send `peer` a snapshot. Until then the log keeps all entries after it (R-54)."""
+        """Send `peer` a snapshot. Meanwhile the entries after it are not compacted (R-54)."""
         parts, name = self._parts, self._parts.name_of(peer)
         self.pins[peer] = parts.log.first_index() - 1
         meta: SnapshotMeta | None = None
@@ -173,7 +173,7 @@ class LeaderSnapshots:
             return written
 
         writing = parts.executor.submit(write)
-        # A callback, because a cancelled task does not wait for the thread.
+        # Close the view only when the thread is done, even if this task is cancelled earlier.
         writing.add_done_callback(lambda _: view.close())
         with timed(parts.recorder, "raft.snapshot.persist"):
             return await asyncio.wrap_future(writing)

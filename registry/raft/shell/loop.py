@@ -42,8 +42,8 @@ from registry.raft.shell.state import ShellState
 from registry.raft.shell.transitions import Transitions
 from registry.runtime.tasks import task_group
 
-#: One step writes or applies about this many entries, which takes 1 to 2 ms. Steps must be short,
-#: because a request may wait for a step in each of its event loop iterations.
+#: One step writes or applies about this many entries, which takes 1 to 2 ms. Steps must be short: a
+#: request needs several event loop iterations, and a step can delay each of them.
 _STEP_ENTRIES = 64
 
 
@@ -114,7 +114,7 @@ class RaftLoop:
         self.reads.begin(state.core)
 
     def _execute_readies(self) -> None:
-        """Execute `Ready`s up to `_STEP_ENTRIES`, and leave the rest for the next step.
+        """Execute `Ready`s until they add up to `_STEP_ENTRIES` entries. The rest must wait.
 
         So a follower that is far behind still handles messages while it catches up.
         """
@@ -132,7 +132,7 @@ class RaftLoop:
         if ready.role_change is not None:
             self.transitions.change_role(ready.role_change)
         if ready.now:
-            self.transport.send(ready.now)  # a leader replicates while its own disk works
+            self.transport.send(ready.now)  # send appends before the leader's own write
         self.commit.write(ready, self.state.core)  # holds `ready.after` until it is durable
         if ready.entries:
             self.metrics.entry_times.written(ready.entries[0].index, time.perf_counter())

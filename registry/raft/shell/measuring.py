@@ -12,7 +12,7 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.reports import FollowerView
 from registry.values.recorder import Recorder
 
-#: Shortest time between two samples of the followers and of the load.
+#: The shortest interval between two samples of the follower and CPU load metrics.
 SAMPLE_S: Final = 0.5
 
 _CANDIDATES = (RaftRole.PRE_CANDIDATE, RaftRole.CANDIDATE)
@@ -26,7 +26,7 @@ def elapsed_ms(began_s: float) -> float:
 class EntryTimes:
     """When the entries of the log were written here, exact to `SAMPLE_S`.
 
-    Entries store no time, so those of an earlier run count as written at the start.
+    Entries have no timestamp, so entries from before a restart count as written at startup.
     """
 
     def __init__(self, started_s: float, first_index: Callable[[], int]) -> None:
@@ -99,7 +99,7 @@ class RaftMetrics:
         cpu_s, sample = time.thread_time(), self._recorder.sample
         busy = min(1.0, max(0.0, cpu_s - self._cpu_s) / (now_s - self._sampled_at_s))
         self._sampled_at_s, self._cpu_s = now_s, cpu_s
-        # One thread, the event loop, runs consensus and applies the commands.
+        # Both metrics are equal, because the event loop runs consensus and applies the commands.
         sample("raft.thread.main.saturation", busy)
         sample("raft.thread.fsm.saturation", busy)
         for follower in followers().values():

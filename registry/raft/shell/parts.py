@@ -29,7 +29,7 @@ class Machine(Protocol):
         ...
 
     def apply(self, entries: Sequence[Entry]) -> list[Any]:
-        """Apply committed entries with one write; one result each, None if not a COMMAND."""
+        """Apply committed entries in one write. Returns each result, or None for a non-command."""
         ...
 
     def first_slow_entry(self, entries: Sequence[Entry]) -> int:
@@ -60,7 +60,7 @@ class Machine(Protocol):
 
 
 class Transport(Protocol):
-    """Sends messages to peers, through one bounded queue each; drops them when it is full (R-5).
+    """Sends messages to peers. Each peer has a bounded queue, which drops the excess (R-5).
 
     Raft tolerates lost messages, so a transport never blocks and never raises.
     """
@@ -87,10 +87,10 @@ class LocalNode:
     """What a server on a log engine tells the others about its agent."""
 
     name: str = ""
-    #: Whether any agent answers its gossip probes.
+    #: Whether any agent answers this server's gossip probes.
     has_gossip: Callable[[], bool] = lambda: False
     address: str = ""  # "ip:port" of its RPC listener
-    #: The birth time of its data directory, see `registry.storage.birth`.
+    #: When the server's data directory was created (`registry.storage.birth`).
     born_at: int = 0
     cluster_name: str = "dc1"
 

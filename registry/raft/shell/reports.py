@@ -46,15 +46,15 @@ class FollowerView(msgspec.Struct, frozen=True):
     time since its last reply would mostly measure the heartbeat interval.
     """
 
-    match: int  # highest index known to be durable there; 0 = unknown
-    match_term: int  # the term of the entry there; 0 = unknown, or compacted away
+    match: int  # highest index known to be durable on the peer; 0 = unknown
+    match_term: int  # the term of the entry at `match`; 0 = unknown, or compacted away
     silence_ms: int
     is_voter: bool
     condition: EngineCondition = EngineCondition()
 
 
 class LogStatus(msgspec.Struct, frozen=True):
-    """Where the log is kept, and whether one server can use it there."""
+    """Which engine keeps the log, and whether this server can use that engine."""
 
     engine: str = "raft"
     available: bool = True
@@ -84,7 +84,7 @@ class LogStatus(msgspec.Struct, frozen=True):
 
 
 class EngineHealth:
-    """Whether this server can use the log engine, and may answer. Logs each change once."""
+    """Tracks whether the log engine works, and whether this server may answer requests."""
 
     def __init__(self) -> None:
         self.error = ""  # why the last call failed; "" if it succeeded
@@ -132,7 +132,7 @@ class EngineHealth:
         return EngineCondition(self.refusal or self.error, self.warnings)
 
     def exchange_with(self, core: ExternalLogCore) -> None:
-        """Pass our engine problems to the core, and stop serving while it lags the cluster."""
+        """Pass our engine problems to the core, and refuse requests while they make us lag."""
         if not core.is_left_behind:
             self.resume_serving(_LEFT_BEHIND)
         elif self.error:

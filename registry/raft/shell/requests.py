@@ -24,8 +24,8 @@ from registry.raft.shell.settings import RaftSettings
 GROUP_ENTRIES = 64
 _GROUP_BYTES = 64 << 10
 
-#: Smaller groups wait while this many groups are not committed. With two, the followers can write
-#: one group while the replies for the other one are on their way.
+#: A group that is not full waits while this many earlier groups are uncommitted. With two, the
+#: followers can write one group while their replies for the other are on the way.
 _GROUPS_IN_FLIGHT = 2
 
 
@@ -99,7 +99,7 @@ class Proposals:
         """Queue a command; returns a future for its result. Raises `Overloaded`."""
         waiting, size = len(self._waiting), len(data)
         count = waiting + len(self._appended)
-        # Check the limits here. The core has them too, but would refuse a whole group at once.
+        # Check the limits per proposal here. The core's own check would refuse a whole group.
         too_many_bytes = self._bytes + size > self._settings.proposal_bytes_max
         if count >= self._settings.proposals_max or too_many_bytes:
             raise Overloaded(f"{count} commands are waiting to be committed; retry later")
@@ -126,7 +126,7 @@ class Proposals:
         return is_syncing or (len(ends) == _GROUPS_IN_FLIGHT and ends[0] > core.commit_index)
 
     def append_to(self, core: RaftCore, *, is_syncing: bool) -> None:
-        """Append the waiting proposals if they are due, with one call per run of the same kind."""
+        """Append the waiting proposals if they are due, batching neighbours of the same kind."""
         if not self._waiting or self._keeps_gathering(core, is_syncing):
             return
         proposals, self._waiting, self._waiting_bytes = self._waiting, [], 0

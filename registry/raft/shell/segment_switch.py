@@ -74,7 +74,7 @@ class SegmentSwitch:
         if meta.configuration.segment.number > self._log.segment.number:
             is_idle = self._applier.is_idle and self._commit.is_idle
             if not is_idle or not self._compaction.is_needed(meta):
-                return  # the leader sends it again if necessary
+                return  # drop the snapshot; the leader sends it again if necessary
             self._commit.install(meta)
             self._enter_segment()
         self._state.core.snapshot_received(meta, snapshot.sender)

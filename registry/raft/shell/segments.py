@@ -65,7 +65,7 @@ class SegmentWork:
     def enter(self, core: RaftCore) -> None:
         """End the calls of the segment before, and start those of this core's segment."""
         if self.calls is not None and self._task is not None:
-            # Clear the health again when the old task has ended: its children may report once more.
+            # Clear the health again once the old task has ended, as it may report one more error.
             self._task.add_done_callback(lambda _: self._forget_engine())
         self.calls = None
         self._forget_engine()

@@ -51,5 +51,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def heartbeat_ticks(self) -> int:
-        """A tenth of the election timeout, or less so that a lease survives a lost heartbeat."""
+        """The heartbeat interval: a tenth of the election timeout.
+
+        It is capped at a quarter of the stickiness, so that a lease survives a lost heartbeat.
+        """
         return max(1, min(self.election_ticks // 10, self.sticky_ticks // 4))

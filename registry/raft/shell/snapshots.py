@@ -82,7 +82,7 @@ class SnapshotStore(ABC):
         return digest.hexdigest() == meta.checksum
 
     def validate(self, meta: SnapshotMeta) -> None:
-        """Raise `StorageError` if the stored bytes are damaged. A new snapshot replaces them."""
+        """Raise `StorageError` if the snapshot's stored bytes are damaged."""
         if not self._is_intact(meta):
             raise StorageError(f"snapshot {meta.id} was damaged on this server: check its disk")
 
@@ -215,7 +215,7 @@ class FileSnapshots(SnapshotStore):
             raise RemoteProtocolError(f"{meta.id!r} cannot be the id of a snapshot")
         with _translated("receive", meta.id):
             free = shutil.disk_usage(self._root).free
-        # Twice its size: it is also copied into the store, before the old state can be deleted.
+        # Require twice the snapshot's size: it is also copied into the store, beside the old state.
         if free < 2 * meta.size + _RESERVE_BYTES:
             raise DiskFull(
                 f"no room to install a snapshot of {meta.size} bytes: {free} bytes are free"

@@ -85,7 +85,7 @@ class CoreStartup:
         return bool(others) and self._log.origin.born_at not in (0, self._born_at)
 
     def trust_copy(self, vote_floor: LogPosition) -> None:
-        """Accept a copied directory as this server's own. Durable before its next vote."""
+        """Accept a copied data directory as this server's own. This is synced before any vote."""
         self._log.trust(TrustedStart(self._born_at, vote_floor))
 
     def bootstrap(self, configuration: Configuration) -> RaftCore:
@@ -113,8 +113,9 @@ class CoreStartup:
     def join_survivor(self, message: AnyMessage, core: RaftCore) -> bool:
         """After a manual recovery, adopt another server's higher segment number.
 
-        Servers in different segments cannot vote for each other. Only a server with no entry since
-        the recovery moves, so only one segment can have a majority. Returns whether it moved.
+        Servers in different segments cannot vote for each other. A server moves only if it has
+        appended no entry since the recovery, so only one segment can have a majority. Returns
+        whether this server moved.
         """
         base, number = self._log.snapshot_meta(), message.term // TERMS_PER_SEGMENT
         if base is None or base.id != RECOVERED or core.last_index != base.index:

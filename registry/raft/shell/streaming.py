@@ -55,7 +55,7 @@ class Sending:
             self._answered.set()
 
     def reached(self, index: int) -> None:
-        """Record that the peer's log is durable up to `index`, perhaps by this snapshot."""
+        """Record that the peer's log is durable up to `index`, which may complete the transfer."""
         self._reached = max(self._reached, index)
         if self._reached >= self.meta.index:
             self._answered.set()
@@ -113,7 +113,8 @@ class Receiving:
     executor: Executor
     #: `acknowledge(sender, meta, offset, refused)` answers a chunk.
     acknowledge: Callable[[str, SnapshotMeta, int, bool], None]
-    #: Called with the sender once the snapshot is durable here, or is not needed; it may take long.
+    #: Called with the snapshot and its sender once the snapshot is durable here, or turns out not
+    #: to be needed. The call may take long.
     received: Callable[[SnapshotMeta, str], Awaitable[None]]
     is_needed: Callable[[SnapshotMeta], bool]
 

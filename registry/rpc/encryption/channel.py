@@ -59,7 +59,7 @@ class DiallingChannel(Channel):
         return prefix + super().send(data)
 
     def receive(self, data: bytes) -> bytes:
-        """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
+        """Decrypt `data`, and return any complete plain text. Raises `RemoteProtocolError`."""
         if (tls := self._tls) is not None:
             data = tls.receive(data)
             if self._keys and self._keyed is None and tls.is_open:
@@ -74,7 +74,7 @@ class DiallingChannel(Channel):
 def dialling_channels(security: RpcSecurity, datacenter: str) -> Iterator[DiallingChannel]:
     """Yield the channels to try for a server of `datacenter`, the best one first.
 
-    There are several only while a layer is configured but not required yet.
+    There are several channels only while TLS or the gossip key is configured but still optional.
     """
     rules = security.rules
     keys = security.lan_keys() if datacenter == rules.datacenter else security.wan_keys()
@@ -108,7 +108,8 @@ class AcceptingChannel(Channel):
         rules = self._security.rules
         is_client = self._purpose in (TlsPurpose.APPLYING, TlsPurpose.ISSUED)
         names = () if self._tls is None or is_client else self._tls.peer_names
-        # A server that relays a call to another datacenter sends no server id.
+        # Calls relayed from another datacenter have no server id, so they never count as a
+        # server's.
         is_server = bool(hello.server_id) and covers(
             names, server_name(rules.datacenter, rules.domain)
         )
@@ -127,7 +128,7 @@ class AcceptingChannel(Channel):
         return super().send(data if self._knows_key else b"")
 
     def receive(self, data: bytes) -> bytes:
-        """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
+        """Decrypt `data`, and return any complete plain text. Raises `RemoteProtocolError`."""
         if data and not self._knows_tls:
             data = self._choose_tls(data)
             self._knows_tls = True

@@ -32,7 +32,7 @@ from registry.rpc.stream import Side
 
 MARK = b"\x81"
 
-#: The most plain text in one record. This also limits what is buffered for an attacker.
+#: The most plain text in one record. This also limits how much an attacker can make us buffer.
 RECORD_BYTES_MAX = 64 << 10
 
 _PUBLIC_BYTES = _PROOF_BYTES = 32
@@ -67,7 +67,7 @@ class KeyLayer:
         return b"".join(parts)
 
     def receive(self, data: bytes) -> bytes:
-        """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
+        """Decrypt `data`, and return any complete plain text. Raises `RemoteProtocolError`."""
         self._received += data
         if not self.key:
             if len(self._received) < _PUBLIC_BYTES + _PROOF_BYTES:

@@ -17,7 +17,8 @@ _RECORD_BYTES_MAX = 16 << 10
 class TlsLayer:
     """One side of a TLS connection. The peer's certificate must cover `expected_name`, if set.
 
-    The peer's `close_notify` is an error. With `half_closes` it only sets `has_ended`.
+    A `close_notify` from the peer raises an error, unless `half_closes` is set: then it only sets
+    `has_ended`.
     """
 
     def __init__(
@@ -42,8 +43,8 @@ class TlsLayer:
     def send(self, plain: bytes) -> bytes:
         """Return the bytes to write. `plain` is held back until the peer is verified.
 
-        It never raises, because its callers also serve other connections. The next `receive` raises
-        instead.
+        This method never raises, because its callers also serve other connections. The next
+        `receive` raises the error instead.
         """
         if self._has_failed:
             return b""
@@ -58,7 +59,7 @@ class TlsLayer:
         return self._outgoing.read()
 
     def receive(self, data: bytes) -> bytes:
-        """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
+        """Decrypt `data`, and return any complete plain text. Raises `RemoteProtocolError`."""
         if self._has_failed:
             raise RemoteProtocolError("TLS failed: a record could not be written")
         self._incoming.write(data)

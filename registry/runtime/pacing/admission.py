@@ -40,14 +40,15 @@ T = TypeVar("T")
 #: The CPU time that one lane may spend on starting requests in one iteration.
 SLICE_S: Final = 0.004
 
-#: The window doubles at most once in this time. A request that starts by waiting looks cheap,
-#: because most of its cost comes later.
+#: The window doubles at most once in this time. It must grow slowly, because a request that first
+#: waits for I/O looks cheap: most of its cost comes later.
 _GROWTH_S: Final = 0.02
 
-#: How many requests start per iteration while a port is behind, so that the port can catch up.
+#: How many requests start per iteration while a port cannot keep up with accepting connections.
 _YIELDING_WINDOW: Final = 4
 
-#: How many TLS handshakes start per iteration. It is fixed: their cost comes too late to measure.
+#: How many TLS handshakes start per iteration. The number is fixed, because their cost arises in
+#: later iterations and cannot be measured.
 HANDSHAKES_AT_ONCE: Final = 2
 
 #: The longest wait of a handshake under overload. It is longer than for a request, because few
@@ -74,8 +75,8 @@ class _Limit:
 class Lane:
     """The queue for one urgency. It starts as many requests per iteration as fit in `SLICE_S`.
 
-    To measure their cost, it schedules `_next_iteration` before the first steps of their tasks, and
-    `_measure` after them.
+    To measure the requests' cost, it schedules `_next_iteration` before the first steps of their
+    tasks, and `_measure` after those steps.
     """
 
     def __init__(self, wait_s_max: float, window_max: int = STEPS_PER_ITERATION) -> None:
@@ -112,7 +113,7 @@ class Lane:
     def enter(
         self, flow: Flow, start: Callable[[], object], refuse: Callable[[], object]
     ) -> Ticket | None:
-        """Start a request now, or return its place in the queue. Call `leave` at its end."""
+        """Start a request now and return None, or queue it. Call `leave` when the request ends."""
         self._open[flow] = self._open.get(flow, 0) + 1
         self._activate()
         if self._started >= self._window or self._queue.tickets:

@@ -13,7 +13,7 @@ T = TypeVar("T")
 class Backlog(Generic[T]):
     """Calls `handle` for each added item, while `run` is running.
 
-    Each owner has a queue, and the queues take turns. So a long one delays only its own items.
+    Each owner has a queue, and the queues take turns. So a long queue delays only its own items.
     """
 
     def __init__(self, handle: Callable[[T], object], per_iteration: int) -> None:

@@ -13,7 +13,7 @@ STEPS_PER_ITERATION = 64
 #: does not cost a callback in every iteration.
 _STEPS_PER_RESET = STEPS_PER_ITERATION // 2
 
-#: With more steps than this in the queue, input is backed up.
+#: With more steps than this in the queue, input arrives faster than it is handled.
 WAITING_MAX = 256
 
 
@@ -47,8 +47,8 @@ class BurstQueue:
 
     def _next_iteration(self) -> None:
         self._after_iteration(min(self._count, STEPS_PER_ITERATION))
-        # During a burst, run just one step per iteration. The longer an iteration takes, the more
-        # input piles up, and the loop reads all of it without a break.
+        # During a burst, run just one step per iteration. A longer iteration would let more input
+        # pile up, which the loop then reads without a break.
         is_burst = self._count > 2 * STEPS_PER_ITERATION and len(self.waiting) > WAITING_MAX
         self._count = STEPS_PER_ITERATION - 1 if is_burst else 0
         if is_burst:

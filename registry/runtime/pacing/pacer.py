@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-#: When the coroutines have run for this time in one iteration, the others wait for a later one.
+#: Once coroutines have used this much time in one loop iteration, the rest wait for the next.
 SLICE_S: Final = 0.003
 
 #: How many waiting coroutines are woken per iteration. About this many short steps fill a slice.

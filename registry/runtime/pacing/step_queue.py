@@ -90,6 +90,6 @@ def _run_next(loop: asyncio.AbstractEventLoop) -> None:
     if due_s:
         _run(loop, min(due_s, key=due_s.__getitem__).start_next)
         for queue in due_s:
-            queue.shed()  # after the step, so that the refusals do not count as its time
+            queue.shed()  # runs after the step, so that refusals do not add to its measured time
     else:
         del _waiting[loop]

@@ -1,4 +1,4 @@
-"""Turns a token into its rule texts, and these into permissions."""
+"""Collects a token's rule texts in a `Grant`, and turns a grant into permissions."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def proof_of(digest: bytes, grant: Grant) -> bytes:
 
 
 class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
-    """Find which of an agent's stored tokens were deleted or have other permissions now.
+    """Find which of an agent's stored tokens were deleted, or have changed permissions.
 
     Returns their positions in `proofs`.
     """
@@ -144,7 +144,7 @@ class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
         return (POLICIES.topic, ROLES.topic, *(accessor_topic(each) for each, _ in self.proofs))
 
     def run(self, reader: Reader) -> tuple[int, list[int]]:
-        current = cache(partial(_proofs_now, reader))  # the query may name a token many times
+        current = cache(partial(_proofs_now, reader))  # cached, as the query may repeat a token
         outdated = [at for at, (it, proof) in enumerate(self.proofs) if proof not in current(it)]
         return acl_index(reader), outdated
 

@@ -26,7 +26,7 @@ OVERTAKEN: Final = Refused("another write changed the same record meanwhile; ret
 
 
 class CheckedPermissions(Permissions):
-    """Wraps `permissions`, and records in `writes` each name that it allowed, except keys."""
+    """Wraps `permissions`, and adds each allowed "resource:name" to `writes`, except KV keys."""
 
     __slots__ = ("_permissions", "writes")
 
@@ -68,7 +68,7 @@ class _LoggedPermissions(Permissions):
 
 
 class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
-    """Apply `command` and return its result, or `OVERTAKEN` if it needs more than `writes`."""
+    """Apply `command`, or return `OVERTAKEN` if it now needs permissions beyond `writes`."""
 
     command: Command
     writes: tuple[str, ...]  # such as "service:web"

@@ -1,7 +1,7 @@
 """Queries and commands that copy policies, roles and global tokens between datacenters.
 
 `registry.server.acl.replication` runs the queries in the primary datacenter, and the commands in
-its own.
+the secondary datacenter.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Replicas(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_only=True):
-    """The versions of all policies and roles, and with acl write also of global tokens."""
+    """The id and hash of each policy and role, and with `with_tokens` of each global token."""
 
     with_tokens: bool = False
 
@@ -106,8 +106,8 @@ class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, k
     has_size_limits = False
 
     def apply(self, tx: Transaction) -> None:
-        # A server started without `primary_datacenter` would act as the primary and allow a
-        # bootstrap.
+        # Forbid a bootstrap here. Otherwise a server that is later started without
+        # `primary_datacenter` would act as the primary and allow one.
         close_bootstrap(tx)
         for policy in self.replicas.policies:
             POLICIES.save(tx, policy)

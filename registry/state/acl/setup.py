@@ -48,7 +48,7 @@ _MANAGEMENT: Final = Policy(
                 for each in NAMED
                 if each not in ("key", "service")
             ),
-            # Otherwise `mesh = "read"` in a second policy would restrict a management token.
+            # Explicit, or `mesh = "read"` in a second policy would restrict a management token.
             *(f'{resource} = "write"' for resource in OPERATOR_PARTS),
         ]
     ),

@@ -79,7 +79,7 @@ class TokenMaker(AclCommand, frozen=True, kw_only=True):
         return replace(self, now_ms=now_ms, new_accessor=accessor, new_secret=secret)
 
     def completed(self, token: Token) -> Token:
-        """The new token with its creation time, and with the ids that it lacks."""
+        """Return the token with its creation time, and with generated ids where it had none."""
         accessor = token.accessor_id or self.new_accessor
         secret = token.secret_id or self.new_secret
         return replace(token, accessor_id=accessor, secret_id=secret, created_ms=self.now_ms)
@@ -109,7 +109,7 @@ class AclQuery(Query, frozen=True, kw_only=True):
         return value
 
     def is_local(self, value: Any) -> bool:
-        """Whether the answer is an object that only exists in the datacenter that gave it."""
+        """Whether the answer is a local object, which exists only in the answering datacenter."""
         return isinstance(value, Token) and value.local
 
 
@@ -306,7 +306,7 @@ def canonical_bytes(record: Token | Policy | AclRole) -> bytes:
 
 
 def content_hash(record: Token | Policy | AclRole) -> bytes:
-    """A hash of a record that is the same in each datacenter. It covers a token's secret."""
+    """Hash a record without its indexes, so that all datacenters agree. Secrets are included."""
     content = replace(record, create_index=0, modify_index=0)
     return hashlib.sha256(canonical_bytes(content)).digest()
 

@@ -37,7 +37,7 @@ Pair = tuple[bytes, bytes]
 
 
 class BadDump(Corrupt):
-    """The bytes are not a valid dump. Every server finds the same error in them."""
+    """The bytes are not a valid dump. All servers that read them raise the same error."""
 
 
 @dataclass(slots=True)

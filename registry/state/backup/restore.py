@@ -77,7 +77,7 @@ CONFLICT: Final = Refused("another restore came in between; nothing was restored
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
-    """The restore whose pieces are being stored. `digest` covers all of them, see `chained`."""
+    """The restore whose pieces are being stored. `digest` covers the pieces so far (`chained`)."""
 
     count: int
     digest: bytes
@@ -136,7 +136,7 @@ class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
 
 
 class DropRestore(Command, frozen=True, kw_only=True, tag="restore-drop"):
-    """Delete the pieces of an abandoned restore, unless another one has started since."""
+    """Delete the pieces of an abandoned restore, unless a new restore has started since."""
 
     digest: bytes
 
@@ -158,7 +158,7 @@ def _drop_pieces(tx: Transaction, known: RestoreProgress | None) -> None:
 
 
 class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
-    """Replace the state with the staged one that has this digest.
+    """Replace the state with the staged backup that has this digest.
 
     `Refused` if the staged state has another digest. The leader sets `highest_index` after it has
     read every row of the staged state. `Restores.switch` executes the command, between two batches.
@@ -173,7 +173,7 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
     is_rate_limited = False
     authorize = needs("acl", "write")
 
-    # None is in the annotation because the real result comes from `Restores.switch`.
+    # This never returns None, but the annotation also decodes the result of `Restores.switch`.
     def apply(self, tx: Transaction) -> Refused | None:
         return Refused("a restore cannot be part of another command")
 
@@ -211,8 +211,8 @@ class Restores:
     ) -> Callable[[Throttle], None] | None:
         """A function that prepares the switch to the staged state; run it with `in_background`.
 
-        None if there is no staged state with this digest. With `rows` it also validates every row.
-        It raises `BadDump`, `BadRow` or `StorageError`.
+        Returns None if no staged state has this digest. If `rows` is given, the function also
+        validates every row. It raises `BadDump`, `BadRow` or `StorageError`.
         """
         progress = restore_progress(self._store)
         if progress is None or progress.digest != digest:

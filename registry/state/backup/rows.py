@@ -64,7 +64,7 @@ class RowReader:
             yield key, value
 
     def _state_index(self, key: bytes, value: bytes) -> int:
-        """Return the backup's applied index, plus the offset if this row holds it.
+        """Return the backup's applied index. For the row `INDEXES_KEY`, add that row's offset.
 
         Rows come in key order, so `APPLIED` is read before the offset.
         """

@@ -155,7 +155,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
         return self._apply_node(tx) or self._apply_service(tx) or self._apply_checks(tx) or True
 
     def _changed_node(self, reader: Reader) -> Node | None:
-        """The node to write, or None if the stored one stays."""
+        """The node record to write, or None if the stored record needs no change."""
         existing = get_node(reader, self.node)
         if existing is not None and self.skip_node_update:
             return None
@@ -206,8 +206,8 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
 class FailCheck(Command, tag="catalog-fail-check", frozen=True, kw_only=True):
     """Make a check critical, or add it as critical.
 
-    Write permission on the node is enough, since that could also remove the check's service. So an
-    agent can report a failure with its own token. The checks of gossip, of drains and of the
+    Write permission on the node is enough, since it already allows removing the check's service. So
+    an agent can report a failure with its own token. The checks of gossip, of drains and of the
     servers' own service are never changed.
     """
 
@@ -282,8 +282,8 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
 class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True, kw_only=True):
     """Remove a node that has left the gossip pool. Returns True.
 
-    Its sessions with a TTL and no checks stay: the node may only be paused or cut off, and their
-    holders rely on the TTL.
+    The node's sessions stay if they have a TTL and no checks. The node may only be paused or cut
+    off, and the sessions' holders rely on the TTL.
     """
 
     is_contested = False
@@ -490,11 +490,11 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
     _mark_instances_changed(tx, service.name)
     if existing and (existing.name, existing.tags) != (service.name, service.tags):
         for check in list(checks_of_instance(tx, service)):
-            set_check(tx, check, has_node=True)  # copies the name and tags
+            set_check(tx, check, has_node=True)  # copies the service's name and tags
     if service.adjusted or adjustment_of(existing):
         _store_drain(tx, service)
-    # Also wake the node's agent for a new instance: it may still hold the adjustment of an earlier
-    # instance with this id.
+    # Also wake the node's agent for a new instance, because the agent may still remember the
+    # adjustment of an earlier instance with this id.
     may_return = existing is None and max_index(tx, adjusted_index(service.node))
     if may_return or adjustment_of(service) != adjustment_of(existing):
         tx.mark_changed(adjusted_index(service.node), adjusted_topic(service.node))
@@ -509,7 +509,7 @@ def _store_drain(tx: Transaction, service: Service) -> None:
 
 
 def _rename_instance(tx: Transaction, service: Service, name: str) -> None:
-    """Move the checks to the new name. For readers of the old name, the instance is removed."""
+    """Move an instance's checks to the new service name, and unlist it under the old name."""
     key = (fold(service.node), fold(service.id))
     for check in list(checks_of_instance(tx, service)):
         INSTANCE_CHECKS.delete(tx, fold(service.name), *key, fold(check.check_id))
@@ -552,8 +552,8 @@ def _unlink_instance(tx: Transaction, service: Service) -> None:
     start, row = INSTANCES.key(name), INSTANCES.key(name, fold(service.node), fold(service.id))
     tx.delete(row)
     tx.touch(removal_topic("service", service.name))
-    # Search behind the deleted row first. When a node is deleted, its instances are deleted in key
-    # order, and a search from the start would step over all of the deleted rows each time.
+    # Look for another instance, first after the deleted row. A node's instances are deleted in key
+    # order, so a search from the start would step over all the deleted rows each time.
     ranges = ((row, prefix_stop(start)), (start, row))
     if any(next(tx.scan(*each, limit=1), None) is not None for each in ranges):
         _mark_instances_changed(tx, name)
@@ -684,7 +684,7 @@ def _remove_check(tx: Transaction, node: str, check_id: str) -> None:
     tx.catalog_changes.append((check, None))
     _mark_check_changed(tx, check)
     if not check.service_id:
-        tx.mark_changed("services")  # as in Consul, although the services are the same
+        tx.mark_changed("services")  # as in Consul, although no service has changed
     sessions.invalidate_sessions_of_check(tx, node, check_id)
 
 

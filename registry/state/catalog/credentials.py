@@ -31,7 +31,7 @@ def without_credentials(spec: CheckSpec) -> CheckSpec:
 
 
 def with_credentials(reader: Reader, check: Check) -> Check:
-    """Return a stored check with the definition that was registered."""
+    """Return a stored check with its full definition, including the credentials."""
     full = FULL_DEFINITIONS.get(reader, fold(check.node), fold(check.check_id))
     return check if full is None else replace(check, definition=full)
 
@@ -56,9 +56,11 @@ def as_esm_reads(permissions: Permissions, reader: Reader, check: Check) -> Chec
 
 
 def store_credentials(tx: Transaction, check: Check, existing: Check | None) -> tuple[Check, bool]:
-    """Store credentials separately. Returns the check without them, and whether they are new.
+    """Move a check's credentials into their own table.
 
-    A client may read a check and write it back unchanged, which keeps the stored credentials. Any
+    Returns the check without credentials, and whether new credentials were stored.
+
+    If a client reads a check and writes it back unchanged, the stored credentials are kept. Any
     change to the definition drops them, so that they cannot be redirected to another target.
     """
     key = fold(check.node), fold(check.check_id)

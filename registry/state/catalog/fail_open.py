@@ -33,8 +33,9 @@ from registry.values.catalog import (
 )
 from registry.values.leases import LEASE_TYPE
 
-#: Checks run at different times. An instance that failed up to this long before the service fell
-#: below its threshold is assumed to share the cause. Instances that failed earlier stay excluded.
+#: Checks run at different times, so one cause fails instances one by one. An instance is kept if it
+#: failed at most this long before the service fell below its threshold. Instances that failed
+#: earlier stay excluded.
 SAME_CAUSE_MS: Final = 60_000
 
 
@@ -102,7 +103,7 @@ def _may_have_worked(row: InstanceHealth) -> bool:
 
 
 def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:
-    """When a critical instance failed, in ms since 1970. None unless known to have worked."""
+    """When a critical instance failed, in ms since 1970. None if it may never have worked."""
     times = []
     for check in row.checks:
         if check.status != CRITICAL:

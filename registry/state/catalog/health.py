@@ -201,9 +201,9 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
 class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=True):
     """The instances of a service with their checks: `list[InstanceHealth]`.
 
-    With `tags`, only instances that have all these tags; None does not filter. `passing_only` omits
-    an instance if any check of it or of its node is not passing, unless it `fails_open`.
-    `connect` returns the mesh proxies for the service instead.
+    `tags` selects the instances that have all these tags; None selects all. `passing_only` omits an
+    instance if one of its own or its node's checks is not passing, unless the instance
+    `fails_open`. `connect` returns the mesh proxies for the service instead.
     """
 
     name: str
@@ -325,7 +325,7 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
 
 
 def health_of(reader: Reader, instances: Iterable[Service]) -> Iterator[InstanceHealth]:
-    """The instances with their nodes and checks. They must be ordered by service name."""
+    """Yield each instance with its node and checks. `instances` must be sorted by service name."""
     of_node = _node_reader(reader)
     for _, group in groupby(instances, key=lambda each: fold(each.name)):
         services = list(group)

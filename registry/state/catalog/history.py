@@ -30,15 +30,15 @@ _HOURS: Final = 24
 FLAPPING_CHANGES_MIN: Final = 4
 FLAPPING_WINDOW_MS: Final = 10 * 60 * 1000
 
-#: How many times of status changes a history keeps.
+#: How many timestamps of status changes a history keeps.
 CHANGES_MAX: Final = 50
 
-#: A new check is critical until its first result. Up to this long, that is not counted as downtime.
+#: A new check is critical until its first result. That time is no downtime, up to this limit.
 START_MS_MAX: Final = 5 * 60 * 1000
 
 
 def day_start_ms(now_ms: int) -> int:
-    """The start of the time that availability covers."""
+    """The start of the 24-hour window for availability, rounded down to a full hour."""
     return (now_ms // HOUR_MS - _HOURS) * HOUR_MS
 
 
@@ -62,7 +62,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
         """Summarize availability and downtime up to `now_ms`. `status` is the current status."""
         known_ms = now_ms - max(self.first_ms, day_start_ms(now_ms))
         down_ms = sum(self._downtime(status, now_ms).values())
-        # A new check is critical until its first result. That change is no recovery.
+        # Ignore the first change of status: a new check starts as critical without having failed.
         has_failed = down_ms > 0 and len(self.changes_ms) > 1
         return CheckPast(
             since=time_of(self.since_ms),
@@ -96,7 +96,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
         return shares
 
     def ended(self, status: str, now_ms: int) -> CheckHistory:
-        """The history after a change from `status` to another."""
+        """Return the history after the check has left `status` at `now_ms`."""
         changes_ms = (*self.changes_ms[1 - CHANGES_MAX :], now_ms)
         return CheckHistory(self.first_ms, now_ms, changes_ms, self._downtime(status, now_ms))
 

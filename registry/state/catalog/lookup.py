@@ -29,8 +29,8 @@ from registry.storage.keys import SEPARATOR, decode_part, encode_part
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service
 
-#: Reads with `near` are untracked: a changed coordinate reorders them without touching their
-#: topics.
+#: Reads with `near` cannot rely on their topics: a changed coordinate reorders the result without
+#: touching them.
 KEPT_BY_NODE = Kept(is_untracked=lambda query: query.near, is_stored=True)
 #: Reads with `connect` are untracked too: finding their topics costs as much as the read.
 KEPT_INSTANCES = Kept(
@@ -64,7 +64,8 @@ def rows_by_node(
 ) -> Iterator[tuple[str, bytes, bytes]]:
     """Yield (lower-case node name, key, encoded record) for one node, or for all if None.
 
-    The keys must continue with the node after `prefix`, and are returned without `prefix`.
+    In the stored keys, the node's name must come right after `prefix`. The yielded keys lack
+    `prefix`.
     """
     part, name = None, ""
     for key, raw in rows_under(reader, prefix, b"" if node is None else encode_part(node)):
@@ -77,7 +78,7 @@ def rows_by_node(
 def instances_with_nodes(
     reader: Reader, name: str, start: bytes, stop: bytes | None
 ) -> Iterator[tuple[bytes, bytes, Node, Service]]:
-    """Like `rows_on_nodes`, for instances: the key, the node's lower-case name, and the records."""
+    """Like `rows_on_nodes`, but yield (key, lower-case node name, node, instance)."""
     last, node_name, node = b"", b"", None
     for key, raw in rows_on_nodes(reader, INSTANCES, name, start, stop):
         if (part := key.partition(SEPARATOR)[0] + SEPARATOR) != last:
@@ -103,13 +104,13 @@ def instances_index(
     *,
     connect: bool,
 ) -> int:
-    """The index of a read that found these instances before filtering.
+    """The index to report for a read that found these instances, before any filtering.
 
     `tables` are the tables that the read uses; their index applies if no instance was found.
     """
     names = sorted({service_index(service.name) for service in found})
     if connect:
-        # A deregistered proxy does not raise the indexes of the remaining ones.
+        # Include the table's index: removing a proxy raises no index of the remaining proxies.
         return max_index(reader, "services", *names)
     if not names:
         return max_index(reader, EXTINCTION_INDEX) or max_index(reader, *tables)
@@ -119,7 +120,7 @@ def instances_index(
 def instance_topics(
     reader: Reader, name: str, topic: Callable[[str], Topic] = service_topic, *, connect: bool
 ) -> tuple[Topic, ...]:
-    """The topics of a read of a service: `topic` for each service name that its instances have."""
+    """The topics of a read of a service. With `connect`, they include its proxies' services."""
     if not connect:
         return (topic(name),)
     proxies = sorted({fold(each.name) for each in find_instances(reader, name, connect=True)})
@@ -155,6 +156,6 @@ def visible_instances(
 
 
 def may_read_name(permissions: Permissions, reader: Reader, name: str) -> bool:
-    """Whether the token may read the service. Its name may differ in case, or it may not exist."""
+    """Whether the token may read the service, using its stored spelling if it exists."""
     stored = next(instances_of(reader, name), None)
     return permissions.allows("service", stored.name if stored else name, "read")

@@ -32,8 +32,8 @@ def reads_whole_catalog(permissions: Permissions) -> bool:
 def may_read_node_name(permissions: Permissions, name: str) -> bool:
     """Whether the token may read the node.
 
-    A node that holds leased instances is named after their service, so it also needs read
-    permission on that service.
+    A node that holds leased instances is named after their service. For such a node, the token also
+    needs read permission on that service.
     """
     if not permissions.allows("node", name, "read"):
         return False
@@ -83,7 +83,7 @@ def validate_service_write(
     permissions: Permissions, reader: Reader, node: str, service: Service
 ) -> None:
     permissions.validate("service", service.name, "write")
-    # The instance receives the traffic of its aliases, so it needs write on them too.
+    # The instance receives the traffic of its aliases, so the token needs write on them too.
     destinations = aliases_of(service.name, service.meta)
     if service.kind == "connect-proxy":
         destinations.append(str((service.proxy or {}).get("DestinationServiceName", "")))
@@ -117,11 +117,12 @@ def validate_check_write(
     """
     if not check.service_id or fold(check.service_id) not in beside:
         validate_owner_write(permissions, reader, node, check.service_id)
-    # The check will be listed under that service, so it needs write on the service.
+    # The check will be listed under `service_name`, so the token needs write on that service.
     if check.service_name and not check.service_id:
         permissions.validate("service", check.service_name, "write")
     check_id = check.check_id or check.name
-    # Adding this check to a node without an agent makes the leader delete the node.
+    # The gossip check needs node write: on a node without an agent, it makes the leader delete the
+    # node.
     if fold(check_id) == fold(SERF_CHECK_ID):
         validate_node_write(permissions, reader, node)
     replaced = get_check(reader, node, check_id)

@@ -289,7 +289,7 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
         found = () if node is None else (node_topic(node.node), node_services_topic(node.node))
         if node is not None and fold(node.node) == fold(self.node):
             return found
-        # Another node may take this name, or register with an id that starts with the same digits.
+        # The answer may change if a node takes this name, or gets an id with this prefix.
         by_id = (node_ids_topic(self.node),) if _ID_PREFIX.fullmatch(fold(self.node)) else ()
         return (node_topic(self.node), *by_id, *found)
 
@@ -403,7 +403,7 @@ class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
 
 
 class AddressOwners(msgspec.Struct, frozen=True):
-    """Names of the nodes with an address, and of the services that were registered with it."""
+    """The names of the nodes and of the services that are registered with one IP address."""
 
     nodes: list[str]
     services: list[str]

@@ -127,7 +127,7 @@ def node_topic(name: str) -> Topic:
 
 
 def node_ids_topic(node_id: str) -> Topic:
-    """Touched when a node gets or loses an id that starts with the same two digits."""
+    """Touched when a node gets or loses an id with the same first two digits as `node_id`."""
     return ("node-ids", fold(node_id)[:2])
 
 
@@ -147,7 +147,8 @@ def service_topic(name: str) -> Topic:
 def removal_topic(resource: str, name: str) -> Topic:
     """Touched when a "node" or an instance of a "service" is removed.
 
-    The name keeps its letter case, which ACL rules need and the store no longer has.
+    The name keeps its letter case. ACL rules need that, and the deleted record can no longer
+    provide it.
     """
     return (f"removed-{resource}", name)
 
@@ -183,7 +184,7 @@ def defined_check_topic(check: Check) -> Topic:
 
 
 def address_topic(address: str) -> Topic:
-    """Touched when an address, in any spelling, gets or loses an owner."""
+    """Touched when a node or instance starts or stops using this address, in any spelling."""
     ip = ip_of(address)
     return ("names", "address " + (ip.hex() if ip else address))
 
@@ -203,7 +204,7 @@ DOTTED_SERVICES_TOPIC: Topic = ("names", "services")
 
 
 def name_topics(old: Node | Service | None, new: Node | Service | None) -> Iterator[Topic]:
-    """The topics of names and addresses that the change of a record touches."""
+    """Yield the name and address topics to touch when the record `new` replaces `old`."""
     if (
         old
         and new
@@ -237,7 +238,7 @@ WARM_TOPIC: Topic = ("catalog-warm",)
 
 
 def shows_many_nodes(topics: tuple[Topic, ...]) -> bool:
-    """Whether the answer of a query with these topics can depend on the sync of any agent."""
+    """Whether a query with these topics can return records from any node, not just from one."""
     kinds = ("service", "instances", "connect", "checks-service", "checks-state", "names")
     others = [WARM_TOPIC, *map(table_topic, ("nodes", "services", "checks"))]
     return any(topic[0] in kinds or topic in others for topic in topics)

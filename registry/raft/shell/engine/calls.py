@@ -38,7 +38,7 @@ from registry.runtime.tasks import is_set_within, task_group
 
 logger = logging.getLogger("registry.raft")
 
-#: How often per lease period a leader renews, and how often a refused or failed call is retried.
+#: Per lease period: how often a leader renews its lease, and how often a failed call is retried.
 _RENEWALS, _ATTEMPTS = 4, 16
 
 #: A leader compares its log with the engine's at every n-th renewal, because a failover behind a
@@ -68,7 +68,7 @@ class EngineCalls:
         self._segment = segment = core.config.segment
         tick_s = parts.settings.tick_ms / 1000
         self._lease_s = core.engine_lease_ticks * tick_s
-        # Half of the leader's patience, so that it can retry once before it resigns.
+        # The timeout of one call: half of `patience_ticks`, so that a leader can retry once.
         limit_s = core.patience_ticks * tick_s / 2
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
@@ -133,7 +133,7 @@ class EngineCalls:
     async def _follow_reloads(self) -> None:
         """After a reload, retry the new settings until they work.
 
-        A new password may arrive here before the database accepts it.
+        The settings may have a new password that the database does not accept yet.
         """
         is_pending = False
         while True:
@@ -168,7 +168,7 @@ class EngineCalls:
     # -- following ---------------------------------------------------------------------------
 
     async def _follow(self) -> None:
-        """Copy entries from the engine, until this server is a candidate and has them all."""
+        """Copy entries from the engine. Returns once this server is a candidate and caught up."""
         core = self._core
         while True:
             core.is_overdue = False
@@ -180,7 +180,7 @@ class EngineCalls:
                 return
 
     async def _wait(self) -> None:
-        """Wait for the next entry. The leader's heartbeats make up for a lost notification."""
+        """Wait for the next entry. If its notification is lost, the leader's heartbeat wakes us."""
         core, after = self._core, self._segment.position_of(self._core.last_index)
 
         def is_due() -> bool:
@@ -234,14 +234,14 @@ class EngineCalls:
 
     def _extend(self, entries: Sequence[Entry]) -> None:
         if self._core.contradicts(entries):
-            self._last = 0, 0  # the next read compares the logs
+            self._last = 0, 0  # makes the next read compare our log with the engine's
         else:
             self._core.extend(entries)
 
     # -- leading -----------------------------------------------------------------------------
 
     async def _campaign(self) -> None:
-        """Ask for the lease once. If it is granted, lead until that ends."""
+        """Ask for the lease once. If it is granted, lead until the leadership ends."""
         core, name = self._core, self._holder_name
         await self.history.validate_candidate()
         epoch = 0
@@ -292,7 +292,8 @@ class EngineCalls:
     async def _exchange(self, holder: LeaseHolder, epoch: int) -> None:
         """Append the next batch, or read if there is none.
 
-        Either call shows whether we have the whole log, which confirms the waiting reads.
+        Both calls show whether the engine has entries that we lack. If it has none, the waiting
+        reads are confirmed.
         """
         if self.history.is_in_doubt:
             await self._compare_as_leader()
@@ -304,7 +305,7 @@ class EngineCalls:
     async def _compare_as_leader(self) -> None:
         """Check that the engine still has our entries, and resign if not.
 
-        Only a non-leader repairs the log, because it must first ask the other servers.
+        A leader does not repair the log itself, because a repair must first ask the other servers.
         """
         try:
             with suppress(LogTrimmed):
@@ -341,14 +342,15 @@ class EngineCalls:
                 await self._in_step(lambda: self._core.resign("lease-lost"))
                 return
             await self._in_step(holder.renewed)
-            if not holder.uncommitted:  # a full engine may renew leases, but refuse entries
+            # Report health only if no append waits: a full engine still renews leases.
+            if not holder.uncommitted:
                 self._health.succeeded()
             await asyncio.sleep(self._lease_s / _RENEWALS)
 
     # -- waiting for the driver --------------------------------------------------------------
 
     async def _in_step(self, action: Callable[[], object]) -> None:
-        """Run `action` in the loop's next step, which counts the due ticks first."""
+        """Run `action` in the Raft loop's next step, after the core's clock has been updated."""
         done = asyncio.Event()
         self._inbox.submit(action)
         self._inbox.submit(done.set)

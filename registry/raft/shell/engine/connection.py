@@ -44,14 +44,14 @@ class LogConnection:
     ) -> T:
         """Call the log, with a timeout if `is_limited`.
 
-        Every error except `AppendRefused` and `LogTrimmed` becomes `EngineUnavailable`.
+        Every error except `AppendRefused` and `LogTrimmed` is converted to `EngineUnavailable`.
         """
         limit = asyncio.timeout(self._limit_s if is_limited else None)
         try:
             async with limit:
                 if self._log is None:
                     opened = await self._open_log(self._engine, self._name)
-                    self._log = self._log or opened  # `reopen` may have been faster
+                    self._log = self._log or opened  # `reopen` may have connected meanwhile
                 return await call(self._log)
         except (AppendRefused, LogTrimmed):
             raise
@@ -92,7 +92,7 @@ class LogConnection:
         return await self.call(lambda log: log.versions(prefix))
 
     async def get_json(self, key: str, kind: type[T]) -> tuple[T | None, int]:
-        """The decoded value of an item and its version, or else None and 0."""
+        """Return an item's decoded value and its version, or (None, 0) if the item is missing."""
         if (item := await self.get(key)) is None:
             return None, 0
         try:
@@ -123,7 +123,7 @@ class LogConnection:
     async def create(self) -> None:
         """Write the first record of a new log. Raises `EngineUnavailable`."""
         epoch = await self.claim("creator", self._limit_s)
-        with suppress(AppendRefused):  # the request may have arrived twice
+        with suppress(AppendRefused):  # an earlier copy of this request may have succeeded
             await self.append(epoch, 1, [first_record(self._name)])
         await self.release("creator")
         await self.validate_exists()
@@ -137,7 +137,9 @@ class LogConnection:
                 )
 
     async def reopen(self, on_replaced: Callable[[], None]) -> None:
-        """Reconnect with the current settings. `on_replaced` must end calls without a timeout.
+        """Reconnect with the current settings, then call `on_replaced`.
+
+        That callback must end the calls on the old connection that have no timeout.
 
         Raises `EngineUnavailable` and keeps the old connection if the new one cannot find the log.
         """

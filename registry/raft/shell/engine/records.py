@@ -1,7 +1,7 @@
 """The bytes of an entry in a log engine: `crc32 | index | term | kind | data`.
 
-Each checksum continues the one before it. So a server notices damage, and also a log that was
-restored from a backup and then continued with other entries.
+Each checksum is seeded with the previous record's checksum. So a server notices damage, and also a
+log that was restored from a backup and then continued with other entries.
 
 A *gap* record holds the place of an entry that the engine lost and no server could append again.
 Its term is 0 if unknown. A server that needs that entry loads a snapshot.

@@ -1,7 +1,7 @@
 """`Exporter`, with which each feature writes its records into a snapshot for Consul.
 
-Consul restores a snapshot in one transaction, so one record that it rejects fails all of it. It
-ignores a field that it does not know, even one that differs only in case.
+Consul restores a snapshot in one transaction, so a single rejected record fails the restore. Consul
+silently ignores unknown fields, even if a name differs only in letter case.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _INDEX_RECORD: Final = 16
 #: Consul's Go field names that cannot be derived from our names.
 _GO_NAMES: Final = {"h2ping": "H2PING"}
 
-#: Descriptive fields: a record works the same in a Consul version that lacks them.
+#: Fields that are only labels: a record still works in a Consul version that lacks them.
 _LABELS: Final = ("Token.Name", "AclAuthMethod.DisplayName")
 
 
@@ -40,8 +40,9 @@ class Target(NamedTuple):
     """The Consul for which a snapshot is written."""
 
     version: Version
-    #: Whether to leave out the `serfHealth` checks. Consul removes a node that has this check but
-    #: is not in its gossip pool, and ends its sessions. It adds the check when the node joins.
+    #: Whether to leave out the `serfHealth` checks. If a node has this check but is not in the
+    #: gossip pool, Consul removes the node and ends its sessions. Consul adds the check again when
+    #: the node joins.
     omits_serf_health: bool = False
 
 
@@ -75,7 +76,7 @@ class Exporter:
         self._file.write(record_type.to_bytes() + self.pack(value))
 
     def write_index(self, name: str, index: int = 0) -> None:
-        """Set the index of one of Consul's tables, by default to that of the snapshot.
+        """Set the index of one of Consul's tables, by default to the snapshot's index.
 
         Call it after writing the table's records, because restoring them would lower the index.
         """

@@ -54,13 +54,13 @@ class Fields:
     def __init__(self, value: Any, outer: Fields | None = None) -> None:
         self._given: dict[bytes, Any] = {} if value is None else _typed(value, dict, "an object")
         self._left = {name.lower(): each for name, each in self._given.items() if each is not None}
-        #: The fields that have a value, although our records lack them.
+        #: The names of non-empty fields that our record types do not have.
         self.unknown: set[str] = outer.unknown if outer else set()
         #: The namespaces and partitions that the record names. Only Consul Enterprise has any.
         self.scopes: set[str] = outer.scopes if outer else set()
 
     def peek(self, name: str) -> Any:
-        """The value as it was decoded, or None."""
+        """Return a field's raw value without marking it as read; None if it is missing."""
         return self._left.get(_spelling(name))
 
     def pop(self, name: str) -> Any:
@@ -83,7 +83,7 @@ class Fields:
         return Fields(self.pop(name), self)
 
     def objects(self, name: str) -> list[Any]:
-        """The items of a list, as they were decoded."""
+        """Read a list field, and return its items unconverted."""
         return list(_scalar(list)(self.pop(name), name, self))
 
     def time(self, name: str) -> GoTime:
@@ -108,7 +108,7 @@ class Fields:
             raw = self._left.pop(spelling, None)
             if (raw is None and default is not msgspec.NODEFAULT) or (raw == b"" and default == ""):
                 continue
-            # `omit_defaults` omits only the default object itself, not an equal copy.
+            # Skip values equal to the default: `omit_defaults` would still encode an equal copy.
             if (value := read(raw, name, self)) != default:
                 stated[name] = value
         self.finish()
@@ -167,7 +167,7 @@ def _typed(value: Any, kind: type, name: str) -> Any:
 
 
 def _text(raw: bytes) -> str:
-    """Decode a Go string. Invalid UTF-8 becomes U+FFFD, as in Consul's API."""
+    """Decode a Go string. Invalid UTF-8 is replaced by U+FFFD, as in Consul's API."""
     return raw.decode("utf-8", "replace")
 
 
@@ -222,7 +222,7 @@ _LEAVES: Final[dict[Any, _Read]] = {
 
 @cache
 def _readers(kind: type[msgspec.Struct]) -> tuple[tuple[str, bytes, _Read, Any], ...]:
-    """The name, its spelling for `Fields`, the reader and the default of each field."""
+    """For each field: (name, name as `Fields` spells it, reader, default)."""
     hints = get_type_hints(kind, include_extras=True)
     fields = msgspec.structs.fields(kind)
     return tuple(

@@ -44,7 +44,7 @@ class RecordRefused(Rejected):
 
 
 def refuse_on(error: object) -> None:
-    """Raise `RecordRefused` if `error` is a `Refused` or a text. Other results pass."""
+    """Raise `RecordRefused` if `error` is a `Refused` or a non-empty string."""
     if isinstance(error, Refused):
         raise RecordRefused(error.reason)
     if error and isinstance(error, str):
@@ -67,7 +67,7 @@ class ImportTransaction(Transaction):
 
 @dataclass(slots=True)
 class Importer:
-    """The state of one snapshot's conversion. Do not keep `tx`: it is replaced between records."""
+    """The state of one snapshot's conversion. Do not cache `tx`: it changes between records."""
 
     tx: ImportTransaction
     destination: Destination

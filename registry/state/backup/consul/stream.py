@@ -19,7 +19,7 @@ _Collection = TypeVar("_Collection", bound=Sized)
 #: Bounds of one record. They limit the memory that a hostile file can take.
 RECORD_BYTES_MAX: Final = 2 * LARGEST.value_bytes
 RECORD_VALUES_MAX: Final = 1 << 17
-_ITEMS_MAX: Final = 1 << 13  # of one list or map
+_ITEMS_MAX: Final = 1 << 13  # items in one list or map
 
 _PIECE_BYTES: Final = 64 << 10
 

@@ -103,7 +103,7 @@ class Comparison:
         return True
 
     async def find_end(self, beyond: int) -> tuple[int, int]:
-        """Return position and checksum of the engine's last record, which is before `beyond`.
+        """Find the engine's last record below position `beyond`: its position and checksum.
 
         Raises `EngineUnavailable` unless this server could continue the log from there.
         """

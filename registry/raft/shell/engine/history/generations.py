@@ -36,7 +36,7 @@ class _Stored(msgspec.Struct, frozen=True):
 
 
 class Generations:
-    """Tracks the generation (failover count) of one log. It stays 0 if the engine has none."""
+    """Tracks one log's generation (failover count). It is 0 if the engine counts no failovers."""
 
     def __init__(self, engine: LogConnection, disk: DiskLog, sync: Callable[[], None]) -> None:
         """`sync` requests a disk sync, so that even an idle server saves a new generation."""
@@ -55,7 +55,7 @@ class Generations:
 
     @property
     def since_failover_s(self) -> float:
-        """The time since this server learned of the last failover; infinite without one."""
+        """Seconds since this server learned of the last failover; infinite if there was none."""
         return asyncio.get_running_loop().time() - self._failover_at_s
 
     def learn(self, generation: int) -> None:

@@ -20,7 +20,8 @@ from registry.raft.shell.engine.history.generations import Generations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 
-#: How often a question is sent. A deadline instead could pass while this process is paused.
+#: How many times a question is sent. A deadline would not do: it could expire during a pause of
+#: this process.
 _ROUNDS = 8
 
 _CHALLENGE_KEY = "challenge"
@@ -42,7 +43,7 @@ class Inquiry:
         self._round_s = limit_s / _ROUNDS
         #: Whether the engine lacked entries of this server at the last comparison.
         self.has_lost_entries = False
-        # Each server's latest report, kept even if it dies.
+        # Each server's latest report, kept even after that server has died.
         self._reports: dict[str, LogReport] = {}
         self._number = 0
         self._challenges: dict[str, LogQuestion] = {}  # unanswered, by sender
@@ -50,7 +51,7 @@ class Inquiry:
 
     @property
     def ahead(self) -> list[LogReport]:
-        """The last reports of the servers that have entries after those of this server."""
+        """The latest reports of the servers whose log is ahead of ours, and has not diverged."""
         own = self._core.log.position
         reports = (self._reports[peer] for peer in self._peers if peer in self._reports)
         return [each for each in reports if each.position > own and not each.is_diverged]

@@ -29,11 +29,11 @@ from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 
-#: After a failover, a new leader waits this many leases for a voter that does not answer.
+#: After a failover, a new leader waits this many lease periods for a silent voter.
 _GRACE_LEASES = 3
 
-#: If a voter stays absent, the new leader skips this many epochs. That voter may have seen epochs
-#: that the engine has lost, and they must not be reused.
+#: If a voter stays silent, the new leader skips this many epochs. The voter may have seen epochs
+#: that the engine has lost, and an epoch must never be used twice.
 _SPARE_EPOCHS = 16
 
 _DIVERGED = (
@@ -61,7 +61,7 @@ class History:
         self._comparison = Comparison(core, parts.log, inbox, engine, self.generations)
         self.inquiry = Inquiry(core, parts, engine, self.generations, lease_s / 2)
         self._doubts = 0
-        self._compared_at = 0  # `_doubts` plus the failed calls, as of the last comparison
+        self._compared_at = 0  # `_doubts + _health.failures` at the last comparison
         self._spare = 0, 0  # a generation, and the term up to which its epochs are skipped
         self._is_refusing = False
         self.stepped()
@@ -86,7 +86,7 @@ class History:
             self.generations.learn(message.generation)
         self.inquiry.receive(message)
         is_alarm = isinstance(message, LogReport) and message.has_lost_entries and self._core.holder
-        # A question means that a server sees no leader, which may be due to a failover.
+        # A server sends a `LogQuestion` when it sees no leader, which may be due to a failover.
         is_asked = isinstance(message, LogQuestion)
         if is_alarm or is_asked or self.generations.highest > generation:
             self.doubt()
@@ -105,7 +105,7 @@ class History:
         return self._doubts + self._health.failures != self._compared_at
 
     async def compare(self, index: int) -> int:
-        """Check the local log up to `index` against the engine; return that record's checksum.
+        """Compare our log up to `index` with the engine's. Returns the checksum at `index`.
 
         Raises `EntriesLost` or `LogTrimmed` if the engine lacks the entry, and `EngineUnavailable`
         if the engine is a former primary or has different entries.
@@ -136,7 +136,7 @@ class History:
     async def validate_candidate(self) -> None:
         """Raise `EngineUnavailable` if another server may have entries that the engine lost.
 
-        That server must repair the log first, so we wait for it even if it has stopped answering.
+        Only that server can repair the log, so we wait for it even if it has stopped answering.
         """
         if self.inquiry.ahead or self._is_in_grace:
             absent = self._absent_voters(await self.inquiry.ask())
@@ -156,7 +156,7 @@ class History:
         generation = self.generations.highest
         if (
             await self._engine.claim(holder, self._lease_s) != epoch
-        ):  # renewed first, because asking may take half of the lease
+        ):  # renew the lease first: asking may take half a lease period
             return False
         reports = await self.inquiry.ask()
         if self.inquiry.ahead or self.generations.highest > generation:
@@ -212,7 +212,7 @@ class History:
     # -- appending again ---------------------------------------------------------------------
 
     async def repair(self, loss: EntriesLost) -> None:
-        """Append the lost entries again, if that is this server's task and is safe.
+        """Append the lost entries to the engine again, unless another server should do it.
 
         Raises `EngineUnavailable` with the reason if the log is not repaired.
         """
@@ -225,8 +225,8 @@ class History:
             is_equal = each.has_lost_entries and each.position == core.log.position
             if each.is_leader or (is_equal and each.sender < core.id):
                 raise loss
-        # If the log is empty or there was no failover, we may just be configured with the wrong
-        # database. So all voters must first prove that they use the same one.
+        # If the engine's log is empty or there was no failover, we may just be configured with the
+        # wrong database. So all voters must first prove that they use the same database as we do.
         is_failover = self._comparison.end and self.generations.is_new
         if not is_failover and (
             absent := self._absent_voters(await self.inquiry.ask(with_challenge=True))

@@ -35,7 +35,8 @@ class Refill:
         while self._offset + end < log.last_index:
             batch = self._records_after(end, checksum)
             if records.is_gap(batch[0]) and not has_gap:
-                # The log no longer continues the stored snapshot, so the next leader stores one.
+                # With a gap in the log, the stored snapshot is useless. The next leader replaces
+                # it.
                 await self._engine.delete(MANIFEST_KEY)
                 has_gap = True
             await self._engine.append(self._epoch, end + 1, batch)
@@ -54,7 +55,7 @@ class Refill:
             )
 
     def _records_after(self, end: int, checksum: int) -> list[bytes]:
-        """The next batch of records. Entries that we have compacted become gap placeholders."""
+        """The next batch of records. Each entry that we have compacted is sent as a gap record."""
         log, index = self._core.log, self._offset + end + 1
         if not end:
             return [records.first_record(self._core.config.segment.name)]

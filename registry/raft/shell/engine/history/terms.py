@@ -1,7 +1,7 @@
 """Stores where each term begins and ends, so that logs can be compared even after trimming.
 
-The list, in the engine's item `terms`, may be incomplete. So it can prove that a server's log has
-diverged, but not that it matches.
+The list is in the engine's item `terms`, and may be incomplete. So it can prove that a server's log
+has diverged, but not that the log matches.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _POSITIONS_MAX = 512
 
 
 async def store_terms(engine: LogConnection, log: RaftLog, epoch: int, pause_s: float) -> None:
-    """Add the terms of the leader's log to the item. Failed calls are repeated after `pause_s`."""
+    """Add our log's term boundaries to the item `terms`. Retries every `pause_s` on failure."""
     own = _boundaries(log)
     while True:
         with suppress(EngineUnavailable):  # the lease renewals report an outage

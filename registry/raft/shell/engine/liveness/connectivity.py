@@ -78,7 +78,7 @@ class Connectivity:
             self.contacts.next_round()
 
     async def use_engine(self) -> None:
-        """Announce this server in the engine and watch the others. Needs a valid binding."""
+        """Keep our presence item fresh, and watch the other servers'. Needs a valid binding."""
         async with task_group() as group:
             group.create_task(announce(self._engine, self._lease_s, self.own))
             await self._watch_engine()

@@ -15,13 +15,15 @@ from registry.raft.shell.engine.liveness.presence import Presence
 
 ROUNDS_PER_LEASE = 4
 
-#: A peer counts as lost after this time (2 s). Gossip needs longer to declare an agent failed.
+#: A peer counts as lost after this many silent rounds (2 s). That is less than gossip needs to
+#: declare an agent failed.
 _LOST_ROUNDS = ROUNDS_PER_LEASE
 
-#: How many rounds another server must be better connected before we yield. Its report may be stale.
+#: We yield the lease only after another server has been better connected for this many rounds,
+#: because a single report may be stale.
 _OUTRANKED_ROUNDS = 3
 
-#: After a partition, agents and sessions get this long (10 s) before their silence counts again.
+#: After a partition, agents and sessions get this long (10 s) before they can be declared failed.
 _RECOVERY_ROUNDS = 5 * ROUNDS_PER_LEASE
 
 
@@ -65,7 +67,7 @@ class Contacts:
     def __init__(self) -> None:
         self.standing = Standing.UNKNOWN
         self._round = 0
-        self._heard: dict[str, tuple[int, bool]] = {}  # peer -> round, whether it hears us
+        self._heard: dict[str, tuple[int, bool]] = {}  # peer -> (round of its last probe, hears_us)
         self._outranked_rounds = 0
         self._recovery_rounds = 0
 
@@ -88,7 +90,7 @@ class Contacts:
         return self._outranked_rounds >= _OUTRANKED_ROUNDS
 
     def probed(self, peer: str, *, hears_us: bool) -> bool:
-        """Record a probe. Returns whether to answer at once, because the contact is new."""
+        """Record a received probe. Returns True for a new contact, which we answer at once."""
         is_new = not (hears_us and self.hears(peer))
         self._heard[peer] = self._round, hears_us
         return is_new

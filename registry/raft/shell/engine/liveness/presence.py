@@ -35,11 +35,11 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     process: str
     name: str = ""
     address: str = ""  # "ip:port" of its RPC listener
-    #: The ids of the other servers with which it exchanges messages in both directions.
+    #: The ids of the servers that this process exchanges messages with, in both directions.
     reaches: tuple[str, ...] = ()
-    #: Whether any agent answers its gossip probes.
+    #: Whether any agent answers this server's gossip probes.
     has_gossip: bool = False
-    #: Why it cannot lead; "" if it can.
+    #: Why this server cannot lead; "" if it can.
     problem: str = ""
 
 
@@ -68,7 +68,7 @@ class Survey:
         self._seen: dict[str, _Sighting] | None = None
         #: The processes that are known to be alive, including the reader's own.
         self.alive: list[Presence] = []
-        #: Whether all other processes are known to be dead.
+        #: Whether each process that is not in `alive` is known to be dead.
         self.is_complete = False
         self._dead: list[str] = []
 
@@ -106,8 +106,8 @@ class Survey:
     async def finish(self, is_enough: Callable[[Presence], bool] = lambda _: False) -> None:
         """Watch until each process is known as alive or dead, or `is_enough` accepts a live one.
 
-        That takes half a lease if all are alive, and `SILENT_LEASES` if one is dead. Raises
-        `EngineUnavailable`.
+        That takes half a lease period if all are alive, and `SILENT_LEASES` periods if any is dead.
+        Raises `EngineUnavailable`.
         """
         for looks in itertools.count(1):
             await self.look()

@@ -33,7 +33,7 @@ from registry.runtime.backoff import Backoff
 
 logger = logging.getLogger("registry.raft")
 
-#: The longest pause between two attempts. The engine may be lost for good.
+#: The longest pause between two attempts. It is long, because the engine may never come back.
 _PAUSE_MAX_S = 60.0
 
 
@@ -64,8 +64,8 @@ async def _mark(
 ) -> bool:
     """Mark the log as abandoned, and return whether it is marked.
 
-    It is left alone if this server is a copy or other servers still use the log, because recovering
-    a copy must not stop the original cluster.
+    The log is left unmarked if this server runs on a copied data directory, or if other servers
+    still use the log. Recovering a copy must not stop the original cluster.
     """
     former, version = await engine.get_json(OWNER_KEY, Owner)
     if former is not None and replace(former, earlier=()) == owner:

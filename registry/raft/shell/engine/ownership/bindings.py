@@ -41,8 +41,8 @@ logger = logging.getLogger("registry.raft")
 
 OWNER_KEY, _BINDINGS = "owner", "bindings/"
 
-#: A server checks its binding every `_RENEWAL_LEASES` lease periods. While it does not match, it
-#: checks `_LOOKS` times per period.
+#: A server checks its binding every `_RENEWAL_LEASES` lease periods. While it has no valid binding,
+#: it checks `_LOOKS` times per period.
 _RENEWAL_LEASES, _LOOKS = 2, 8
 
 _CAUSE = "binding"
@@ -70,7 +70,7 @@ class Mismatch(enum.Enum):
     DUPLICATE = (
         "its data directory is a copy or was replaced by one, and it has seen the other running"
     )
-    MOVED = "it has another address"  # allowed once the original is known not to run
+    MOVED = "it has another address"  # allowed once no process runs at the old address
 
 
 _REMEDY = (
@@ -84,8 +84,8 @@ def mismatch(
 ) -> Mismatch | None:
     """Compare a server with its binding.
 
-    A copy of the files has another birth time. A clone of the disk has the same, but it lacks the
-    entries that its original has received since.
+    A copied data directory is recognized by its different birth time. A cloned disk has the same
+    birth time, but lacks the entries that the original has received since.
     """
     if owner is not None and owner.cluster_id != cluster_id:
         return Mismatch.REPLACED
@@ -164,13 +164,13 @@ class BindingKeeper:
         owner, _ = await self._engine.get_json(OWNER_KEY, Owner)
         stored, version = await self._engine.get_json(key, Binding)
         notes = self._parts.log.engine_notes
-        # A restored database may lack the last takeover, so prefer the owner on our disk. But if
-        # that takeover replaced us and we have a leader anyway, our cluster still runs here, and
-        # the takeover happened in another database.
+        # A restored database may lack the last takeover, so prefer the owner saved on our disk.
+        # Exception: that takeover replaced us, yet we have a leader. Then the takeover happened in
+        # another database, and our cluster still runs in this one.
         if is_outdated(owner, notes.owner) and not (notes.is_replaced and self._has_other_leader):
             owner = notes.owner
         if owner and owner == notes.owner and not (stored and stored.owner_term == owner.term):
-            stored = None  # void since the takeover; our disk says whether that replaced us
+            stored = None  # the takeover voided the binding; `notes` says if it also replaced us
             self._mismatch = Mismatch.REPLACED if notes.is_replaced else self._mismatch
         own = own_binding(self._parts, owner, core.durable_index)
         found = mismatch(own, stored, owner, core.id, core.config.cluster_id)
@@ -235,7 +235,7 @@ class BindingKeeper:
         return None if is_led or (found is Mismatch.MOVED and survey.is_complete) else found
 
     async def lead(self) -> None:
-        """While leading, delete the bindings of removed servers, and repair two records.
+        """While leading, delete the bindings of removed servers, and restore lost records.
 
         A database failover may lose the owner, or the record that maps our cluster's name to this
         log.

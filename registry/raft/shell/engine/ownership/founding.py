@@ -40,8 +40,9 @@ from registry.raft.shell.reports import EngineHealth
 
 logger = logging.getLogger("registry.raft")
 
-#: New servers that have seen the cluster alive for this many leases are *strangers*: they were not
-#: started to replace it, so they must not take over when its servers restart.
+#: New servers that have seen the existing cluster alive for this many lease periods are
+#: *strangers*. They were not started as its replacement, so they must not take over when its
+#: servers restart.
 STRANGER_LEASES = 5
 
 #: The item with the cluster ids of recent strangers, so that they stay strangers after a restart.
@@ -115,7 +116,7 @@ class Founding:
         await takeover.perform(manifest.meta.configuration.segment, manifest, servers)
 
     async def _find_or_create(self) -> bool:
-        """Take over the log under our name, or create one. True means: now append `_seal`."""
+        """Take over the log under our name, or create a log. Returns whether to append `_seal`."""
         async with aclosing(ClusterName(self._parts, self._engine, LIMIT_S)) as name:
             record = await name.read()
             if record is not None and self._seal is not None and record.log == self._seal.name:
@@ -132,7 +133,7 @@ class Founding:
     async def _has_data(self, engine: LogConnection, record: NameRecord, name: str) -> bool:
         length = await length_up_to_two(engine)
         if length == 1 and record.cluster_id != self._cluster_id:
-            await self._validate_dead(engine, name)  # another new cluster may be about to use it
+            await self._validate_dead(engine, name)  # another new cluster may just have created it
             length = await length_up_to_two(engine)
         return length > 1
 
@@ -163,7 +164,7 @@ class Founding:
                     f'the servers of the cluster "{name}" are down, but they have run beside this '
                     "one; if they are gone for good, run: registry operator take-over",
                 )
-            if not await takeover.is_done():  # an operator may have ordered it meanwhile
+            if not await takeover.is_done():  # an operator may have ordered a takeover meanwhile
                 await self._perform(takeover)
         await self._loader.load(engine, await self._loader.find(engine))
 

@@ -108,7 +108,7 @@ class ClusterName:
         return found and NameRecord(found.log, found.cluster_id)
 
     async def write(self, record: NameRecord) -> None:
-        """Replace the record that `read` has returned last. Raises if that has changed since."""
+        """Replace the record. Raises if another server has changed it since our last `read`."""
         if not await self._names.put_json(self._key, record, version=self._version):
             raise self._names.error(f'another server has just taken the name "{self.text}"')
 

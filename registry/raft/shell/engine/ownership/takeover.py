@@ -35,8 +35,8 @@ from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")
 
-#: How many lease periods a takeover tries to get the lease, and how often in each. An evicted
-#: leader needs up to two periods to notice, and its lease lasts one more.
+#: For how many lease periods a takeover tries to get the lease, and how often per period. An
+#: evicted leader needs up to two periods to notice, and its lease lasts one more period.
 _CLAIM_LEASES, _ATTEMPTS_PER_LEASE = 5, 8
 
 _OVERTAKEN = "another server has claimed the log during the takeover"
@@ -55,7 +55,7 @@ class Takeover(msgspec.Struct, frozen=True):
     lease_s: float
 
     async def evict(self, *, force: bool) -> None:
-        """With `force`, make the log's servers stop. Without, raise `Rejected` if one is alive."""
+        """Stop the log's current servers if `force` is set, else raise `Rejected` if any runs."""
         if force:
             await self.engine.put_json(OWNER_KEY, await self._next_owner(FINAL_TERM))
             return
@@ -68,7 +68,7 @@ class Takeover(msgspec.Struct, frozen=True):
             )
 
     async def is_done(self) -> bool:
-        """Whether this blank server has taken over, and only has to load the state."""
+        """Whether the takeover is complete, so this blank server only has to load the state."""
         owner, _ = await self.engine.get_json(OWNER_KEY, Owner)
         binding, _ = await self.engine.get_json(binding_key(self.parts.server_id), Binding)
         if owner is None or (binding is not None and binding.owner_term == owner.term):
@@ -88,8 +88,11 @@ class Takeover(msgspec.Struct, frozen=True):
     async def perform(
         self, segment: Segment, manifest: Manifest | None, successors: tuple[Peer, ...] = ()
     ) -> Owner:
-        """Make `successors` the log's servers. Without any, ensure that this server is a voter."""
-        # Read most of the log before claiming the lease, because that may take longer than a lease.
+        """Make `successors` the log's servers.
+
+        If it is empty, ensure that this server is a voter.
+        """
+        # Read most of the log before claiming the lease, because reading may outlast the lease.
         end = await self.read_unsealed(manifest) if manifest else None
         holder = new_holder_name(self.parts)
         epoch = await self._claim(holder)

@@ -73,7 +73,7 @@ async def read_manifest(engine: LogConnection) -> Manifest | None:
 async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
     """Whether the engine has all pieces, and the log from the snapshot's last entry on.
 
-    A failover may lose pieces, or bring back a manifest whose entries are trimmed.
+    A failover may lose pieces, or bring back an old manifest whose later entries are trimmed.
     """
     try:
         found = await engine.read(manifest.position)
@@ -84,7 +84,7 @@ async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
 
 
 async def is_intact(engine: LogConnection, parts: ShellParts, manifest: Manifest) -> bool:
-    """Whether the pieces have the snapshot's checksum. It reads them all."""
+    """Read all pieces of the snapshot, and return whether they match its checksum."""
     digest = hashlib.sha256()
 
     def add(piece: bytes) -> None:
@@ -125,7 +125,7 @@ async def write_pieces(
                 return None
             count += 1
     finally:
-        parts.executor.submit(view.close)  # in the same thread, which may still be reading it
+        parts.executor.submit(view.close)  # close in the thread that may still be reading it
     meta = msgspec.structs.replace(meta, size=size, checksum=digest.hexdigest())
     return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, pieces=count)
 

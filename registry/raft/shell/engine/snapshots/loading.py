@@ -1,4 +1,4 @@
-"""Loads the engine's snapshot into a server that is blank, or behind the trimmed log."""
+"""Loads the engine's snapshot into a server that is blank, or needs entries that were trimmed."""
 
 from __future__ import annotations
 

@@ -37,11 +37,11 @@ from registry.values.recorder import timed
 
 logger = logging.getLogger("registry.raft")
 
-#: Store a snapshot only after entries of at least 1/n of its size were written. So the cost of
-#: snapshots is proportional to the writes, however large the state is.
+#: Store a new snapshot only once the entries since the last one add up to its size divided by this
+#: factor. So the cost of snapshots is proportional to the writes, however large the state is.
 _AMPLIFICATION_MAX = 2
 
-#: A cluster that reaches its engine within this many entries is new, and has a tiny snapshot.
+#: A cluster counts as new if it had at most this many entries when it moved to the engine.
 _NEW_CLUSTER_ENTRIES = 32
 
 #: The leader verifies the stored snapshot after this many compaction intervals, to find damage
@@ -75,7 +75,7 @@ class Trimming:
         self._is_tidy = False
         self._checked: Manifest | None = None  # the last snapshot whose checksum was verified
         self._looks = 0  # calls of `_look` since the checksum was verified
-        #: Set once entries may be appended. A new cluster acknowledges nothing before its snapshot.
+        #: Set once entries may be appended. A new cluster must store its first snapshot before.
         self.may_append = asyncio.Event()
         if not core.last_index == core.config.segment.seal.index <= _NEW_CLUSTER_ENTRIES:
             self.may_append.set()
@@ -88,8 +88,8 @@ class Trimming:
             health.snapshot_error = ""
 
     async def _work(self, health: EngineHealth) -> None:
-        # First apply all entries of earlier leaders. They may be trimmed already, and the log could
-        # not continue an older snapshot.
+        # First apply all entries of earlier leaders. The engine may have trimmed those entries, so
+        # a snapshot of an earlier state would leave a gap before the log.
         await self._until(lambda: self._core.applied_index >= self._holder.noop_index - 1)
         interval_s, retries = self._parts.settings.compaction_interval_ms / 1000, 0
         while not self._core.is_sealed:
@@ -143,8 +143,8 @@ class Trimming:
         await self._delete_pieces_but(stored)
         settings = self._parts.settings
         tail = self._parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
-        # Keep entries for a slow server, but only back to the previous snapshot, which it may be
-        # loading.
+        # Keep the entries that a slow server lacks, but none from before the previous snapshot. A
+        # server may still be loading that snapshot.
         index = min(stored.meta.index, tail, max(self._holder.slowest_index(), self._former_index))
         # Keep one more entry, which a server needs to compare its log.
         to = stored.position - (stored.meta.index - index) - 1
@@ -175,7 +175,10 @@ class Trimming:
         return is_urgent() or (is_long and log.bytes_written >= worthwhile)
 
     async def _store(self) -> bool:
-        """Store a snapshot of the applied state. Returns False if the epoch or log has ended."""
+        """Store a snapshot of the applied state.
+
+        False if we lost the lease or the log is sealed.
+        """
         engine, parts = self._engine, self._parts
         former = await engine.get(MANIFEST_KEY)
         # Failed attempts leave pieces, which must not fill the engine.
@@ -197,7 +200,8 @@ class Trimming:
     async def _publish(self, manifest: Manifest, version: int) -> None:
         """Write the manifest, retrying until the engine answers.
 
-        If we gave up, an unanswered attempt could still take effect after its pieces were deleted.
+        If we gave up and deleted the pieces, an unanswered attempt could still publish a manifest
+        that points to them.
         """
         while True:
             with suppress(EngineUnavailable):  # the lease renewals report an outage
