@@ -30,7 +30,8 @@ def run(arguments: Sequence[str]) -> int:
     """
     status_of_run: list[int] = []
     with EarlySignals() as signals:
-        atexit.register(_end_quickly, status_of_run)  # `atexit` runs in reverse, so this is last
+        # `atexit` handlers run in reverse order, so this handler runs last.
+        atexit.register(_end_quickly, status_of_run)
         startup = read_startup(arguments, builtins.load())
         # Check this before opening the sockets: a running Consul would still hold the ports.
         if not startup.loaded.config.dev_mode:
@@ -67,8 +68,8 @@ def _move_server(startup: AgentStartup) -> None:
 def _end_quickly(status_of_run: list[int]) -> None:
     """End the process without the interpreter's clean-up, which takes a tenth of a second or more.
 
-    Called after all threads and all other `atexit` functions have ended. After a failure the list
-    is empty, and the process ends as usual.
+    Called after all threads and all other `atexit` functions have ended. After a failure
+    `status_of_run` is empty, and the process ends as usual.
     """
     if status_of_run:
         for stream in (sys.stdout, sys.stderr):

@@ -69,8 +69,8 @@ class SnapshotRow(NamedTuple):
 def read_state(archive: IO[bytes], state: IO[bytes]) -> ConsulReport | None:
     """Write the state in a snapshot file to the empty file `state`, as a dump, and rewind it.
 
-    A snapshot of Consul is converted, and the result is its report; otherwise None. Raises
-    `SnapshotRefused`, `Corrupt`, `StorageError` and `OSError`.
+    A Consul snapshot is converted first. Returns the report of that conversion, or None for our own
+    snapshots. Raises `SnapshotRefused`, `Corrupt`, `StorageError` and `OSError`.
     """
     meta = unpack_archive(archive, state, Unthrottled())
     register_state()

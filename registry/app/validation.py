@@ -22,7 +22,8 @@ from registry.errors import ConfigError
 from registry.http.watch_data import filter_error
 from registry.plugins import Plugins
 
-#: A file with one of these keys describes an agent, so it must be complete.
+#: Files that set any of these keys are taken for a whole agent's configuration, which must be
+#: complete.
 _KEYS_OF_AN_AGENT = {"data_dir", "server", "datacenter", "node_name", "bind_addr", "retry_join"}
 #: Settings that are assumed if the files are only a part of an agent's configuration.
 _REST = {"data_dir": "/nonexistent", "bind_addr": "127.0.0.1", "enable_local_script_checks": True}

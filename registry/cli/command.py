@@ -38,7 +38,8 @@ def duration_flag(name: str, about: str, default_s: float = 0) -> Flag:
 
 
 def _format(value: str) -> str:
-    # Reject an unknown format before the request. Afterwards, a newly created secret would be lost.
+    # Reject an unknown format before the request is sent. A later failure could lose a newly
+    # created secret.
     if value.lower() not in ("pretty", "json"):
         raise ValueError("the formats are pretty and json")
     return value.lower()
@@ -114,9 +115,9 @@ class UsageError(CommandError):
 
 
 def usage_line(mistake: str, command_line: str) -> str:
-    """Return the one line about a wrong command line, such as `registry kv get`.
+    """Return the one-line error message for a wrong command line.
 
-    It ends with a suggestion: the one that `mistake` has, or else how to get the help.
+    It ends with the suggestion in `mistake`, or else says how to get help.
     """
     return mistake if mistake.endswith("?") else f"{mistake.rstrip('.')}; see {command_line} -h"
 
@@ -152,10 +153,10 @@ class CommandSpec(NamedTuple):
     http: str = "server"
     #: The command parses its flags itself: `run` gets all words as arguments.
     raw: bool = False
-    #: Its arguments are a command line, in which -h does not ask for our help.
+    #: Whether the arguments are another program's command line, so that -h there is not for us.
     takes_program: bool = False
-    #: Flags may also follow arguments. Not allowed for commands that existing scripts use: there,
-    #: such a word is an argument.
+    #: Whether flags may also follow arguments. Keep this off for Consul's commands, where scripts
+    #: expect a later `-word` to be an argument.
     flags_anywhere: bool = False
     #: Printed before the reason if the client cannot be created.
     no_client: str = f"Error connecting to {PROGRAM} agent"
@@ -169,7 +170,9 @@ class CommandSpec(NamedTuple):
         return (*self.flags, *_HTTP_FLAGS[self.http])
 
     def help(self) -> str:
-        import inspect  # imported here: it would be a seventh of the time of `registry kv get`
+        # Imported here, because the import would take a seventh of the run time of
+        # `registry kv get`.
+        import inspect
 
         about = inspect.cleandoc(self.run.__doc__ or "").replace("\n$ ", "\n  ")
         groups = [("Command Options", self.flags)] if self.flags else []

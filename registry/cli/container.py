@@ -144,7 +144,8 @@ def change_owner(directory: Path, account: Account) -> None:
     if not directory.is_dir() or directory.stat().st_uid == account.uid:
         return
     kept: list[OSError] = []
-    # From the leaves up. The directory itself comes last, so an interrupted run is repeated.
+    # Work bottom-up. The top directory changes last, so that an interrupted run is repeated at the
+    # next start.
     for parent, _, files in os.walk(directory, topdown=False):
         for path in (*(Path(parent, name) for name in files), Path(parent)):
             try:
@@ -223,7 +224,7 @@ def _pass_on(child: int, number: int) -> None:
     try:
         os.killpg(child, number)
     except ProcessLookupError:
-        os.kill(child, number)  # it has no process group yet, or has just ended
+        os.kill(child, number)  # the child has no process group yet, or has just ended
 
 
 def _reap(child: int) -> int | None:

@@ -48,7 +48,7 @@ _VARIABLES = {
 def validate_variables(command: Sequence[str], environment: Mapping[str, str]) -> None:
     """Raise `ValueError`, which names each variable that the agent of `command` would ignore.
 
-    A variable is accepted beside its flag, as in `-node=$(CONSUL_NODE_NAME)` of a pod.
+    A variable is accepted if its flag is given too, as in a pod's `-node=$(CONSUL_NODE_NAME)`.
     """
     flags = {f"-{word.partition('=')[0].lstrip('-')}" for word in command if word.startswith("-")}
     ignored = [

@@ -14,9 +14,9 @@ from registry.values.quote import quote
 
 
 def explain_error(error: BaseException | None) -> None:
-    """Print why the request behind an error was denied, or found no agent.
+    """Explain why a request was denied, or could not reach the agent.
 
-    Scripts compare the error output, so this needs a terminal or REGISTRY_EXPLAIN=1.
+    Scripts compare the error output, so this prints only on a terminal or with REGISTRY_EXPLAIN=1.
     """
     if os.environ.get("REGISTRY_EXPLAIN", "1" if sys.stderr.isatty() else "0") != "1":
         return

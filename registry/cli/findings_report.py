@@ -53,8 +53,8 @@ def _view(place: str, key: str, reason: str) -> dict[str, str | int]:
 def print_report(findings: Sequence[Finding]) -> None:
     """Print the report.
 
-    A pipe gets none if all findings are `WORKS`, or all are `FAILS`: the command's result says that
-    already, and scripts expect only the result.
+    If the output is a pipe and all findings are `WORKS`, or all are `FAILS`, nothing is printed.
+    The command's result already says that, and scripts expect only the result.
     """
     counts = Counter(each.verdict for each in findings)
     if not sys.stdout.isatty() and set(counts) in (set(), {Verdict.WORKS}, {Verdict.FAILS}):

@@ -31,7 +31,7 @@ SEMAPHORE_FLAGS = 16210313421097356768
 WAIT_SECONDS = 15.0
 #: Pause if the lock is free but cannot be acquired: its lock delay is running.
 DELAY_SECONDS = 1.0
-#: How much longer than its wait an answer may take.
+#: Added to the wait of a blocking read to get the request's timeout.
 SLACK_SECONDS = 10.0
 
 SESSION_TTL_SECONDS = 15
@@ -47,7 +47,7 @@ class SessionEnded(Unavailable):
 
 
 class Lease:
-    """Renews a session, and knows by our own clock until when the session lasts at least.
+    """Renews a session, and tracks its earliest possible expiry on the local clock.
 
     The servers count the TTL from a moment after we have sent the request. So the session lasts for
     one TTL from the sending of the last request that succeeded.
@@ -70,7 +70,10 @@ class Lease:
             self.session_id, self.valid_until = created["ID"], sent_at + SESSION_TTL_SECONDS
 
     def follow(self, on_renewal: Callable[[float], None]) -> None:
-        """Renew often from now on. Calls `on_renewal` with `valid_until`, and with each new one."""
+        """Switch to frequent renewals.
+
+        Call `on_renewal(valid_until)` now and after each renewal.
+        """
         with self._changed:
             self._on_renewal = on_renewal
             on_renewal(self.valid_until)
@@ -170,7 +173,7 @@ class Holder(ABC):
         return int(found.json()[0]["ModifyIndex"])
 
     def _failure(self, text: str) -> RegistryError:
-        """Return the error for a key that the session does not hold; `SessionEnded` if it ended."""
+        """Return the error for a key that we do not hold: `SessionEnded` if the session is gone."""
         is_alive = self._client.get(f"/v1/session/info/{self._session_id}").json()
         return Rejected(text) if is_alive else SessionEnded()
 
@@ -297,8 +300,8 @@ class SemaphoreHolder(Holder):
         return False
 
     def fencing_number(self) -> int:
-        # Take the number from our own key. Other holders write the list too, so its index is not
-        # unique.
+        # Use the index of our own contender key. The index of the shared list is not unique to one
+        # holder.
         self._take(self._contender, b"held")
         return self._index_of_held(self._contender)
 

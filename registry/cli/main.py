@@ -32,7 +32,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
         # We own the process, so start and exit faster by collecting garbage less often.
-        gc.set_threshold(max(50_000, gc.get_threshold()[0]))  # an agent's is higher already
+        # `max`, because an agent has already set a higher threshold.
+        gc.set_threshold(max(50_000, gc.get_threshold()[0]))
         atexit.register(gc.freeze)
     if "COMP_LINE" in os.environ:
         from registry.cli.completion import complete
@@ -98,7 +99,7 @@ def _show_group(group: str, words: list[str]) -> int:
 
 
 def _report_early_flags(words: list[str]) -> int:
-    """Report flags before the command, unless one of them asks for its help."""
+    """Report flags that precede the command's name as an error, unless one is a help flag."""
     rest = list(dropwhile(lambda word: word.startswith("-"), words))
     if any(word in HELP_FLAGS for word in words):
         return _show_help([word for word in rest if word not in HELP_FLAGS])
@@ -171,9 +172,9 @@ def _run_from_plugin(words: list[str]) -> int:
 
 
 def _report_unknown(group: str, word: str, names: Iterable[str]) -> None:
-    """Report that a group ("" for the program) has no command `word`, with a similar one.
+    """Report that a group ("" for the top level) has no command `word`, and suggest another.
 
-    That may also be in a group below: `list-peers` suggests `operator raft list-peers`.
+    The suggestion may be in a subgroup: `list-peers` suggests `operator raft list-peers`.
     """
     start = f"{group} ".lstrip()
     below = [name.removeprefix(start) for name in names if name.startswith(start)]

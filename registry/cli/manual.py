@@ -14,7 +14,8 @@ import registry
 
 DIRECTORY = Path(registry.__file__).resolve().parent / "docs"
 
-#: Page -> the module whose `page()` completes it. They load much, so they are imported late.
+#: Reference page -> the module whose `page()` generates it. These modules are slow to import, so
+#: they are imported on demand.
 REFERENCES = {
     "commands.md": "registry.cli.reference",
     "hooks.md": "registry.app.reference.hooks",
@@ -23,14 +24,14 @@ REFERENCES = {
     "settings.md": "registry.app.reference.settings",
 }
 
-#: The line that stands for the generated part. Readers of the file itself see it.
+#: Matches the placeholder line that is replaced by the generated part of a page.
 _PLACE = re.compile(r"^\*Generated from the code: .*\*$", re.MULTILINE)
-#: Notes for the tests that follow a page. A browser hides them, but a terminal would not.
+#: Matches HTML comments, which are notes for the tests. A terminal would show them.
 _COMMENT = re.compile(r"^ *<!--.*-->\n", re.MULTILINE)
 
 
 def text_of(page: Path) -> str:
-    """Return the Markdown of a page; that of a reference with its generated part."""
+    """Return the Markdown of a page, including the generated part of a reference page."""
     text = _COMMENT.sub("", page.read_text(encoding="utf-8"))
     if page.parent != DIRECTORY or page.name not in REFERENCES:
         return text

@@ -80,7 +80,7 @@ def say_bytes(data: bytes) -> None:
     if sys.stdout.isatty():
         data = _harmless(data.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
     sys.stdout.buffer.write(data)
-    # An unbuffered write may silently be partial. This second write then raises the error.
+    # If the write above was silently cut short, this second write raises the error.
     sys.stdout.buffer.write(b"\n")
     sys.stdout.buffer.flush()
 

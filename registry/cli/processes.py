@@ -29,7 +29,7 @@ def signals_named(*names: str) -> list[signal.Signals]:
 
 
 def ending_signals() -> list[signal.Signals]:
-    """The signals that end a command. SIGHUP and SIGQUIT do not if ignored, as under `nohup`."""
+    """Return the signals that end a command, except an ignored SIGHUP or SIGQUIT (`nohup`)."""
     optional = signals_named("HUP", "QUIT")
     heeded = [number for number in optional if signal.getsignal(number) is not signal.SIG_IGN]
     return [signal.SIGTERM, *heeded]

@@ -1,7 +1,7 @@
 """The settings that a Consul client with `auto_config` has received from its servers.
 
-Our servers do not hand out settings. But Consul keeps the last ones in its data directory, and an
-agent that takes that over reads them before its files, as Consul does.
+Our servers do not hand out settings. But Consul stores the last received settings in its data
+directory. An agent that takes over this directory applies them before its files, as Consul does.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from registry.config.files import ConfigSource, Unreadable, read_source
 SWITCH = "auto_config.enabled"
 FILE_NAME = "auto-config.json"
 
-#: Our keys, and where the file has them below `Config`.
+#: Our key -> its path under `Config` in Consul's file.
 _KEYS = {
     "datacenter": "Datacenter",
     "primary_datacenter": "PrimaryDatacenter",

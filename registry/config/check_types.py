@@ -107,7 +107,7 @@ OS_SERVICE = CheckSyntax(
     fields=(CheckField("os_service"),),
 )
 
-#: If a definition has fields of several types, the first one is used.
+#: If a definition has fields of several types, the first type in this list is used.
 BUILTIN = (GRPC, HTTP, TTL, TCP, ALIAS, DOCKER, SCRIPT, UDP, H2PING, OS_SERVICE)
 
 _SELECTING_FIELDS = [(name, kind) for kind in BUILTIN for name in kind.selected_by or (kind.key,)]
@@ -120,7 +120,7 @@ def check_key(check: CheckDefinition) -> str:
 
 
 def schedules(check: CheckDefinition) -> set[str]:
-    """Return the schedules of all types that the check has fields of."""
+    """Return the schedule of each check type whose fields the check sets."""
     found: set[str] = {kind.schedule for kind in _selected(check)}
     if key := check.plugin_type:
         found.add(next((kind.schedule for kind in BUILTIN if kind.key == key), "interval"))

@@ -1,4 +1,4 @@
-"""Where an agent keeps its files: in `data_dir`, or below it if Consul has used that."""
+"""Where an agent keeps its files: in `data_dir`, or in a subdirectory if Consul has used it."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def awaits_consul(data_dir: str | Path) -> bool:
 
 
 def has_consul_run(data_dir: str | Path) -> bool:
-    """Whether Consul has run on the files that the agent has written. Ours are then outdated."""
+    """Whether Consul has run since the hand-back, which makes our own files outdated."""
     return os.path.exists(Path(data_dir, HANDED_BACK_FILE)) and not awaits_consul(data_dir)
 
 

@@ -69,7 +69,7 @@ def _keys_below(
 
 
 def _key_hint(section: Key, name: str) -> str:
-    """Suggest the key that `name` means: at another depth, spelled alike, or in another section."""
+    """Suggest the intended key: the same name in another section, or a similar spelling."""
     same = [
         path for path, key in KEYS.items() if key.use == "core" and f".{path}".endswith(f".{name}")
     ]
@@ -100,7 +100,7 @@ def _key_value(key: Key, path: str, value: Any) -> Any:
 
 
 def _entry(key: Key, path: str, value: Any) -> dict[str, Any]:
-    """Return one object of a key that holds several."""
+    """Decode one object of a key whose value is a list or map of objects."""
     errors = ErrorCollector()
     given = _keys_below(key, path, value, errors)
     read = {name: _key_value(each, _below(path, name), item) for name, each, item in given}

@@ -40,7 +40,8 @@ _DIALECTS = {"file": FILE, "http": DEFINITION_BODY}
 #: The members of an object, by each of their names.
 _Members = dict[str, Member]
 
-#: Extra spellings: members that files accept without underscores, and that HTTP accepts with them.
+#: Alternative spellings: names that files may also write without underscores, and names that HTTP
+#: bodies may also write with underscores.
 _JOINED_IN_FILES = ("deregister_critical_service_after", "service_id")
 _SPLIT_OVER_HTTP = (*_JOINED_IN_FILES, "enable_tag_override", "tagged_addresses")
 
@@ -95,7 +96,8 @@ def service_kind(
 
 
 def _service(source: DefinitionOrigin, /, **found: Any) -> ServiceDefinition:
-    # Templates often leave an empty `check`, which means none. In `checks` it is an error.
+    # Templates often leave an empty `check`, which means no check. An empty item of `checks` is an
+    # error.
     check, many = found.pop("check", CheckDefinition()), found.pop("checks", [])
     one = [] if check == CheckDefinition() else [check]
     found["checks"] = tuple(one + many if source == "http" else many + one)
@@ -143,12 +145,12 @@ def _check(kinds: Mapping[str, CheckType | CheckSyntax], /, **found: Any) -> Che
 
 
 def _as_settings(key: str, value: Any) -> dict[str, Any]:
-    """Return the settings for a plugin: an object as it is, any other value under its key."""
+    """Return a plugin's settings: an object unchanged, any other value as `{key: value}`."""
     return value if isinstance(value, dict) else {key: value}
 
 
 def _declared(source: DefinitionOrigin, check_types: Iterable[CheckType | CheckSyntax]) -> _Members:
-    """Return the members that these types declare. If several declare one, the first wins."""
+    """Return the fields that these check types declare. For a duplicate, the first type wins."""
     declared: dict[str, CheckField] = {}
     for kind in check_types:
         for each in kind.fields or (CheckField(kind.key, "any"),):
@@ -193,7 +195,7 @@ def _object(name: str, members: _Members, build: Callable[..., Any]) -> ObjectKi
 
 
 def _record(source: DefinitionOrigin, struct: type[Struct]) -> ObjectKind:
-    """Describe a small object. Missing members are zero over HTTP, and have defaults in files."""
+    """Describe a nested object. A missing field is zero over HTTP, and its default in a file."""
     zero = {each.name: each.type() for each in fields(struct) if each.required or source == "http"}
     return _object(struct.__name__, _members(source, struct), partial(struct, **zero))
 

@@ -88,7 +88,7 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
     `type` is the kind of watch, such as "key" or "service". The fields up to `filter` are its
     parameters. A plugin's handler finds the value of its key in `plugin_settings`: an object as it
-    is, and any other value under that key.
+    is, and any other value as `{key: value}`.
     """
 
     type: str

@@ -51,7 +51,7 @@ def _fits_64_bits(number: float) -> bool:
 
 
 def _plain(value: Any) -> Any:
-    """Replace each list of one mapping, as HCL returns blocks, by the mapping."""
+    """Unwrap each list that has a single mapping, which is how HCL returns a block."""
     if isinstance(value, Mapping):
         return {name: _plain(item) for name, item in value.items()}
     if isinstance(value, (list, tuple)):
@@ -94,7 +94,7 @@ def _float(value: Any, path: str) -> float:
 
 
 def _duration(value: Any, path: str) -> int:
-    """Return nanoseconds of text with a unit; rejects numbers (compatibility.md, section 4.1)."""
+    """Parse "10s" to nanoseconds. A bare number is rejected (compatibility.md, section 4.1)."""
     text = _typed(str, "string", value, path)
     try:
         return parse_duration(text)
@@ -123,7 +123,7 @@ def _object(value: Any, path: str) -> Mapping[str, Any]:
 
 
 def _scalar(read: Callable[[Any, str], Any]) -> Leaf:
-    """Return a leaf that also takes a list of one value, as Consul does."""
+    """Wrap a scalar's reader so that it also accepts `[value]`, as Consul does."""
 
     def read_scalar(value: Any, path: str) -> Any:
         return read(value[0] if isinstance(value, list) and len(value) == 1 else value, path)
@@ -178,7 +178,7 @@ def _http_string(value: Any, path: str) -> Any:
 
 
 def _http_duration(value: Any, path: str) -> int:
-    """Return nanoseconds of a number or of text with a unit; 0 for other types, as in Consul."""
+    """Convert a number or a text such as "10s" to nanoseconds. As in Consul, other types give 0."""
     if _is(value, (int, float)):
         return int(_http_typed((int, float), "time.Duration", value, path))
     try:

@@ -18,7 +18,7 @@ JOIN_KEYS = ("retry_join", "retry_join_wan", "start_join", "start_join_wan")
 def discovery_warnings(
     config: AgentConfig, plugins: Plugins, refuse: Callable[[InvalidKey], None]
 ) -> list[str]:
-    """Return the providers' warnings, and pass each string that cannot work to `refuse`."""
+    """Return the providers' warnings, and call `refuse` for each unusable join address."""
     warnings = []
     for key in JOIN_KEYS:
         for text in filter(is_discovery, getattr(config, key)):

@@ -39,7 +39,8 @@ def requires_certificates(config: AgentConfig) -> bool:
 
 def dials_only_tls(config: AgentConfig) -> bool:
     """Return whether the agent calls servers only over TLS."""
-    # A server that requires certificates must not send its log to a host that has none.
+    # A server that requires certificates must also dial with TLS, or it could send its Raft log to
+    # an unauthenticated host.
     is_implied = requires_certificates(config) if config.server else config.auto_encrypt.tls
     return config.tls.internal_rpc.verify_outgoing or is_implied
 
@@ -69,9 +70,9 @@ def has_server_name(config: AgentConfig) -> bool:
 
 
 def without_unusable_tls(config: AgentConfig, warnings: list[str | Finding]) -> AgentConfig:
-    """Remove the keys that lack a certificate or its key, and add a warning for each.
+    """Drop TLS settings that lack a certificate or a private key, with a warning for each.
 
-    Consul starts with them. `tls_errors` still refuses a protection that depends on them.
+    Consul starts despite such settings. `tls_errors` still refuses a protection that needs them.
     """
     for name in LISTENERS:
         settings = getattr(config.tls, name)
@@ -105,7 +106,7 @@ def override_warning(name: str, value: object, config: AgentConfig) -> str | Non
 
 
 def tls_errors(config: AgentConfig) -> _Errors:
-    """Yield each TLS key that lacks another key, with the error."""
+    """Yield the key and the error for each TLS setting that needs another, missing setting."""
     rpc, https = config.tls.internal_rpc, config.tls.https
     for key, settings, is_set in (
         ("tls.internal_rpc.verify_incoming", rpc, rpc.verify_incoming),

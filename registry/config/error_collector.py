@@ -21,7 +21,7 @@ class InvalidKey(ConfigError):
 
 
 class MissingOnHost(InvalidKey):
-    """This host lacks what a key names, such as a file or an address. Another host may have it."""
+    """A file or address that a setting names is missing on this host. Others may have it."""
 
 
 class ErrorCollector(msgspec.Struct):

@@ -15,7 +15,7 @@ from registry.values.kv_versions import KvVersions
 def without_disabled_features(
     config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
 ) -> AgentConfig:
-    """Turn off the settings of disabled features, and warn of each `given` key that asks for one.
+    """Turn off the settings of disabled features, and warn about those that were `given`.
 
     Where security depends on the feature, a rule refuses the configuration instead.
     """

@@ -154,8 +154,8 @@ async def edits(
     """Yield the file names of each edit in `paths` and `any_suffix`: files or directories.
 
     In the directories of `paths`, only files with one of the `suffixes` count; a reload may add
-    some. The operating system reports changes (through watchfiles). No edit after the first step of
-    this generator is missed.
+    suffixes. The operating system reports changes (through watchfiles). No edit after the first
+    step of this generator is missed.
     """
 
     def versions() -> set[FileVersion]:
@@ -254,7 +254,7 @@ class _Watch:
 
 
 def wait_for_watching_threads() -> None:
-    """Wait for the threads of ended `edits`, which could crash the clean-up of the interpreter."""
+    """Join the threads of finished `edits` calls, which could crash the interpreter at exit."""
     for thread in threading.enumerate():
         if thread.name == _THREAD_NAME:
             thread.join(1.0)

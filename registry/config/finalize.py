@@ -42,7 +42,7 @@ _ZERO_IS_DEFAULT = (
     *("raft_snapshot_interval_ns", "raft_snapshot_threshold", "raft_trailing_logs"),
     *("reconnect_timeout_ns", "reconnect_timeout_wan_ns"),
 )
-#: Fields in which 0 turns a time limit off in Consul.
+#: Time limits that Consul turns off with 0. Here they cannot be turned off.
 _ALWAYS_LIMITED = (
     *("limits.https_handshake_timeout_ns", "limits.rpc_handshake_timeout_ns"),
     *("http_config.idle_timeout_ns", "http_config.read_header_timeout_ns"),
@@ -210,7 +210,7 @@ def _with_addresses(
     wan = one("advertise_addr_wan") or lan
     for key in ("start_join", "start_join_wan", "retry_join", "retry_join_wan"):
         for text in getattr(config, key):
-            expanded(key, text)  # only to report errors: each attempt to join expands it again
+            expanded(key, text)  # only to validate the template; each join attempt expands it again
     faces = asdict(config.addresses).items()
     config = replace(
         config,

@@ -61,7 +61,7 @@ _PATHS: dict[str, Any] = {"repeat": True, "metavar": "path", "into": "config-pat
 
 
 def _flag(name: str, about: str, path: str = "", **details: Any) -> AgentFlag:
-    """Return a flag that sets the key at `path`; by default the key of its own name, if any."""
+    """Return a flag that sets the key `path`, which defaults to the flag's own name."""
     key = KEYS[path] if path else KEYS.get(name.replace("-", "_"))
     if key is None:
         return AgentFlag(Flag(name, about, **details), "")

@@ -45,7 +45,7 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
 
 
 def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
-    """Read HCL 1. Text that starts with `{` is read as JSON, in which HCL allows last commas.
+    """Read HCL 1. Text that starts with `{` is read as JSON, with trailing commas allowed.
 
     Raises `ConfigError` that names file, line and column.
     """

@@ -16,9 +16,9 @@ _IMPLIED = {
 
 
 def with_new_names(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the keys of one source with the new names added.
+    """Return the keys of one source, with each former name also set under its new name.
 
-    In one source the new name wins. Sources are merged afterwards, so the later one wins.
+    If a source sets both names, the new name wins. Between sources, the later source wins.
     """
     result, written = dict(values), flattened(values)
     for old, new in OLD_NAMES.items():
@@ -30,7 +30,7 @@ def with_new_names(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def spellings(path: str) -> Iterator[list[str]]:
-    """Yield the names of a key, and then those of the key from which it inherits its value."""
+    """Yield a key's current and former names, then the names of the key that it inherits from."""
     yield [path, *(old for old, new in OLD_NAMES.items() if new == path)]
     above, _, name = path.rpartition(".")
     if above in ("tls.https", "tls.internal_rpc"):

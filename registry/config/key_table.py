@@ -75,7 +75,7 @@ def kind_of(described: FieldInfo) -> str:
 
 
 def _unpacked(hint: Any) -> tuple[Any, ...]:
-    """Return the type of an annotation, followed by its marks."""
+    """Split an `Annotated` hint into its type and its markers."""
     return get_args(hint) if get_origin(hint) is Annotated else (hint,)
 
 

@@ -263,7 +263,7 @@ class Row(NamedTuple):
     kind: str
     reason: str
     is_refused: bool
-    switch: str  # the key that makes this one work; "" if nothing does
+    switch: str  # the key that must be true for this key to work; "" if it never works
     actual: Any  # the value that matches what the registry does anyway; None if not given
 
 

@@ -73,7 +73,8 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     ignored: dict[str, Any] = msgspec.field(default_factory=dict)
     #: Settings by plugin, each of the type that the plugin declares.
     plugin_settings: dict[str, msgspec.Struct] = msgspec.field(default_factory=dict)
-    #: All settings except definitions, as text. If a reload finds it unchanged, so is `config`.
+    #: All settings except definitions, as text. A reload compares this text to see whether `config`
+    #: has changed.
     keys_text: str = ""
     #: The `paths` whose edits cause a reload: none with `auto_reload_config = false`.
     watched: tuple[str, ...] = ()
@@ -270,7 +271,7 @@ def _certificate_versions(config: AgentConfig) -> dict[str, frozenset[FileVersio
 
 
 def _keys_text(sources: Sequence[ConfigSource]) -> str:
-    """Return the keys of all sources as text, in which `1` and `true` differ."""
+    """Return the settings of all sources as text. Unlike `==`, text tells `1` from `true`."""
     keys = ((each.name, each.decoded.values, each.decoded.ignored) for each in sources)
     return repr([(name, values, ignored) for name, values, ignored in keys if values or ignored])
 
@@ -288,7 +289,7 @@ def _add_new(
     """Add the errors of keys that are not in `errors` yet."""
     known = {error.field for error in errors.found}
     new = (located(sources, each) for each in candidates if each.field not in known)
-    # Listeners that inherit one wrong value have the same error.
+    # Drop duplicates: listeners that inherit the same wrong value report the same error.
     errors.found += {str(each): each for each in new}.values()
 
 
@@ -312,7 +313,7 @@ def _key_findings(
 def located(sources: Sequence[ConfigSource], error: ConfigError) -> ConfigError:
     """Return `error` with the file and line of the last source that sets its key.
 
-    A reason that begins with the key gets the name that this source uses.
+    If the error's text begins with the key, the key is spelled as in that source.
     """
     path = error.field or ""
     for names in spellings(path):

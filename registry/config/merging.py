@@ -49,7 +49,7 @@ def nested(path: str, value: Any) -> dict[str, Any]:
 
 
 def key_name(field: str) -> str:
-    """Return the name or path in files of a field. Only `disable_compat_1.9` has a dot."""
+    """Return a field's name or path as files spell it, including `disable_compat_1.9`."""
     return field.removesuffix("_ns").replace("_1_9", "_1.9")
 
 

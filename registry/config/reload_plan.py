@@ -98,7 +98,7 @@ def _by_id(definitions: Sequence[ServiceDefinition | CheckDefinition]) -> dict[s
 
 
 def _watches(watches: Sequence[WatchDefinition]) -> dict[str, WatchDefinition]:
-    """Return watches by a name made of type and subject, with a number if that is not unique."""
+    """Key the watches by their type and subject. Duplicates get a number."""
     named: dict[str, WatchDefinition] = {}
     for watch in watches:
         subject = watch.key or watch.prefix or watch.service or watch.name or watch.service_id

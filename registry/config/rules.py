@@ -219,7 +219,7 @@ def _listeners_unique(config: AgentConfig) -> _Errors:
     taken: dict[tuple[str, int], str] = {}
     for name, address in listeners:
         key, port = f"ports.{name}", getattr(config.ports, name)
-        # The path of a Unix socket is unique without its port.
+        # Ignore the port for a Unix socket, which its path alone identifies.
         listener = (address, 0 if address.startswith("unix://") else port)
         if port > 0 and listener in taken:
             yield key, f"{key}: {address}:{port} is already used by {taken[listener]}"

@@ -151,7 +151,7 @@ def _load_configured_authorities(context: ssl.SSLContext, path: str, settings: L
 
 def _load_certificate(context: ssl.SSLContext, path: str, certificate: str, key: str) -> None:
     try:
-        # Without this password OpenSSL would ask for one on the terminal.
+        # Pass an empty password, or OpenSSL would prompt for a password on the terminal.
         context.load_cert_chain(certificate, key, password="")
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":

@@ -33,7 +33,7 @@ def no_effect_reason(path: str, value: Any, config: AgentConfig) -> str:
 
 
 def _describes_this_program(path: str, value: Any) -> bool:
-    """Return whether the value asks for what this program does anyway."""
+    """Whether the value only asks for behaviour that the registry always has."""
     if path in ROWS and (actual := ROWS[path].actual) is not None:
         return value in (actual, "")
     key = KEYS[path]

@@ -25,11 +25,11 @@ class Finding(NamedTuple):
     verdict: Verdict
     subject: str
     reason: str = ""
-    place: str = ""  # "FILE:LINE", a file, a flag; "" if no source has the subject
+    place: str = ""  # "FILE:LINE", a file or a flag; "" if no source sets the subject
 
 
 def of_warning(warning: str | Finding, subject: str = "", place: str = "") -> Finding:
-    """Return the finding for a rule's warning. By default, a text's first word is the subject."""
+    """Turn a rule's warning into a finding. The subject defaults to the warning's first word."""
     if isinstance(warning, Finding):
         return warning._replace(place=place)
     # Turn a name like "BootstrapExpect" into "bootstrap_expect".

@@ -67,7 +67,7 @@ class Tokens(Struct, frozen=True):
     #: The token for services and checks in files that have no token of their own. Default:
     #: `acl.tokens.default`.
     config_file_service_registration: Annotated[str, RELOADS] = ""
-    #: The token of plugins on a client agent, and towards other datacenters. Default:
+    #: The token that plugins use on a client agent, and for requests to other datacenters. Default:
     #: `acl.tokens.agent`.
     plugins: Annotated[str, RELOADS] = ""
 
@@ -195,7 +195,8 @@ class AutopilotConfig(Struct, frozen=True):
     last_contact_threshold_ns: int = 200 * MILLISECOND
     #: A server is unhealthy if it lacks more log entries than this.
     max_trailing_logs: int = 250
-    #: Dead servers are not removed below this number of servers. Default: `bootstrap_expect`.
+    #: A dead server is not removed if fewer servers than this would remain. Default:
+    #: `bootstrap_expect`.
     min_quorum: Annotated[Unsigned, RELOADS] = 0
     #: A new server votes after it has been healthy for this time.
     server_stabilization_time_ns: int = 10 * SECOND
@@ -338,11 +339,11 @@ class LimitsConfig(Struct, frozen=True):
     #: Calls per second from this agent to the servers; -1: no limit. On a server it limits the
     #: calls for its own HTTP and DNS clients.
     rpc_rate: Annotated[float, RELOADS, flat("RPCRateLimit")] = -1.0
-    #: Bytes of a value in the KV store. Set it on every agent. More than 16 MiB (with a log engine:
-    #: 1 MiB) is lowered, with a warning.
+    #: The largest value in the KV store, in bytes. Set it on every agent. More than 16 MiB (with a
+    #: log engine: 1 MiB) is lowered, with a warning.
     kv_max_value_size: Unsigned = 512 * 1024
-    #: Bytes of a transaction; at least `limits.kv_max_value_size`. More than 22 MiB (with a log
-    #: engine: 1,408 KiB) is lowered, with a warning.
+    #: The largest transaction, in bytes; at least `limits.kv_max_value_size`. More than 22 MiB
+    #: (with a log engine: 1,408 KiB) is lowered, with a warning.
     txn_max_req_len: Unsigned = 512 * 1024
 
     @property
@@ -548,13 +549,14 @@ class AgentConfig(Struct, frozen=True):
     advertise_addr_wan_ipv4: str = ""
     #: The node's tagged address `wan_ipv6`. Default: `advertise_addr_wan`, if that is IPv6.
     advertise_addr_wan_ipv6: str = ""
-    #: On a client agent: the others remove this node once it has been failed for this time, in
-    #: place of their `reconnect_timeout`. They check every 15 s. Use it for spot instances.
+    #: On a client agent: other agents remove this node after it has been down for this time,
+    #: instead of after their own `reconnect_timeout`. They check every 15 s. Use it for spot
+    #: instances.
     advertise_reconnect_timeout_ns: int = 0
     #: Certificates that the servers issue to client agents.
     auto_encrypt: Annotated[AutoEncrypt, flat("AutoEncrypt*")] = AutoEncrypt()
-    #: With true, changed certificates are read again. Edits of the configuration apply also without
-    #: this key, unless it is set to false. Default: not set.
+    #: If true, changed certificates are reloaded. Edited configuration files are reloaded unless
+    #: this is explicitly false. Default: not set.
     auto_reload_config: Annotated[bool, RELOADS] = False
     #: With `auto_reload_config`: the time from a change to its reload.
     auto_reload_config_coalesce_interval_ns: int = SECOND
@@ -572,8 +574,8 @@ class AgentConfig(Struct, frozen=True):
     cache: Cache = Cache()
     #: Bytes of a check's output that are kept; at least 1.
     check_output_max_size: int = 4096
-    #: An output that keeps changing reaches the catalog this often, after about ten changes that
-    #: are written at once; "0s": always at once.
+    #: How often a check's output is written to the catalog if it keeps changing. About the first
+    #: ten changes are written at once. "0s": every change is written at once.
     check_update_interval_ns: int = MINUTE
     #: Addresses or templates for HTTP, HTTPS and DNS, separated by spaces.
     client_addr: str = "127.0.0.1"
@@ -683,7 +685,7 @@ class AgentConfig(Struct, frozen=True):
     reconnect_timeout_ns: Annotated[int, flat("ReconnectTimeoutLAN")] = 72 * HOUR
     #: Like `reconnect_timeout`, for the servers of other datacenters.
     reconnect_timeout_wan_ns: Annotated[int, flat("ReconnectTimeoutWAN")] = 72 * HOUR
-    #: Join again at the start, although the agent has left the cluster.
+    #: Rejoin the cluster at the next start, even if the agent has left it.
     rejoin_after_leave: bool = False
     #: How long the catalog keeps this node unchanged after it has announced a restart, by SIGUSR2
     #: or `registry leave -restart`. More than 10m counts as 10m.
@@ -717,7 +719,7 @@ class AgentConfig(Struct, frozen=True):
     #: Only stop at SIGINT, instead of leaving the cluster. Default: true on servers, false on
     #: client agents.
     skip_leave_on_interrupt: Annotated[bool, flat("SkipLeaveOnInt")] = False
-    #: Like `retry_join`, but the first attempt is part of the start.
+    #: Like `retry_join`, but the agent makes the first attempt while it starts.
     start_join: Annotated[tuple[str, ...], SECRET, flat("StartJoinAddrsLAN")] = ()
     #: Like `start_join`, for servers of other datacenters.
     start_join_wan: Annotated[tuple[str, ...], SECRET, flat("StartJoinAddrsWAN")] = ()
@@ -779,7 +781,7 @@ class AgentConfig(Struct, frozen=True):
 
     @property
     def first_engine(self) -> str:
-        """`log_engine` as the log names it: "" is Raft."""
+        """`log_engine` in the form that the log stores, where "" means Raft."""
         return "" if self.log_engine == "raft" else self.log_engine
 
     @property

@@ -24,10 +24,10 @@ FileVersion = tuple[Path, int, int, int]
 class WatchedPaths(msgspec.Struct, frozen=True):
     """The paths to watch, with symbolic links resolved except in their last part."""
 
-    #: Links, files and directories whose change is an edit. They need not exist.
+    #: The links, files and directories whose changes count as edits. They need not exist.
     targets: frozenset[Path]
-    #: Directories in which a new file counts as an edit: only with a known suffix, or with any
-    #: name.
+    #: Directories in which a new file counts as an edit. In `directories`, the file needs a known
+    #: suffix. In `any_suffix_directories`, any name counts.
     directories: frozenset[Path]
     any_suffix_directories: frozenset[Path]
     #: The paths that the operating system is asked to watch.
@@ -86,7 +86,7 @@ def _place(path: Path) -> Path:
 
 
 def _steps(path: Path) -> Iterator[Path]:
-    """Yield each link on the way to `path`, and then its real path or the first missing part."""
+    """Yield each symlink met in resolving `path`, then the real path or its first missing part."""
     current, links = Path(), 0
     remaining = list(reversed(path.absolute().parts))
     while remaining:

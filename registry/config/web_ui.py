@@ -21,8 +21,8 @@ def ui_path(config: AgentConfig) -> str:
 def ui_address(config: AgentConfig) -> str:
     """Return the URL of the web UI for a browser on this machine, or "" without an HTTP API.
 
-    Browsers cannot open Unix sockets. If the API has no other listener, this is the path and the
-    first socket.
+    Browsers cannot open Unix sockets. If the API listens only on such sockets, the result is a text
+    such as "/ui/ on unix:///run/registry.sock".
     """
     sockets = []
     for scheme in ("http", "https"):

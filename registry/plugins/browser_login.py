@@ -13,7 +13,7 @@ from registry.hooks import LoginClaims, LoginType
 
 
 class LoginStart(NamedTuple):
-    """What a client chooses before it sends the browser to the provider."""
+    """The parameters with which a client starts a browser login."""
 
     auth_method: str
     redirect_uri: str
@@ -22,7 +22,7 @@ class LoginStart(NamedTuple):
 
 
 class LoginCallback(NamedTuple):
-    """What the client has when the browser has returned."""
+    """The parameters with which a client finishes a login, after the browser has returned."""
 
     auth_method: str
     state: str

@@ -142,7 +142,8 @@ class Plugins:
     def narrow(self, selection: PluginSelection) -> None:
         """Remove the plugins that `selection` does not want, and sort the others in its order.
 
-        `load` could apply only part of the selection, because plugins may add file formats.
+        `load` could not know the whole selection: part of it may be in a configuration file whose
+        format only a plugin can read.
         """
         self._required = selection.require
         kept = {
@@ -193,7 +194,7 @@ class Plugins:
         """Convert `plugins.settings` to the plugins' own types, without using the result yet.
 
         Raises `ConfigError` with the plugin and the key. A plugin without settings in `given` gets
-        its defaults. It is left out if these are incomplete or invalid.
+        its defaults. The plugin is left out if its defaults are incomplete or invalid.
         """
         types = {
             record.name: self._settings_type(record)
@@ -289,7 +290,7 @@ class Plugins:
         return dict(self._settings or {})
 
     def needing_restart(self) -> dict[str, list[str]]:
-        """The hooks that take effect only after a restart because settings came late, by plugin."""
+        """By plugin, the hooks that need a restart because a reload added their settings."""
         records = self._records.values()
         return {each.name: list(each.needs_restart) for each in records if each.needs_restart}
 
@@ -352,7 +353,7 @@ class Plugins:
         ]
 
     def contributions_of(self, hook: str, record: PluginRecord) -> list[Any]:
-        """The contributions of this plugin to a hook that was collected."""
+        """Return one plugin's contributions to a hook, which must have been collected already."""
         return list(self._isolated_items.get((hook, record.name), ()))
 
     def refuse(self, hook: str, contribution: object, reason: str) -> None:
@@ -593,7 +594,7 @@ def _wants_builtin(selection: PluginSelection, name: str) -> bool:
 
 
 def _record_hook_errors(plugin: object, marked: list[str], record: PluginRecord) -> None:
-    """Record likely mistakes: hooks that do not exist, and hooks without a mark."""
+    """Record likely mistakes: unknown hook names, and hook functions without the decorator."""
     for name in marked:
         if name not in HOOK_NAMES:
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)

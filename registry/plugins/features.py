@@ -5,8 +5,8 @@ An exception is a bug of the registry, and stops the start. Third-party plugins 
 because their code inside `apply`, for example, could make the servers' states differ.
 
 The layers `state`, `server`, `agent` and `http` each declare one such hook, in their module
-`extensions`. Features import these modules before the agent opens its ports, so they import only
-types. One more is needed earlier than that: `registry.agent.consul_import`.
+`extensions`. Features import these modules before the agent opens its ports, so these modules
+import only types. A fifth hook is needed even earlier: `registry.agent.consul_import`.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) ->
 
 
 class _Factory(msgspec.Struct, frozen=True):
-    """A plugin's function `create`, which makes an object with `method` from a definition.
+    """Wraps a plugin's `create` function, whose result must be an object that has `method`.
 
     Each call waits for the object. It raises `ValueError` with one sentence if the plugin refuses
     the definition, fails, or takes longer than `CREATE_LIMIT_S`.
@@ -241,7 +241,7 @@ class IsolatedRunner:
             raise RegistryError(exception_text(error)) from error
 
     async def _bound(self) -> Any:
-        """Return the runner once it has the context. If `bind` fails, the next run repeats it."""
+        """Return the runner, calling its `bind` first if that has not succeeded yet."""
         runner = self._runner
         if self._context is not None and hasattr(runner, "bind"):
             await self._record.call(self._hook, runner.bind, self._context, limit_s=HANDLER_LIMIT_S)

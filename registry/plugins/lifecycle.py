@@ -66,7 +66,7 @@ class AgentFacts(msgspec.Struct, frozen=True):
     datacenter: str
     is_server: bool
     config: Mapping[str, Any]
-    #: Return `context.api` and `context.store` for a plugin's name.
+    #: Functions that return `context.api` and `context.store` for a plugin's name.
     api_of: Callable[[str], Api]
     store_of: Callable[[str], PluginStore]
     #: The parent of the plugins' data directories. None: their data ends with the agent.
@@ -143,7 +143,10 @@ class Lifecycle:
         await self._serve({*self._plugins.http_routes(), *front_ends})
 
     async def settings_changed(self, names: set[str]) -> None:
-        """Inform these plugins about new settings. Start and stop those that got or lost them."""
+        """Tell these plugins of new settings.
+
+        A plugin starts when it first gets settings, and stops when they are removed.
+        """
         running, serving = dict(self._started), self._serving
         await self.start()
         async with asyncio.TaskGroup() as group:
@@ -198,7 +201,7 @@ class Lifecycle:
     async def _call(
         self, record: PluginRecord, hook: str, context: _Context, limit_s: float
     ) -> bool:
-        """Call a lifecycle hook. Returns False if it fails, True if the plugin has none."""
+        """Call a lifecycle hook, if the plugin has it. Returns False only if the hook fails."""
         if hook not in record.hooks:
             return True
         function = self._plugins.hook_of(record, hook)

@@ -51,7 +51,8 @@ PAUSE_S_MAX = 600.0
 #: failure of a validator, and their writes could pass unchecked.
 ISOLATED_CALLS_MAX = OUTSTANDING_MAX // 8
 
-#: How many requests the routes of one plugin serve at once. Their clients share this fairly.
+#: How many requests the routes of one plugin serve at once. The limit is shared fairly among
+#: clients.
 REQUESTS_MAX = OUTSTANDING_MAX // 2
 #: How many long polls the routes of one plugin serve at once, at about 80 KiB each. The other half
 #: of `WAITING_MAX` is for cancelled calls that the plugin has not ended yet.
@@ -136,7 +137,8 @@ class PluginRecord:
     #: None unless the plugin is started. Change it with `set_context`.
     context: PluginContext | None = field(default=None, init=False)
     _started: asyncio.Event = field(default_factory=asyncio.Event)
-    #: The context of the latest start, None unless it succeeded, and an event for that start's end.
+    #: The context of the latest start (None unless that start succeeded), and an event that is set
+    #: when the start has finished.
     _last_context: PluginContext | None = None
     _start_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ISOLATED_CALLS_MAX))
@@ -147,7 +149,7 @@ class PluginRecord:
         self.threads = PluginThreads(self.name)
 
     def begin_start(self) -> None:
-        """Let requests wait for this start, and not use the context of an earlier one."""
+        """Make requests wait for this start, instead of using the context of an earlier start."""
         self._last_context = None
         self._start_ended.clear()
 
@@ -233,7 +235,8 @@ class PluginRecord:
     ) -> Any:
         """Run a function in a thread of the plugin and block until it ends.
 
-        For code without an event loop, or in a thread that may wait. Built-in features run here.
+        For code without an event loop, or in a thread that may wait. Built-in features run in the
+        calling thread.
         """
         with self._recorded(hook):
             if self.source == BUILTIN:
@@ -282,8 +285,8 @@ class PluginRecord:
         call = partial(self.call, hook, function, *arguments, limit_s=limit_s, waits=waits)
         if waits:
             return await self._waiting.run(current_caller.get(), 1, call)
-        # Refuse early, so that cancelled requests that still run leave room for the plugin's other
-        # hooks.
+        # Cancelled requests may still be running. Refuse new requests early enough to leave room
+        # for the plugin's other hooks.
         if self.threads.outstanding >= OUTSTANDING_MAX - 2 * ISOLATED_CALLS_MAX:
             raise Overloaded(f"plugin {self.name} is busy; retry later")
         return await self._requests.run(current_caller.get(), 1, call)
@@ -302,8 +305,8 @@ class PluginRecord:
         Raises `PluginError` at once while the breaker is open. Also raises it if `result_error`
         returns a text for the result.
 
-        `limit_s` starts when the call gets a slot. That is soon, because calls that hang open the
-        breaker.
+        `limit_s` starts when the call gets a slot. The wait for a slot is short, because calls that
+        hang open the breaker.
         """
         async with self._slots:
             breaker = self.breakers.setdefault(hook, Breaker())

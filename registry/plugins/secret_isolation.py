@@ -19,7 +19,7 @@ KEY_LIMIT_S = 5.0
 
 
 def _without_error_text(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a function, so that its failures have no text."""
+    """Wrap a function so that its failures show only the exception's type."""
 
     @contextmanager
     def hiding() -> Iterator[None]:

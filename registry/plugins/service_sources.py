@@ -122,7 +122,7 @@ class SourceRunner:
 
 
 def _validated(services: object) -> tuple[list[SourcedService], list[tuple[str, str]]]:
-    """Return copies of the valid services, and the id and error of each other one.
+    """Return copies of the valid services, and the id and error of each invalid service.
 
     Raises `TypeError` and `ValueError` if this is not a list of services.
     """

@@ -93,7 +93,8 @@ async def wait_or_cancel(task: asyncio.Task[Any]) -> None:
 
 async def _error_of(function: Callable[[], Awaitable[object]], name: str) -> BaseException | None:
     """Await the function and return its error. Raises only if this task was cancelled."""
-    # In a task of its own, so that the function can neither fake nor undo our cancellation.
+    # Run the function in its own task, so that it can neither fake nor swallow a cancellation of
+    # this task.
     attempt = asyncio.get_running_loop().create_task(_attempt(function), name=name)
     await wait_or_cancel(attempt)
     if attempt.cancelled():

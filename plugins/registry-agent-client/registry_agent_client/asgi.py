@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Lifespan(Generic[T]):
-    """Follows the configuration `name` and registers the service `name` while an application runs.
+    """Keeps configuration `name` current and service `name` registered while an application runs.
 
     Without `into` it reads no configuration. `client` makes the `Registry` at each start. The other
     options are those of `Registry.service`.

@@ -197,7 +197,7 @@ class Registry:
         """Hold a lock during the block. If it is lost, cancel the block and raise `LockLost`.
 
         Waits for the lock through any outage, or raises `LockTimeout` or `Unavailable` after
-        `wait`; 0 tries once. Servers take a `ttl` from their `session_ttl_min` (10 s) on.
+        `wait`; 0 tries once. `ttl` must be at least the servers' `session_ttl_min` (10 s).
         """
         return cancelled_when_lost(partial(self._lock_without_cancelling, name, ttl, wait))
 

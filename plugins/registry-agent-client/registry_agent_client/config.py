@@ -1,4 +1,4 @@
-"""Follows the configuration of an application, and reports the release that it runs."""
+"""Keeps an application's configuration current, and tells the agent which release is in use."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ REPEAT_S = 60.0
 #: How long a failing program keeps trying to report its failure.
 LAST_REPORT_S = 5.0
 
-#: Starts the application's checks. Each event is set once the agent was sent the result.
+#: A function that starts the application's health checks. It returns an event for each check, which
+#: is set once the result was sent to the agent.
 StartChecks = Callable[[], list[asyncio.Event]]
 
 
@@ -47,7 +48,8 @@ class Status(NamedTuple):
     error: str = ""
     digest: str = ""  # of the configuration in use
     rejected: int | None = None  # the release that `error` is about
-    kind: str = ""  # the error's type; the agent gets it and `setting`, never `error`
+    # The error's type; only `kind` and `setting` are sent to the agent, never `error`.
+    kind: str = ""
     setting: str = ""
 
     def with_problem(self, problem: RegistryError | None, offered: int | None = None) -> Status:
@@ -117,7 +119,10 @@ class Source(Generic[T]):
         return Watch(self.connection, self.path, parameters, [_BROKEN], self.freshness)
 
     def accept(self, document: Document) -> T:
-        """Convert a document, and save it if it fits. Blocks. Raises `ConfigRejected`."""
+        """Convert a document to the application's type, and save it if that succeeds.
+
+        Blocks. Raises `ConfigRejected`.
+        """
         try:
             value = convert(document.body, self._into)
         except ConfigRejected as error:
@@ -128,13 +133,13 @@ class Source(Generic[T]):
         return value
 
     def save(self, document: Document) -> None:
-        """Save a document that fits. Blocks."""
+        """Save a valid document as the last good configuration. Blocks."""
         # Never save a canary release: it may be rolled back while we are down.
         if self._last_good and not document.is_canary:
             self._last_good.save(document)
 
     def stored(self) -> tuple[Document, T] | None:
-        """Return the configuration on disk, if there is one and it still fits. Blocks."""
+        """Return the configuration saved on disk, if it matches the application's type. Blocks."""
         if self._last_good and (document := self._last_good.load()):
             try:
                 return document, convert(document.body, self._into)
@@ -239,7 +244,7 @@ class Follower(Generic[T]):
         self._running = self._start(self._source.watch(instance), instance)
 
     def after_fork(self, unreported: Container[str]) -> asyncio.Task[None]:
-        """Follow in this process too. The returned task ends after the first read."""
+        """Resume following in a forked child. The returned task ends after the first read."""
         self._value.after_fork()
         self._status.after_fork()
         self._checks, self._reportable = [], Latest(None)

@@ -27,7 +27,8 @@ Parameters = Mapping[str, str | int | tuple[str, ...] | None]
 ANSWER_S = 10.0
 #: The wait of a blocking read. It also limits how long an outage goes unnoticed.
 WAIT_S = 30.0
-#: The time limit for the cleanup at the end of a block. If it fails, the TTL cleans up later.
+#: The time limit for the cleanup at the end of a `with` block. If the cleanup fails, the session or
+#: check expires by its TTL.
 CLEANUP_S = 5.0
 #: The most concurrent calls of `request`. Each needs a connection, and an agent allows 200 per
 #: address.
@@ -74,13 +75,16 @@ class Connection:
             raise Forked
 
     def after_fork(self) -> None:
-        """Create a new pool with the loaded TLS files: a worker may have dropped its privileges."""
+        """Create a new pool.
+
+        Reuse the TLS context, since a worker may be unable to read the files.
+        """
         forks.inherited.append(self._transport)
         self._create_pool()
         self._pid = os.getpid()
 
     def abandon(self) -> None:
-        """Close it in the child of a fork, without touching the sockets."""
+        """Mark the pool as closed in a forked child, leaving the parent's sockets open."""
         self.is_closed = True
 
     async def close(self) -> None:
@@ -123,8 +127,8 @@ class Connection:
         try:
             async with asyncio.timeout(timeout_s):
                 response = await exchange_with(token := self.credentials.token())
-                # Retry if the token was replaced during a blocking read. A denied request has
-                # changed nothing.
+                # Retry if the token was replaced during a blocking read. A retry is safe, since a
+                # denied request has no effect.
                 if response.status_code == _FORBIDDEN and self.credentials.token() != token:
                     response = await exchange_with(self.credentials.token())
         except httpx.ConnectError as error:
@@ -209,7 +213,11 @@ class Freshness:
         return self._error
 
     def answered(self, response: httpx.Response) -> None:
-        """Note an answer. Raises `Unavailable` if it has no leader and is older than the last."""
+        """Record an answer.
+
+        Raises `Unavailable` if it comes from a server without a leader, and is older than the
+        previous answer.
+        """
         has_leader = response.headers.get("x-consul-knownleader") != "false"
         if not has_leader and index_of(response) < self._index:
             raise Unavailable(_NO_LEADER)
@@ -235,7 +243,7 @@ class Watch:
         self._connection, self._path = connection, path
         self._parameters, self._accept = parameters, accept
         self._index = 0
-        # The last answer. With its ETag, unrelated writes do not end the wait.
+        # The last answer. Sending its ETag keeps unrelated writes from ending a blocking read.
         self._etag, self._body = "", b""
         self._failures = 0  # reads since the last blocking one that succeeded
         self._has_failed, self._asked_s = False, 0.0
@@ -257,7 +265,8 @@ class Watch:
         if self._has_failed:
             await pause(self._failures, at_least_s=self._asked_s)
             self._asked_s = 0
-        # Forget the index until this read succeeds: after an error, the state may be older.
+        # Forget the index until this read succeeds: after an error, the servers may have an older
+        # state with a lower index.
         index, self._index = self._index, 0
         self._failures, self._has_failed = self._failures + 1, True
         started = now()

@@ -14,7 +14,7 @@ T = TypeVar("T")
 REASON_CHARACTERS_MAX = 400
 
 _QUOTED = re.compile(r"""(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")""")
-#: The end of msgspec's text: a missing field, and the path of the object or the value.
+#: Extracts the missing field and the value's path from the end of a msgspec error.
 _PLACE = re.compile(r"(?:missing required field `([^`]*)`)?(?: - at `\$\.?([^`]*)`)?\Z")
 
 
@@ -30,7 +30,7 @@ def validate_type(into: type[Any]) -> None:
 
 
 def convert(body: bytes, into: type[T]) -> T:
-    """Return a JSON document as `into`. Texts become numbers and booleans where it asks for them.
+    """Convert JSON to the type `into`, parsing strings where it expects numbers or booleans.
 
     Raises `ConfigRejected`, whose text names the field but not its value.
     """
@@ -64,6 +64,6 @@ def _classify(error: Exception) -> tuple[str, str]:
 
 def _describe(error: Exception) -> str:
     if isinstance(error, ValueError) and callable(errors := getattr(error, "errors", None)):
-        # Build our own text, because pydantic's quotes the input, which may be a secret.
+        # Build our own text, because pydantic's error text quotes the input, which may be a secret.
         return "; ".join(f"{'.'.join(map(str, e['loc']))}: {e['msg']}" for e in errors())
     return str(error) or type(error).__name__

@@ -20,7 +20,8 @@ from .timing import Duration, seconds
 #: The most services that are followed. Each needs a connection, and an agent allows 200 per
 #: address.
 FOLLOWED_MAX = 64
-#: The wait of a blocking read. It is short to show an outage early, and costs the servers nothing.
+#: The wait of a blocking read. It is short so that an outage shows early. The agent's cache
+#: answers, so the servers get no extra load.
 WAIT_S = 10.0
 
 
@@ -122,7 +123,7 @@ class Catalog:
         self._inherited: dict[Query, tuple[Instance, ...]] = {}
 
     def after_fork(self) -> None:
-        """Follow each service anew at its next use. The parent's instances serve in an outage."""
+        """Restart each watch at its next use. Keep the parent's instances in case of an outage."""
         self._inherited |= {query: each.instances.value for query, each in self._followed.items()}
         self._followed.clear()
 

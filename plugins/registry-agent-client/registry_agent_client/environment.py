@@ -49,7 +49,7 @@ class Credentials:
         self._user_and_password = variable("HTTP_AUTH")
 
     def token(self) -> str:
-        """Return the token that is in the file now, or else the last one.
+        """Return the token in the file, or the last known token if the file cannot be read.
 
         The file may be empty or missing while it is replaced, and a worker may have given up the
         privilege to read it.
@@ -82,7 +82,8 @@ def _valid(token: str) -> str:
 def tls_context(url: str) -> ssl.SSLContext:
     """Return the TLS settings for an agent at `url`."""
     if not url.startswith("https:"):
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # unused, so skip loading authorities
+        # Plain HTTP does not use the context, so load no CAs.
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     ca_file, ca_path = variable("CACERT") or None, variable("CAPATH") or None
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)

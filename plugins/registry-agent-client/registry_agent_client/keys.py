@@ -93,7 +93,7 @@ class Keys:
 
 
 class KeyWatch(AsyncGenerator[Entry | None, None]):
-    """Iterates over the changes of a key. It reads only while the application waits."""
+    """Iterates over a key's changes. It sends requests only while the caller awaits a change."""
 
     def __init__(self, watch: Watch) -> None:
         self._freshness, self._entries = watch.freshness, _versions(watch)

@@ -211,7 +211,8 @@ class Contender:
                 while not self._why_lost():
                     interval_s = session.ttl_s / RENEWALS_PER_TTL
                     await asyncio.sleep(min(interval_s, session.safe_until - now()))
-                    # A request that hangs at a lost leader must not delay the next one.
+                    # Renew in a separate task, so that a request stuck at a lost leader does not
+                    # delay the next renewal.
                     if not self._why_lost():
                         group.create_task(self._renew())
             finally:
@@ -238,7 +239,8 @@ class Contender:
     async def _release(self) -> None:
         """Release the key before ending the session. Otherwise the lock delay would apply."""
         session = self._session
-        # Retry through an election, but not if the agent has been away for most of a TTL.
+        # Retry during a leader election, but not if the agent has been unreachable for most of a
+        # TTL.
         is_alive = now() < session.safe_until
         retrying = partial(self._connection.request, is_repeatable=True)
         send = retrying if is_alive else self._connection.send

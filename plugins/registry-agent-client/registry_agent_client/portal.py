@@ -83,7 +83,8 @@ class Portal:
                     new = _LoopThread()
                     self._resuming = asyncio.run_coroutine_threadsafe(self._after_fork(), new.loop)
                     self._thread = new
-        # The loop cannot wait for itself, as when a log handler reads the configuration.
+        # Do not wait on the loop's own thread, which would deadlock. That happens if a log handler
+        # reads the configuration.
         if (resuming := self._resuming) and threading.get_ident() not in forks.loops:
             resuming.result()
             self._resuming = None
@@ -144,4 +145,4 @@ class Portal:
 
 
 class BlockFailed(Exception):
-    """Stands for the exception of a synchronous block. Its argument is that exception's type."""
+    """Replaces a synchronous block's exception on the event loop. It carries only the type."""

@@ -32,7 +32,8 @@ class RegistrySource(InitSettingsSource):
         self._app, self._client, self._options = app, client, options
 
     def __call__(self) -> dict[str, Any]:
-        # A type whose conversion validates the settings, but returns only our part of them.
+        # A stand-in type: converting to it validates the merged settings, but returns only the
+        # values from the registry.
         values = type(self.settings_cls.__name__, (), {"model_validate": self._validated})
         with self._client() as registry:
             registry._registry._follows = False

@@ -32,8 +32,8 @@ HEARTBEATS_PER_TTL = 3
 #: The longest interval, even with a long TTL, because a rollout waits for a heartbeat.
 HEARTBEAT_S_MAX = 30.0
 
-#: Without servers, an agent of Consul applies a write at once, but may answer only after the TTL.
-#: So the client waits for one interval of heartbeats, but at least this long.
+#: Without servers, a Consul agent applies a heartbeat at once, but may not answer before the TTL is
+#: over. So the client waits for only one heartbeat interval. This is the lower bound of that wait.
 WRITE_S_MIN = 1.0
 
 _NOTES_PREFIX = "Registration "
@@ -73,8 +73,8 @@ class Service:
     check: HealthCheck | None = None
     #: The agent removes an instance that is critical for this long, such as a killed one.
     deregister_after: Duration = "10m"
-    #: After SIGTERM, the instance deregisters. With a port, it serves this long before the signal
-    #: takes effect. None leaves the signals alone.
+    #: After SIGTERM, the instance deregisters. If it has a port, it keeps serving for this long
+    #: before the signal takes effect. None leaves the signals alone.
     drain: Duration | None = "2s"
     #: Whether the instance is critical until this process listens on `port`.
     wait_for_port: bool = False
@@ -95,7 +95,7 @@ class _Check(msgspec.Struct, rename="pascal"):
 
 
 class Registration:
-    """Keeps a service registered. Calls `on_registered` each time that it has registered it."""
+    """Keeps a service registered, and calls `on_registered` after each registration."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class Registration:
         self._is_due, self._next_beat = asyncio.Event(), asyncio.Event()
 
     def check_now(self) -> asyncio.Event:
-        """Send a heartbeat without delay. The event is set after it, or when the block ends."""
+        """Send a heartbeat now. The returned event is set once it is sent, or when `kept` ends."""
         self._is_due.set()
         return self._next_beat
 
@@ -219,7 +219,7 @@ class Registration:
         return True
 
     async def _is_only_late(self, error: RegistryError) -> bool:
-        """Whether a write has timed out at an agent that works, and has this registration."""
+        """Whether a write merely timed out, while the agent works and has our registration."""
         is_late = isinstance(error.__cause__, TimeoutError)
         return is_late and await self._registered_notes() == self._notes
 
@@ -229,8 +229,8 @@ class Registration:
             if self.service.check and not await _call(self.service.check):
                 output = "the application's check did not return True"
         except Exception as error:
-            # Name only the exception's type. Its text may contain a password, and many can read the
-            # output.
+            # Name only the exception's type. Its text may contain a password, and a check's output
+            # is widely readable.
             output, failure = f"the application's check raised {type(error).__name__}", error
         if output and output != self._output:
             logger.warning("%s: service=%s", output, self.service.id, exc_info=failure)
@@ -266,7 +266,7 @@ class Registration:
 
     @property
     def _notes(self) -> str:
-        """Return the check's notes, which tell our registration from a successor's."""
+        """Return the check's notes, which identify our registration if the id is reused."""
         return _NOTES_PREFIX + self._worker.group
 
     async def _registered_notes(self) -> str | None:
@@ -295,7 +295,7 @@ class Registration:
             logger.warning("cannot deregister the service %s: %s", self.service.id, reason)
 
     async def _is_own(self) -> bool:
-        """False if another process has taken over the id. A missing check is no sign of that."""
+        """Return False if another process has taken over the id; True if the check is missing."""
         notes = await self._registered_notes() or ""
         return notes == self._notes if notes.startswith(_NOTES_PREFIX) else self._has_registered
 

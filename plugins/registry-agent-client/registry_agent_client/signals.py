@@ -1,7 +1,8 @@
-"""Holds back the signal that stops a server, until its instances have left discovery.
+"""Delays the signal that stops a web server until its instances are deregistered.
 
-A server closes its port before it tells the application that it stops. So the client takes the
-signal first, and sends it again later. A thread does that, since the event loop may be stuck.
+A web server closes its port before it tells the application that it is stopping. So the client
+intercepts the signal, and sends it again later. It uses a thread, since the event loop may be
+stuck.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ class Leaver(NamedTuple):
 
 
 def is_under_server() -> bool:
-    """Whether this thread has a handler of SIGTERM, as under a server, but not a test client."""
+    """Whether SIGTERM has a handler in this thread.
+
+    A web server sets one; a test client does not.
+    """
     handler = signal.getsignal(signal.SIGTERM)
     if isinstance(handler, _Handler):
         handler = handler.former
@@ -110,7 +114,7 @@ class _Handler:
 
 
 def _is_event_loop(handler: object) -> bool:
-    """Whether an event loop gets the signal, through a pipe, so that we cannot delay it."""
+    """Whether an event loop handles the signal. It is woken by a pipe, which we cannot delay."""
     is_uvloop = isinstance(getattr(handler, "__self__", None), asyncio.AbstractEventLoop)
     return is_uvloop or getattr(handler, "__module__", "") == "asyncio.unix_events"
 

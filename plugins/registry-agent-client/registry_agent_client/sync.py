@@ -177,4 +177,4 @@ class SyncRegistry:
         holding = self._registry._lock_without_cancelling(name, ttl, wait, lost.set)
         with self._portal.enter(holding) as lock:
             yield SyncLock(lock, lost)
-            lock.check()  # also needed in a forked child, which does not leave `holding`
+            lock.check()  # a forked child never exits `holding`, so check here too

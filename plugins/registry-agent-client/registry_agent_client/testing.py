@@ -22,7 +22,7 @@ from .errors import Unavailable
 from .sync import SyncRegistry
 from .timing import now
 
-#: Names the program, `registry` or `consul`, if it is not `registry` on the path.
+#: The environment variable that names the agent's program. The default is `registry` on the PATH.
 PROGRAM_VARIABLE = "REGISTRY_TEST_PROGRAM"
 
 START_LIMIT_S = 90.0

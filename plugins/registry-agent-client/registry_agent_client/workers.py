@@ -1,8 +1,8 @@
 """Tells whether other processes of this host run the same service instance.
 
 The workers of uvicorn or gunicorn share a port, so they are one instance. Each holds a shared lock
-on a file. The system frees the lock of a process that is killed. The last one holds the lock
-alone while it deregisters, so that a successor registers afterwards.
+on a file. The system frees the lock of a process that is killed. The last worker to leave holds the
+lock exclusively while it deregisters, so that a successor registers afterwards.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ if sys.platform != "win32":
 
 
 class Worker:
-    """This process as a worker of an instance. Without the lock file, it counts as the only one."""
+    """This process as one worker of an instance. Without a lock file, it assumes it is alone."""
 
     def __init__(self, directory: Path | None, address: str, instance: str) -> None:
         self._name = directory, instance, address
         self._file: tuple[Path, int] | None = None
-        #: The same for all processes that share the file, and for no other.
+        #: An id that is shared by exactly the processes that use the same lock file.
         self.group = uuid.uuid4().hex
 
     async def join(self, limit_s: float) -> None:
@@ -47,7 +47,8 @@ class Worker:
         try:
             with suppress(BlockingIOError):
                 fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                if (found := os.fstat(descriptor)).st_nlink:  # no links: the file was just deleted
+                # A link count of 0 means that the file was just deleted.
+                if (found := os.fstat(descriptor)).st_nlink:
                     self._file = path, descriptor
                     self.group = f"{found.st_ino:x}-{found.st_mtime_ns:x}"
         finally:

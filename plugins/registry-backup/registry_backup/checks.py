@@ -43,7 +43,8 @@ class Checker:
 
     def __init__(self, context: PluginContext) -> None:
         self._context = context
-        #: The file that was read last, with its size and times; and its facts or its error.
+        #: The last file that was read (with its size and times), and the result: its info or an
+        #: error.
         self._known: tuple[object, SnapshotInfo | str] = (None, "")
         self._reading: asyncio.Task[None] | None = None
         self._restoring: asyncio.Task[Verdict] | None = None

@@ -62,9 +62,9 @@ class Directory:
         return path
 
     def prune(self, keep: int, latest: Path) -> int:
-        """Leave `keep` snapshots of the series of `latest`, and return how many were deleted.
+        """Delete all but `keep` snapshots in the series of `latest`. Return the number deleted.
 
-        The lowest indexes go, because a clock may be wrong. `latest` always stays.
+        Age is judged by index, because a clock may be wrong. `latest` is never deleted.
         """
         found = {each.string: each for each in self._snapshots()}
         if (last := found.pop(latest.name, None)) is None:

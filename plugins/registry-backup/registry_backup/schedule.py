@@ -41,10 +41,11 @@ class Schedule:
         self._own_file, self._regular_s = "", -math.inf
         self._changed = asyncio.Event()
         self._is_requested = self._is_saving = False
-        #: Whether the cause of a failure may be gone: the settings or the leader are new.
+        #: Whether to retry a failed backup at once, because the settings or the leader have
+        #: changed.
         self._may_retry = False
-        #: A failure that could not be stored, keyed by the modify index of the status that it
-        #: follows.
+        #: A failure that could not be written to the store, keyed by the stored status's modify
+        #: index at that time.
         self._unstored: dict[int, Failure] = {}
 
     def request_backup(self) -> int:
@@ -108,7 +109,7 @@ class Schedule:
             self._changed.set()
 
     async def _step(self, term: int) -> None:
-        """Make a backup if one is due. Otherwise wait until that may be so."""
+        """Make a backup if it is due. Otherwise wait for the due time or for a change."""
         self._changed.clear()
         status, index = await self._read()
         settings: Settings = self.context.settings
@@ -136,10 +137,10 @@ class Schedule:
             self._is_saving = False
 
     async def _is_outdated(self, status: Status, directory: Directory) -> bool:
-        """Whether the last backup is not the newest file, which an operator would restore.
+        """Whether the newest file in the directory is not the last recorded backup.
 
-        The last backup may be on a server that is gone. And after a restore, the newest file may
-        have the empty state from before it.
+        An operator would restore the newest file. But the last backup may be on a server that is
+        gone. And after a restore, the newest file may hold the empty state from before the restore.
         """
         if status.last is None or status.failure or status.last.file == self._own_file:
             return False
@@ -154,7 +155,7 @@ class Schedule:
             self.context.metrics.count("deleted", deleted)
 
     async def _save(self, directory: Directory, term: int, *, is_extra: bool) -> Backup:
-        """Write a snapshot, load it on trial, and only then give it its name."""
+        """Write a snapshot, test that it loads, and only then give the file its final name."""
         context, partial = self.context, directory.partial_path(term)
         time_ms, began_s, size_bytes = _now_ms(), time.monotonic(), 0
         try:

@@ -101,7 +101,7 @@ def _path(arguments: Arguments) -> str:
 
 
 def _credential(arguments: Arguments) -> Any:
-    """Use the client in the arguments, else in Azure's variables, else the managed identity."""
+    """Take credentials from the arguments, else Azure's variables, else the managed identity."""
     from azure.identity import ClientSecretCredential, ManagedIdentityCredential
 
     given = [arguments[key] for key in ("tenant_id", "client_id", "secret_access_key")]

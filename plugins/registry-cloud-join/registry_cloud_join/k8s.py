@@ -44,7 +44,7 @@ def discover(arguments: Arguments) -> list[str]:
 
 
 def _configuration(path: str | None) -> Any:
-    """The given file, else the service account of this pod, else the user's file."""
+    """Load the given kubeconfig, else the pod's service account, else the user's kubeconfig."""
     from kubernetes import client, config
 
     configuration = client.Configuration()
@@ -118,7 +118,7 @@ def _is_ready(pod: Any) -> bool:
 
 
 def _address(pod: Any, *, on_host: bool) -> str | None:
-    """The pod's address, with the port if its annotation has one. None if either is missing."""
+    """Return the pod's address, with the annotated port if any; None if either cannot be found."""
     host: str | None = pod["status"].get("hostIP" if on_host else "podIP")
     name = (pod.get("metadata", {}).get("annotations") or {}).get(PORT_ANNOTATION)
     if not host or not name:

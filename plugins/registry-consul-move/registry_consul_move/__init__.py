@@ -1,4 +1,4 @@
-"""The move from Consul and back, as far as it needs only the public API.
+"""The parts of moving from Consul, and back, that need only the public API.
 
     bridge/       serves Consul's client agents on the server port
     from_consul/  the command `from-consul check`
@@ -65,7 +65,7 @@ async def registry_settings_changed(context: PluginContext) -> None:
 
 
 def _missing(config: Mapping[str, Any]) -> str | None:
-    """Return what would protect the bridge, or None if it is protected."""
+    """Return advice on how to protect the bridge, or None if it is protected."""
     acl = config["acl"]
     if acl["enabled"] and acl["default_policy"] == "deny" and acl["mode"] == "enforce":
         return None

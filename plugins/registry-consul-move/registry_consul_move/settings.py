@@ -8,8 +8,8 @@ import msgspec
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    #: Whether Consul's clients are served. It has no default, so installing the package opens
-    #: nothing.
+    #: Whether Consul's clients are served. It has no default, so merely installing the package does
+    #: not turn the bridge on.
     bridge: bool
     #: Further authorities of client certificates: the roots of the old servers' `auto_encrypt`.
     client_ca_file: str = ""

@@ -28,7 +28,7 @@ from .settings import Settings
 TIMEOUT_S = 10.0
 RECONNECT, REREAD = Backoff(0.1, 1.0), Backoff(0.1, 30.0)
 
-#: The agent refuses a longer list as a whole.
+#: The most services that the agent accepts from one source. It refuses a longer list entirely.
 SERVICES_MAX = 4096
 
 _FILTERS = {
@@ -43,21 +43,22 @@ _FILTERS = {
 class Entry(NamedTuple):
     """An instance. If two have the same id, the agent keeps the first of the list."""
 
-    #: Sorts ids from labels last, so that a label cannot take another container's default id.
+    #: Whether a label sets the id. Such entries sort last, so that a label cannot steal another
+    #: container's default id.
     has_own_id: bool
     created: str
     service: SourcedService
 
 
 class Follower:
-    """The instances of one Docker engine. While it does not answer, they stay as they are."""
+    """Tracks the instances of one Docker engine. They stay registered while Docker is down."""
 
     def __init__(self, context: PluginContext) -> None:
         self._context = context
         self._task: asyncio.Task[Any] | None = None
         self._entries: dict[str, list[Entry]] = {}  # by the id of the container
         self._changed = asyncio.Event()
-        self._has_listed = asyncio.Event()  # until then, lists would be incomplete
+        self._has_listed = asyncio.Event()  # set when the first listing of containers has ended
         self._last_error = ""
 
     def start(self) -> None:
@@ -79,7 +80,7 @@ class Follower:
             await self._changed.wait()
 
     async def _run(self) -> None:
-        """Follow Docker, and reconnect sooner than the supervisor, which may wait a minute."""
+        """Follow Docker. Reconnect here, because the supervisor's restart may take a minute."""
         settings: Settings = self._context.settings
         async with _client(settings.host) as docker:
             for retries in count():

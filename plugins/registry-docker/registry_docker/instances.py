@@ -74,7 +74,10 @@ def instances_of(container: Container, settings: Settings, node: str) -> list[So
 
 
 def _options(container: Container) -> dict[int | None, Options]:
-    """The options for each port, and under None those for all. A label overrides a variable."""
+    """Return the options by port, with None for all ports.
+
+    Labels override environment variables.
+    """
     variables = (each.partition("=")[::2] for each in container.config.env or ())
     found: dict[int | None, Options] = {}
     for name, value in (*variables, *(container.config.labels or {}).items()):
@@ -87,7 +90,8 @@ def _endpoints(container: Container, settings: Settings, labelled: set[int]) -> 
     networks = container.network_settings.networks or {}
     if "host" in networks:
         if settings.internal and not settings.address:
-            # The agent may have a network of its own, where 127.0.0.1 leads to its API.
+            # Do not default to 127.0.0.1. If the agent runs in its own container, that address
+            # would be the agent itself.
             raise ValueError("it is in the host's network, so `internal` needs `address`")
         address = settings.address
     elif settings.internal:

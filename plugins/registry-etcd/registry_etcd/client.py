@@ -46,7 +46,8 @@ class EtcdClient:
             return await member.call(method, request)
         except EtcdRefused:
             raise
-        except (EtcdError, asyncio.CancelledError):  # a hung member shows only as a timeout
+        # A hung member is noticed only when the caller's timeout cancels the call.
+        except (EtcdError, asyncio.CancelledError):
             if not member.is_logging_in:
                 await self.leave(member)
             raise

@@ -19,7 +19,7 @@ SPAN = 4096
 
 _SMALL_BYTES = 32 << 10
 
-#: Batches of one read: at most 2 MiB of small ones, and 2.2 MiB of large ones.
+#: The most batches in one read: up to 2 MiB of small batches, and 2.2 MiB of large batches.
 _READ_LIMITS = {b"small": 64, b"large": 2}
 
 _ENTRIES = msgspec.msgpack.Decoder(list[bytes])

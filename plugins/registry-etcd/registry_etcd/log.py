@@ -1,8 +1,9 @@
 """One log in etcd: the calls of `registry.hooks.ExternalLog`.
 
-etcd has no clock that a transaction could compare, so a rival measures the claim itself. It starts
-its clock after it has read a revision of the claim, which is after the start of the holder's call.
-It takes over only if that revision is still the latest one after the claim's whole duration.
+The leader holds a claim that expires. etcd has no clock that a transaction could compare, so a
+rival server times the claim itself. It starts timing when it reads a revision of the claim, which
+is always later than the holder's renewal began. It takes over only if the revision is unchanged
+after the claim's whole duration.
 """
 
 from __future__ import annotations
@@ -128,7 +129,7 @@ class EtcdLog:
         return {self._keys.item_key(pair): pair.revision for pair in found}
 
     async def describe(self) -> EngineDescription:
-        """Describe the engine. It has no generation, since etcd itself silences a former leader."""
+        """Describe the engine. No generation is needed: a deposed etcd leader cannot commit."""
         warnings = await self._space.warnings()
         member = await self._client.member()
         return EngineDescription(host=urlsplit(member.endpoint).netloc, warnings=warnings)

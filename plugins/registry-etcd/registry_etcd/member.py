@@ -41,8 +41,8 @@ _NEEDS_LOGIN = ("invalid auth token", "revision of auth store is old", "user nam
 #: The pause after a refused login. Checking even a wrong password costs etcd about 0.1 s of CPU.
 _LOGIN_PAUSE_S = 3.0
 
-#: The time limit of a login, which continues if its caller gives up. On a busy etcd, each new
-#: attempt would slow down the next.
+#: The time limit of a login. A login goes on even if its caller gives up, because on a busy etcd
+#: each new attempt would slow down the next.
 _LOGIN_LIMIT_S = 10.0
 
 _REMEDIES = {
@@ -64,7 +64,7 @@ class EtcdError(RegistryError):
 
 
 class EtcdRefused(EtcdError):
-    """The member works, and every other member would reject the call too."""
+    """etcd has rejected the call, so trying another member would not help."""
 
 
 def read_quota_bytes(endpoint: str, settings: Settings) -> int:
@@ -176,7 +176,8 @@ class EtcdMember:
     async def close(self) -> None:
         """End the watches now, and the connection after the last call.
 
-        gRPC would raise `CancelledError` in those calls, which ends their tasks silently.
+        Closing the connection earlier would make gRPC raise `CancelledError` in the running calls,
+        which would end their tasks silently.
         """
         self._is_closed = True
         for task in self._watchers:

@@ -1,9 +1,9 @@
 """Keeps etcd within its quota, and removes as little of its history as that allows.
 
 A compaction affects all users of an etcd. So it happens only after etcd has grown by a share of its
-free quota, and only up to the *mark*: the revision at the previous such time. If another program
-compacts sooner, ours has no effect. The mark is in etcd, so it outlasts a leader, and all clusters
-under one prefix share it.
+free quota, and only up to the *mark*: the revision at which that threshold was last reached. If
+another program compacts sooner, ours has no effect. The mark is in etcd, so it outlasts a leader,
+and all clusters under one prefix share it.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Space:
     def __init__(self, client: EtcdClient, settings: Settings) -> None:
         self._client, self._settings = client, settings
         self._key = settings.prefix.encode() + b"compaction"
-        # A connection, and the quota of its member.
+        # The cached quota, and the connection over which it was read.
         self._quota: tuple[object, int] = (None, _DEFAULT_QUOTA_BYTES)
         self._checked_revision = 0
         self._refusal = ""

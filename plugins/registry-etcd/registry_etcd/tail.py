@@ -1,4 +1,4 @@
-"""A watch on the end of a log. It outlasts each `wait`, and saves a follower its reads.
+"""Watches the end of a log, so that a follower gets new entries without reading them.
 
 The watch starts at etcd's current revision, and then reads the end of the log. So it misses no
 append, and needs no history that a compaction could remove. A watch that has ended is replaced,

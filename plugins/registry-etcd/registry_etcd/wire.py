@@ -44,7 +44,7 @@ def encode(*fields: tuple[int, int | bytes]) -> bytes:
 
 
 def decode(message: bytes) -> defaultdict[int, list[Any]]:
-    """Return the values of each field number. A field with its default value has none."""
+    """Return the values by field number. Fields that have their default value are absent."""
     fields: defaultdict[int, list[Any]] = defaultdict(list)
     at = 0
     while at < len(message):
@@ -94,7 +94,7 @@ def get(key: bytes, stop: bytes = b"", limit: int = 0, *, is_stale: bool = False
 
 
 def get_keys(prefix: bytes) -> bytes:
-    """An operation that reads the keys with this prefix, which is ASCII at its end; no values."""
+    """An operation that lists the keys with a prefix, whose last byte must be ASCII."""
     stop = prefix[:-1] + (prefix[-1] + 1).to_bytes()
     return encode((1, encode((1, prefix), (2, stop), (8, True))))
 

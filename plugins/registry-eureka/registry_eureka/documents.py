@@ -27,7 +27,7 @@ def is_leased(row: InstanceHealth) -> bool:
 
 
 def registration_of(row: InstanceHealth) -> Registration:
-    """What a Eureka client has registered for this instance, or would have."""
+    """Return the instance's Eureka registration, or derive one if it was registered otherwise."""
     service = row.service
     if is_leased(row):
         notes = (it.notes for it in row.checks if it.check_id == lease_check_id(service.id))
@@ -86,7 +86,7 @@ def _has_lapsed(row: InstanceHealth) -> bool:
 
 
 def _statuses(row: InstanceHealth, instance: Instance) -> tuple[str, str]:
-    """Return Eureka's `status` and `overriddenStatus`. The second cannot hide a failure."""
+    """Return Eureka's `status` and `overriddenStatus`. An override never hides a failure."""
     failing = [each for each in row.checks if each.status == CRITICAL]
     is_out = any(is_maintenance_id(each.check_id) for each in failing)
     overridden: str = instance.overridden_status
@@ -114,7 +114,7 @@ def _steering(row: InstanceHealth, instance: Instance) -> dict[str, str]:
 
 
 def _pairs(metadata: Mapping[str, str]) -> dict[str, str]:
-    """Leave out the keys that clients would take for markup."""
+    """Drop the metadata keys that Eureka's clients would misread as markup."""
     return {key: metadata[key] for key in metadata if key not in ("$", "@class", "@enabled")}
 
 
@@ -124,7 +124,7 @@ def _port(port: Port) -> Document:
 
 
 def _data_center(given: DataCenter) -> Document:
-    """Return only a name and class that Java clients know, or they reject the whole list."""
+    """Return a `dataCenterInfo` that Java clients know. Any other makes them reject the list."""
     if given.name == "Amazon":
         return {"@class": _AMAZON, "name": "Amazon", "metadata": _pairs(given.metadata)}
     name = "Netflix" if given.name == "Netflix" else "MyOwn"

@@ -6,7 +6,7 @@ from registry.plugin_api import Api
 from registry.values.steering import Drain, Target
 
 _LABELS = {status: f"eureka:{status}" for status in ("DOWN", "STARTING", "OUT_OF_SERVICE")}
-#: Eureka's status for each label of a drain that was set through Eureka's API.
+#: The label of a drain -> the Eureka status that it stands for.
 STATUSES = {label: status for status, label in _LABELS.items()}
 
 

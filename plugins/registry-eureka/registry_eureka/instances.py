@@ -24,18 +24,18 @@ from registry.values.catalog import (
 Status = Literal["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"]
 
 PREFIX = "eureka-"
-#: The metadata keys for the virtual addresses. The catalog requires write on the names in them, so
-#: these names are never taken from the unchecked notes.
+#: The metadata keys for the virtual addresses. The catalog checks the token's write permission for
+#: these addresses. It does not check the lease's notes, so the addresses are never read from there.
 _VIP, _SECURE_VIP = PREFIX + "vipAddress", PREFIX + "secureVipAddress"
 #: Three pairs are reserved: for the two virtual addresses, and for a weight that an operator sets.
 _META_PAIRS_MAX = META_PAIRS_MAX - 3
 
 #: Eureka's defaults.
 RENEWAL_S, LEASE_S = 30, 90
-#: The longest lease of the servers.
+#: The longest TTL that the servers allow for a lease.
 _LEASE_S_MAX = 24 * 3600
 
-# A number beyond Java's type would make a client reject the whole list.
+# A number too large for Java's int or long would make a client reject the whole list.
 _Int = Annotated[int, msgspec.Meta(ge=-1, lt=1 << 31)]
 _Time = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 _Text = Annotated[str, msgspec.Meta(min_length=1)]
@@ -118,7 +118,7 @@ class Registration(_Record, frozen=True):
         return replace(self, instance=instance, edited=edited)
 
     def followed_by(self, new: Instance) -> Registration:
-        """The result of registering again. An edit lasts until the client changes that key."""
+        """Apply a new registration. An edited metadata key lasts until the client changes it."""
         old = self.instance
         # Compare timestamps only from the same address, since another host has another clock.
         is_same = (new.ip_addr, new.usual_port) == (old.ip_addr, old.usual_port)
@@ -189,7 +189,7 @@ def to_catalog(app: str, registration: Registration) -> tuple[Service, str]:
 
 
 def weights_of(text: str) -> Weights | None:
-    """Parse a weight. Returns None if a registration cannot have it."""
+    """Parse a weight, or return None if it is not valid for a service."""
     is_valid = text.isdecimal() and len(text) < 10 and 0 < int(text) <= WEIGHT_MAX
     return Weights(int(text)) if is_valid else None
 

@@ -30,9 +30,9 @@ from .settings import SERVERS, Settings
 _BYTES_MAX = 256 << 20
 #: A large listing pauses between updates, because a server reads all rows after any change.
 _ROWS_WITHOUT_REST, _REST_S_PER_ROW = 1000, 0.0005
-#: The pause between two updates for which no client has asked.
+#: The pause between background updates, which run without a client's request.
 _FOLLOW_PAUSE_S = 5
-#: How long the read of one instance waits for the leader, before the view answers.
+#: How long the read of one instance waits for the leader before it falls back on the agent's cache.
 _LEADER_WAIT_S = 1
 #: After a failed update, how long a listing answers from memory before it tries again.
 _OUTAGE_REST_S = 5
@@ -43,7 +43,7 @@ class _Kept:
     listing: Listing
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     rests_until_s: float = 0
-    #: When the rows were last known to be current, and the permissions that read them.
+    #: When the rows were last known to be current, and the permissions with which they were read.
     current_s: float = -inf
     permissions: object = None
 
@@ -104,7 +104,7 @@ class Listings:
         return listing, None
 
     async def follow(self) -> None:
-        """Keep the view open, for clients that first come here during an outage."""
+        """Keep the agent's view alive, so that even new clients get an answer during an outage."""
         api, index = self._context.api.using(consistency="cached", token=""), 0
         while True:
             with suppress(Unavailable):
@@ -240,7 +240,7 @@ def _response(request: Request, name: str, part: bytes) -> Response:
     else:
         body, kind = part, "application/xml"
     headers = {"Vary": "Accept"}
-    # Without an age of our own, the agent adds the header.
+    # Set `Age` if the answer came from our own listing. Otherwise the agent sets the header.
     if (age_s := getattr(request.state, "age_s", None)) is not None:
         headers["Age"] = str(int(age_s))
     return Response(body, media_type=kind, headers=headers)

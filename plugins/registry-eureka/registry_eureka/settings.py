@@ -19,6 +19,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     def covers(self, name: str) -> bool:
         """Whether a pattern matches this name, which is in lower case."""
-        if name == SERVERS or name.upper().lower() != name:  # "ß" would be listed as "SS"
+        # A name must survive upper-casing, but "ß" becomes "SS".
+        if name == SERVERS or name.upper().lower() != name:
             return False
         return any(fnmatchcase(name, each.lower()) for each in self.services)

@@ -23,8 +23,8 @@ from .documents import is_leased, registration_of
 from .instances import Registration, Status, from_catalog, read_instance, to_catalog, weights_of
 from .settings import SERVERS, Settings
 
-#: How long a heartbeat waits once an outage is known. If Java's client times out instead, it
-#: stretches its interval up to ten times, and so beyond its lease.
+#: How long a heartbeat waits once an outage is known. It is short because after a timeout, Java's
+#: client waits up to ten times longer between heartbeats, and would lose its lease.
 _OUTAGE_WAIT_S = 0.5
 
 _FIT_FOR_DNS = re.compile(r"[a-z0-9-]{1,63}")
@@ -107,7 +107,7 @@ async def change_status(request: Request) -> Response:
 
 
 async def _target(api: Api, shown: Target) -> Target:
-    """Find an instance that was registered in another way, by the id that Eureka's lists show."""
+    """Find an instance that was not registered through Eureka, by its id in Eureka's lists."""
     for row in await api.health.service(shown.service):
         if registration_of(row).instance.id == shown.service_id:
             node = "" if is_leased(row) else row.node.node
@@ -142,7 +142,7 @@ def _app(request: Request) -> str:
     app: str = request.path_params["app"].lower()
     if ":" in app:  # ":" separates the parts of a service's id
         raise HTTPException(400, "The name of an application cannot contain a colon")
-    if app.upper().lower() != app:  # "ß" would be listed as "SS"
+    if app.upper().lower() != app:  # a name must survive upper-casing, but "ß" becomes "SS"
         raise HTTPException(400, f"The name {app!r} would be a different name in upper case")
     if app == SERVERS:
         raise HTTPException(403, f"The name {app!r} is reserved for the registry's servers")
@@ -153,7 +153,7 @@ def _app(request: Request) -> str:
 
 
 async def _leased(api: Api, app: str, instance_id: str) -> Registration | None:
-    """Return the registration, or None. A lapsed lease gives None, as a write would revive it."""
+    """Return the registration. Return None also for a lapsed lease, which a write would revive."""
     if (lease := await api.leases.get(app, instance_id)) and not lease.has_lapsed:
         return from_catalog(lease.service, lease.notes)
     return None

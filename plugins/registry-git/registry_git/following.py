@@ -26,7 +26,8 @@ from .settings import Repository
 PAUSE_S = 1.0
 #: The further pause while the servers cannot take a release, as after an election.
 RETRY_S = 3.0
-#: Limited because one shared file can stop a thousand applications, and each finding is logged.
+#: The most findings to report. An error in one shared file can block a thousand applications, and
+#: each finding is logged.
 FINDINGS_MAX = 10
 
 _CORRECT = "Push a correction. For -retry, -prune or -take-over, run `registry release apply`."
@@ -68,7 +69,7 @@ class Follower:
                     await self.is_due.wait()
 
     async def _look(self) -> list[Finding]:
-        """Apply the head if it is new. Returns the reasons why it is not served."""
+        """Release the branch's newest commit if it is new. Return findings if it is not served."""
         releases, store = self._context.api.releases, self._context.store
         entry = await store.get(self._name)
         last = msgspec.json.decode(entry.value, type=Applied) if entry else Applied()
@@ -78,8 +79,8 @@ class Follower:
         is_new = (wanted.commit, self._repository.path) != (last.commit, last.path)
         commit = f"Commit {wanted.commit[:8]} of {self._name}"
         try:
-            # If this head was applied before, only plan it, to see whether a person has released it
-            # since.
+            # This commit may have been applied before. Then only plan it, to see whether its
+            # stopped applications were released by hand since.
             result = await (releases.apply if is_new else releases.plan)(wanted)
         except Unavailable:
             raise

@@ -61,7 +61,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
     @property
     def release_name(self) -> str:
-        """The name in releases. By default it is the one that `release apply` gives a clone."""
+        """The repository's name in releases. The default is what `release apply` would choose."""
         # Imported here, because only an agent with settings needs it.
         from registry.cli.release.directory import repository_name
 

@@ -63,5 +63,6 @@ def route() -> HttpRoute:
         await context.call(LOOK, names)
         return Response(status_code=202)
 
-    # A git host has no token. "{each}" leaves the decision to the route.
+    # A git host has no ACL token. With "{each}", the agent leaves the permission check to the
+    # route.
     return HttpRoute(Route(PATH, pushed, methods=["POST"]), needs=("key", "{each}", "read"))

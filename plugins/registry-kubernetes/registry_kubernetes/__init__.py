@@ -36,7 +36,7 @@ def registry_settings() -> type[Settings]:
 
 @hookimpl
 def registry_permissions() -> list[Rule]:
-    # Any node, because the plugin cleans up after a change of the setting `node`.
+    # Write on all nodes, because the plugin removes its old node when the setting `node` changes.
     return [Rule("node", "write"), Rule("service", "write")]
 
 

@@ -116,7 +116,7 @@ def _instances(template: Template, source: _Slice) -> Iterator[Instance]:
         return
     ports = _named_ports(source.ports, port)
     for endpoint in source.endpoints:
-        address = endpoint.addresses[0]  # Kubernetes gives further addresses no meaning
+        address = endpoint.addresses[0]  # Kubernetes defines only the first address
         host = f"[{address}]" if ":" in address else address
         pod = {
             "external-k8s-ref-name": endpoint.targetRef and endpoint.targetRef.name,

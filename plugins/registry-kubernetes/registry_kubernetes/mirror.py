@@ -31,7 +31,7 @@ from .watching import Watcher
 
 #: Concurrent writes, which share the commits of the log.
 WRITES_MAX = 32
-#: A comparison reads all instances, so changes of the catalog cause one at most this often.
+#: The minimum time between two comparisons with the catalog, since each reads all instances.
 COMPARISON_PAUSE_S = 10.0
 
 
@@ -83,7 +83,7 @@ class Mirror:
                 self._request_comparison()
 
     def _is_listed(self, namespace: str) -> bool:
-        """Whether Services and slices are fully listed. Until then, a missing object may exist."""
+        """Whether Services and slices are fully listed, so that a missing object is really gone."""
         return not any(
             (kind, each) in self._unlisted
             for kind in (core_v1.Service, EndpointSlice)
@@ -198,7 +198,7 @@ class Mirror:
                     is_reported = True
 
     async def _empty_former_nodes(self) -> None:
-        """Remove the instances of an earlier setting `node`, now that the new node has them."""
+        """Remove the instances from nodes that the setting `node` named earlier."""
         catalog = self._api.catalog
         for node in await catalog.nodes(node_meta=OWNER):
             if fold(node.node) == fold(self._node.node):

@@ -40,5 +40,5 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return self.namespaces == (ALL_NAMESPACES,)
 
     def name_of(self, namespace: str, name: str) -> str:
-        """Return the name in the catalog of a Service that chooses none."""
+        """Return the catalog name of a Service that has no annotation for its name."""
         return self.service_name.replace("{namespace}", namespace).replace("{name}", name)

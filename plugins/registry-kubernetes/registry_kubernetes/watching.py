@@ -103,7 +103,10 @@ class Watcher:
         self._apply(key, None)
 
     def _note_success(self) -> None:
-        """Reset the failures. Only a watch counts: an account may have only the right to list."""
+        """Reset the failure count.
+
+        Call it only after a watch: a list may work where watches fail.
+        """
         if self._error:
             self._context.logger.info("resumed watching Kubernetes: %s", self._subject)
         self._error, self._failures = "", 0

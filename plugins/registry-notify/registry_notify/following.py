@@ -47,7 +47,7 @@ async def follow_timeline(context: PluginContext, term: int) -> None:
 
 
 class Follower:
-    """Follows the timeline on one leader. Its timers are in memory, and restart on the next."""
+    """Follows the timeline on one leader. Its timers start from zero on a new leader."""
 
     def __init__(self, context: PluginContext, state: State, stored_index: int) -> None:
         self._context = context
@@ -77,7 +77,7 @@ class Follower:
         return len(self._state.outbox) < OUTBOX_MAX
 
     async def _next_page(self, wait_s: float | None) -> TimelineEntries:
-        """The entries after the cursor. It waits for one, without a limit if `wait_s` is None."""
+        """Return the entries after the cursor, waiting up to `wait_s` (None: forever) for any."""
         cursor = self._state.cursor
         read = self._context.api.timeline.read(kinds=KINDS, after=cursor, limit=PAGE)
         found = await read.fetch()

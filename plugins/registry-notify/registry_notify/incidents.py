@@ -1,4 +1,4 @@
-"""Decides when an outage gets its alarm and its recovery. The time is an argument."""
+"""Decides when to send the alarm and the recovery message of an outage. It reads no clock."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Incidents:
             incident.outages = []
         reported = {name: subject for subject, alarm in alarms.items() for name in alarm.services}
         for outage in outages:
-            # Keep the service with its alarm, even if the cause changes.
+            # A service that already has an alarm stays in that incident, even if the cause changes.
             if outage.service in reported:
                 subject = reported[outage.service]
             elif outage.failed_node and f"node {outage.failed_node}" not in alarms:

@@ -23,7 +23,7 @@ TEXT_MAX = 1000
 
 Event = Literal["down", "back", "closed", "rolled-back", "waiting"]
 
-#: The event and its words, by the action of a release in the timeline.
+#: A release's action in the timeline -> the event to send, and its wording.
 RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
     "waiting": ("waiting", "waits for approval"),
     "failed": ("rolled-back", "failed and was rolled back"),
@@ -48,7 +48,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_d
 
 
 class State(msgspec.Struct, kw_only=True):
-    """What the next leader needs. It is one value, so a message and its cause are saved at once."""
+    """The stored state. It is one value, so that the cursor and the outbox change atomically."""
 
     cursor: str
     alarms: dict[str, Message] = {}  # the alarms without a recovery yet, by subject
@@ -92,7 +92,7 @@ def about_release(context: PluginContext, entry: TimelineEntry) -> Message:
 
 
 def _message(context: PluginContext, event: Event, text: str) -> Message:
-    # A space of no width keeps "@all" or "<!here>" in a name from notifying a whole channel.
+    # A zero-width space keeps "@all" or "<!here>" in a name from notifying a whole channel.
     harmless = re.sub("(?<=[<@])", "\u200b", text)
     return Message(
         id=str(uuid.uuid4()),

@@ -22,7 +22,8 @@ from .problems import FAILURES, reason
 from .session import Primary, Session
 from .settings import VERIFYING_MODES, Address, Settings, parse_url
 
-#: The time for several hosts to answer. It is below the agent's limit, so the error names each.
+#: The time limit for trying several hosts. It is shorter than the agent's own timeout, so that our
+#: error, which names each host, comes first.
 HOST_LIMIT_S = 1.5
 #: The time that the other hosts still have once a primary has answered.
 GRACE_S = 0.5
@@ -42,7 +43,7 @@ class _Rank(NamedTuple):
     epoch: int
     is_in_use: bool
     end: int
-    earliness: int  # by position in `url`, so that all servers break a tie alike
+    earliness: int  # higher for hosts earlier in `url`, so that all servers break ties alike
 
 
 class PrimaryPool:
@@ -88,7 +89,7 @@ class PrimaryPool:
             yield
         except BaseException as error:
             session.close()
-            self._drop_idle()  # they may be dead too, and each would fail another call
+            self._drop_idle()  # idle sessions may be dead too, and each would fail another call
             self._is_in_doubt = True
             if isinstance(error, (*FAILURES, RegistryError)):
                 raise RegistryError(f"{session.primary.address}: {reason(error)}") from None
@@ -118,7 +119,7 @@ class PrimaryPool:
             self._idle.pop().close()
 
     async def _connect_again(self) -> Session | None:
-        """Another session to the host in use; None if the hosts must be compared first."""
+        """Open another session to the current host, or return None if it must be chosen anew."""
         if self.primary is None or self._is_in_doubt:
             return None
         self._is_in_doubt = True  # stays True if this call fails or is cancelled
@@ -217,7 +218,7 @@ def _tls(settings: Settings) -> ssl.SSLContext | str:
         context = ssl.create_default_context(cafile=settings.ca_file or None)
         if settings.cert_file:
             files = f"cert_file {settings.cert_file} with key_file {settings.key_file}"
-            # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
+            # Pass an empty password, or OpenSSL would prompt on the terminal for an encrypted key.
             context.load_cert_chain(settings.cert_file, settings.key_file, password="")
     except OSError as error:
         raise ValueError(f"cannot load {files}: {reason(error)}") from None

@@ -1,6 +1,6 @@
-"""Follows the end of a log by LISTEN. The connection outlasts the waits, so they send nothing.
+"""Waits for new log entries with LISTEN, on a connection that stays open between waits.
 
-A pooler would leave the LISTEN in a backend of its pool, so behind one the waits poll.
+Behind a pooler, a LISTEN would stay in one of the pooler's backends. There the listener polls.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from . import statements
 from .connections import PrimaryPool
 from .session import Session
 
-#: After this much silence, a wait tests the connection. The answer may take as long again.
+#: After this much silence, a wait tests the connection. The test has the same time limit.
 SILENCE_S = 5.0
 #: The pause between polls grows, so a busy log is followed closely and an idle one costs little.
 POLLING = Backoff(0.005, 0.1)
@@ -31,7 +31,10 @@ class EndListener:
         self._changed, self._asking = asyncio.Event(), asyncio.Lock()
 
     async def wait(self, after: int) -> None:
-        """Wait for an entry. Returns early if the connection is lost; raises if a new one fails."""
+        """Wait for an entry.
+
+        Returns early if the connection is lost; raises if connecting fails.
+        """
         while True:
             async with self._asking:
                 if self._session is None:

@@ -43,7 +43,8 @@ class PostgresLog:
             return int(granted[0]["epoch"])
         for renewals, held_s in await self._pool.fetch(statements.OBSERVE, self._name):
             if renewals != self._seen_renewals:
-                # Count from the answer: only then is it certain that the holder's call has begun.
+                # Time the claim from this answer, since the holder's renewal has certainly begun by
+                # now.
                 self._seen_renewals, self._expires_s = renewals, time.monotonic() + held_s
         return 0
 
@@ -100,5 +101,6 @@ class PostgresLog:
         self._pool.close()
 
     async def _on_items(self, statement: str, *arguments: object) -> list[Any]:
-        await self._pool.review()  # only here, so that appends and renewals never wait for it
+        # Review the hosts only here, so that appends and renewals never wait for that.
+        await self._pool.review()
         return await self._pool.fetch(statement, self._name, *arguments)

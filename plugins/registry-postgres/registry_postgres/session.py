@@ -43,14 +43,15 @@ class Primary(msgspec.Struct, frozen=True):
 
     address: Address
     started_us: int
-    #: Equal for a database and its physical copies. Only their timelines can be compared.
+    #: Equal for a database and its physical copies. Timelines are comparable only if this id is
+    #: equal.
     system_id: int
     #: Grows with each promotion; 0 if unknown.
     timeline: int
 
 
 class Session:
-    """One connection. It raises `problems.FAILURES` and `RegistryError`, without the host."""
+    """One connection. Its errors (`problems.FAILURES`, `RegistryError`) do not name the host."""
 
     def __init__(
         self, connection: asyncpg.Connection, primary: Primary, schema: str, guard: str
@@ -109,7 +110,7 @@ class Session:
         has_key = dict(
             await self.fetch(statements.TABLES_FOUND, self._schema, " ".join(statements.TABLES))
         )
-        if not all(has_key.values()):  # an unfinished restore: `pg_dump` adds the keys last
+        if not all(has_key.values()):  # an unfinished restore: `pg_dump` adds primary keys last
             raise RegistryError("its tables lack primary keys (finish or repeat the restore)")
         return [name for name in statements.TABLES if name not in has_key]
 

@@ -75,7 +75,8 @@ BACKEND = f"""
 SELECT current_setting('transaction_read_only')::boolean, pg_backend_pid(), {_STARTED_US}
 """
 
-#: Reads the timeline from the name of the current WAL file. The last checkpoint's may be outdated.
+#: Reads the timeline from the name of the current WAL file. The timeline of the last checkpoint may
+#: be outdated.
 LINEAGE = """
 SELECT system_identifier, ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint
 FROM pg_control_system() WHERE {guard}
@@ -123,9 +124,10 @@ SELECT coalesce((
 
 END = _END + "WHERE {guard}"
 
-#: The lock on the log's row orders appends and claims. The end may be from before the wait for the
-#: lock; the primary key then refuses the batch, or `trimmed` does. The row does not store the end:
-#: during a long transaction, such as a backup, its old versions would slow down each append.
+#: Locking the log's row serializes appends and claims. The statement may have read the log's end
+#: before it waited for the lock. If that end is outdated, the primary key or the check of `trimmed`
+#: refuses the batch. The end is not stored in the log's row, because during a long transaction
+#: (such as a backup) the row's dead versions would slow down each append.
 APPEND = f"""
 INSERT INTO {{schema}}.registry_batches (log, first, last, entries)
 SELECT name, $3::bigint, $4::bigint, $5::bytea FROM {{schema}}.registry_logs
@@ -170,7 +172,7 @@ WHERE name = $1 AND (SELECT last FROM step) IS NOT NULL
 RETURNING trimmed
 """
 
-#: The epoch and the end, or zeros.
+#: Returns the log's epoch and last position, or zeros if the log does not exist.
 PROGRESS = f"""
 SELECT coalesce((SELECT epoch FROM {{schema}}.registry_logs WHERE name = $1), 0), ({_END})
 WHERE {{guard}}

@@ -244,7 +244,7 @@ def _pgbouncer() -> str | None:
 
 
 def _hand_over(*paths: Path) -> None:
-    """Give files to the user as which the server runs."""
+    """Make the server's user the owner of these files."""
     if os.geteuid() == 0:
         owner = unprivileged_user().pw_uid
         for path in paths:

@@ -1,4 +1,4 @@
-"""Rolls a release back if Prometheus shows that its instances do worse than the others."""
+"""Rolls a release back if Prometheus shows worse metrics for the instances that have it."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ def _labels(metric: Metric, instances: Sequence[RolloutInstance]) -> set[str]:
 
 
 def escaped(value: str) -> str:
-    """A regular expression within a string of PromQL that matches only this value."""
+    """Escape a value for use as a literal in a regular expression inside a PromQL string."""
     return re.sub(r"[^A-Za-z0-9_:-]", lambda found: rf"\\x{{{ord(found[0]):x}}}", value)
 
 

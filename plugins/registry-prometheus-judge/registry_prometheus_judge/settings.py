@@ -50,7 +50,7 @@ class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         parts = (
             f"count by ({label}) (count_over_time({each}[$window]))"
             for each, label in selectors
-            if label == selectors[-1][1]  # under two labels, an instance would count twice
+            if label == selectors[-1][1]  # use one label only, or an instance would count twice
         )
         return f"count({' or '.join(parts)}) or vector(0)"
 

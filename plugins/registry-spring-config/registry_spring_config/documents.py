@@ -14,7 +14,7 @@ from .placeholders import Placeholders, text_of
 
 
 def rewritten(body: bytes, format: str, decrypter: Decrypter, *, fills: bool) -> bytes:
-    """Return `body` in `format`, decrypted, and with `fills` its placeholders filled in.
+    """Convert `body` to `format` and decrypt it. With `fills`, also fill in placeholders.
 
     `body` is JSON: flat names for the format "properties", and otherwise a tree.
     """

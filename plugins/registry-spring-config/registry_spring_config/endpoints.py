@@ -27,7 +27,7 @@ from .sources import Source, property_sources
 
 T = TypeVar("T")
 
-#: How long the report of a read without profiles waits for a read with them.
+#: How long to delay the report for a read without profiles, in case a read with profiles follows.
 LATE_S: Final = 5.0
 #: Beyond this number of waiting reports, a read reports at once.
 LATE_MAX: Final = 1024
@@ -37,7 +37,8 @@ NAMES_MAX: Final = 8
 _JSON, _TEXT, _BYTES = "application/json", "text/plain", "application/octet-stream"
 _SOURCES: Final = "spring-sources"
 _FORMATS: Final = {"yml": "yaml", "yaml": "yaml", "properties": "properties", "json": "json"}
-#: Forbid caching, as a body may have secrets. A released web page must not run in the UI's origin.
+#: Forbid caching, because a body may contain secrets. Also keep a released HTML file from running
+#: scripts in the web UI's origin.
 _HEADERS: Final = {
     "Cache-Control": "no-store",
     "X-Content-Type-Options": "nosniff",

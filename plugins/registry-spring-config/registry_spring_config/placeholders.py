@@ -1,4 +1,4 @@
-"""Fills in `${name}` and `${name:default}` from the values of an application, and from no others.
+"""Fills in `${name}` and `${name:default}`, using only the application's own values.
 
 A placeholder stays if it has neither a value nor a default, or if its value leads back to it.
 """
@@ -14,7 +14,8 @@ from registry.errors import InvalidInput
 #: Limits the expanded text, since a few lines that refer to each other can expand to gigabytes.
 CHARACTERS_MAX: Final = 16 << 20
 DEPTH_MAX: Final = 64
-#: What one brace counts towards `CHARACTERS_MAX`. So that limit also bounds the time.
+#: Each brace counts as this many characters towards `CHARACTERS_MAX`, so that the limit also bounds
+#: CPU time.
 _BRACE_CHARACTERS: Final = 64
 
 _BRACE: Final = re.compile(r"\$?\{|\}")

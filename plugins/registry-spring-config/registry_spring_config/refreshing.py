@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 #: The most services that are followed. Each takes one of the blocking reads that all plugins share.
 SERVICES_MAX: Final = 4096
-#: Requests at once, for one service and in all.
+#: The most concurrent refresh requests per service, and in total.
 AT_ONCE, ALL_AT_ONCE = 4, 256
 TIMEOUT_S: Final = 30.0
 #: The pause before each attempt.
@@ -72,7 +72,7 @@ class Refresher:
         try:
             read = self._api.configurations.reports(app)
         except InvalidInput:
-            return  # no application can have the name of this service
+            return  # the service's name is not a valid application name
         async for reports in read.watch():
             old = {(it.node, it.instance): it for it in reports if it.release != it.served_release}
             instances = await self._instances(app) if old else ()

@@ -8,7 +8,7 @@ import msgspec
 
 from .ciphers import Key
 
-#: The key in the metadata of a service that says where its instance is asked to refresh.
+#: The service metadata key that gives the instance's refresh endpoint.
 REFRESH_META: Final = "config-refresh"
 
 

@@ -51,8 +51,8 @@ def property_sources(by_app: Mapping[str, Sequence[Source]]) -> dict[str, dict[s
 def _ranked(app: str, sources: Sequence[Source]) -> Iterator[tuple[tuple[int, ...], Source]]:
     """Rank sources as Spring does: by profile, then by folder, then `application` before others.
 
-    An imported file stays beside the file that imports it. If that file has no profile, the
-    variants of the imported file for profiles are above all other files.
+    An imported file ranks next to the file that imports it. If the importing file has no profile,
+    the imported file's profile variants rank above all other files.
     """
     is_in_folder, is_own = False, False
     variants: tuple[str, ...] = ()  # the prefixes of the paths of profile variants

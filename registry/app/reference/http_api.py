@@ -41,7 +41,7 @@ _AREAS = {
     "openapi.json": "Other endpoints",
     "root": "Other endpoints",
 }
-#: A parameter or error that more operations than this share is described only once.
+#: A parameter or error is described only once if more than this many operations share it.
 _COMMON_FROM = 50
 #: Common parameters that would only be noise in the entry of each operation.
 _UNMENTIONED = {each.name for each in (PRETTY, *ABSENT)}
@@ -153,7 +153,7 @@ class _Page:
         return table(("parameter", "meaning"), (row(self._resolved(each)) for each in references))
 
     def _errors(self, operation: _Operation) -> Iterator[tuple[str, str]]:
-        """Yield status and text of each error; the name of the status if it has no text."""
+        """Yield each error's status and text. The text defaults to the name of the status."""
         for status, response in operation.fields["responses"].items():
             name, *texts = self._resolved(response)["description"].split("\n- ")
             if texts or "$ref" in response:

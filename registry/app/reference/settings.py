@@ -39,7 +39,8 @@ class Setting(NamedTuple):
     """A key that takes effect, or a section of such keys."""
 
     key: Key
-    name: str  # its path, with NAME where the user chooses one
+    # The key's path; NAME stands for a part that the user chooses: `audit.sink.NAME.path`.
+    name: str
     about: str
     default: Any
     reloads: bool

@@ -34,7 +34,7 @@ def outside_code(text: str, change: Callable[[str], str]) -> str:
 
 
 def escaped(text: str) -> str:
-    """Return plain text as Markdown. Only its backticks keep their meaning."""
+    """Escape plain text for Markdown, leaving `code spans` as they are."""
     return outside_code(text, lambda prose: re.sub(r"([*\\])", r"\\\1", prose).replace("<", "&lt;"))
 
 

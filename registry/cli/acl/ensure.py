@@ -4,7 +4,8 @@ A restore replaces all tokens, so creating them once is not enough. The Helm cha
 command, and `registry init -create-tokens` uses its functions.
 
 The accessor of a token is derived from its name. So the cluster itself allows only one token for
-each name, however many commands run at once, and the command knows its tokens without a record.
+each name, however many commands run at once, and the command recognizes its tokens without storing
+anything.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from registry.values.uuids import strict_uuid_error
 
 T = TypeVar("T")
 
-#: The pause before the next attempt. Starting servers have no open port for a blocking read.
+#: The pause between attempts. The command polls, because a starting server cannot take a blocking
+#: read.
 _PAUSE_S = 0.25
 _WATCH_PAUSE_S = 2.0
 #: How long a watch waits for a change of the tokens before it reads its files again.
@@ -90,7 +92,8 @@ def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
             index, outcome = 0, f"Trying again: {error}"
         if outcome != reported:
             say_now(reported := outcome)
-        time.sleep(_WATCH_PAUSE_S)  # do not rerun for each login, which changes the list
+        # Every login changes the token list, so limit how often this runs.
+        time.sleep(_WATCH_PAUSE_S)
 
 
 def _ensure_all(
@@ -140,7 +143,7 @@ def _read_secrets(declared: Sequence[_Declared]) -> dict[str, _Declared]:
 def _outdated_tokens(
     wanted: Mapping[str, _Declared], existing: Mapping[str, Fields]
 ) -> dict[str, Fields]:
-    """Return the tokens of this command that have a wanted name or secret, but not both.
+    """Return this command's tokens that match a wanted token in name or secret, but not both.
 
     Raises `CommandError` if a wanted secret belongs to another token.
     """

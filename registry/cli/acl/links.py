@@ -89,7 +89,7 @@ def _node_identity(text: str) -> Fields:
 
 
 def merged(current: list[Fields] | None, added: list[Fields]) -> list[Fields]:
-    """Both lists of links. An added service identity replaces the one with the same name.
+    """Merge two lists of links. An added service identity replaces an old one of the same name.
 
     The server removes other duplicates.
     """

@@ -102,7 +102,7 @@ class AclObjectKind:
         print(f'{self.noun.capitalize()} "{key}" deleted successfully')
 
     def kept_fields(self, call: Invocation, key: str) -> Fields:
-        """The fields that an update starts with: the current ones, or none with -no-merge."""
+        """Return the current fields as the base of an update, or no fields with -no-merge."""
         current = self.read(call, key)
         return {} if call["no-merge"] else current
 

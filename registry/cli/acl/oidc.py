@@ -29,7 +29,7 @@ WAIT_S: Final = 600.0
 def oidc_token(call: Invocation) -> Any:
     """Let the user sign in with a browser, and return the new token. Raises `CommandError`."""
     address = call["oidc-callback-listen-addr"]
-    # With the nonce, only this process can finish the login, whoever sees the redirect.
+    # The nonce keeps anybody else who sees the redirect from finishing the login.
     common = {"AuthMethod": call["method"], "ClientNonce": secrets.token_urlsafe(32)}
     with _listening(address) as listener, fails_as(FAILED):
         host, port = address.rpartition(":")[0], listener.server_address[1]
@@ -51,7 +51,8 @@ def _auth_url(call: Invocation, body: dict[str, Any]) -> str:
     try:
         started = call.client.request("POST", "/v1/acl/oidc/auth-url", json_body=body)
     except ApiError as error:
-        if error.status == 403 and "ACL not found" in error.text:  # here, the method is not found
+        # On this endpoint, the text means that the auth method does not exist.
+        if error.status == 403 and "ACL not found" in error.text:
             raise CommandError(
                 f"{FAILED}: there is no auth method {quote(call['method'])}"
             ) from None

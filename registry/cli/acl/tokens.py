@@ -61,7 +61,8 @@ def bootstrap(call: Invocation) -> None:
     body = {}
     for path in call.arguments:
         secret = read_text(path if path == "-" else f"@{path}", "Error reading the secret:").strip()
-        if not secret:  # the servers would pick a random secret, and lock the script out
+        # With an empty secret, the servers would pick one that the calling script does not know.
+        if not secret:
             raise CommandError(f"Error reading the secret: {path} is empty")
         body["BootstrapSecret"] = secret
     with fails_as("Failed ACL bootstrapping"):

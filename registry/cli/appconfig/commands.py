@@ -66,7 +66,8 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
             sidecar.reporter.runs(sidecar.start(_patience_s(call), survives_rejection=True))
         except Missing:
             raise
-        except Unusable as error:  # the program may be running, and the next release may be good
+        # Do not exit: the program may be running, and the next release may be good.
+        except Unusable as error:
             _say(str(error))
     with _reporting(sidecar.reporter, instance):
         sidecar.follow(call["settle"] / 1e9, sidecar.reporter.runs)
@@ -182,7 +183,7 @@ def _deregister(instance: Instance) -> None:
 
 
 def _drain(instance: Instance, drain_s: float) -> None:
-    """Leave discovery, and give the clients time to notice."""
+    """Take the instance out of service discovery, and give its clients time to notice."""
     leaving = threading.Thread(target=_deregister, args=[instance], daemon=True)
     leaving.start()
     leaving.join(_LEAVE_S)
@@ -190,7 +191,10 @@ def _drain(instance: Instance, drain_s: float) -> None:
 
 
 def _exit_on_sigterm(status: int) -> AbstractContextManager[None]:
-    """Exit cleanly on SIGTERM. By default it skips the cleanup, and PID 1 ignores it."""
+    """Exit cleanly on SIGTERM.
+
+    The default action would skip the cleanup, and does nothing in a process with PID 1.
+    """
     return handled_by(lambda *_: sys.exit(status), signal.SIGTERM)
 
 

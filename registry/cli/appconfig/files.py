@@ -28,7 +28,10 @@ def changed_files(files: Files, mode: int) -> Files:
 
 
 def replace_files(files: Files, mode: int) -> None:
-    """Write all files, and then rename each: a full disk changes none. Raises `OSError`."""
+    """Write temporary files and then rename them, so that a full disk changes no file.
+
+    Raises `OSError`.
+    """
     with ExitStack() as stack:
         written = {}
         for path, body in files.items():
@@ -51,7 +54,7 @@ def replace_files(files: Files, mode: int) -> None:
 def preview(files: Files) -> Iterator[Path]:
     """Yield a private directory that looks like the files' directory after the change.
 
-    All else in it is a link to the original, so that a file can include its neighbours.
+    The other files appear in it as symlinks, so that a new file can include its neighbours.
     """
     root = Path(os.path.commonpath([path.parent for path in files]))
     folders = {each for path in files for each in path.parents if each.is_relative_to(root)}

@@ -144,7 +144,7 @@ def _service(call: Invocation) -> dict[str, object]:
     host = call["address"] or "localhost"
     address = f"[{host}]:{call['port']}" if ":" in host else f"{host}:{call['port']}"
     check = {"HTTP": call["health"]} if call["health"] else {"TCP": address}
-    # The agent removes the instance of a sidecar that was killed.
+    # If the sidecar is killed, the agent deregisters its instance after ten critical minutes.
     check |= {"Interval": f"{call['health-interval']}ns", "DeregisterCriticalServiceAfter": "10m"}
     check["Notes"] = NOTES_PREFIX + uuid.uuid4().hex
     return {"Address": call["address"], "Port": call["port"], "Check": check}

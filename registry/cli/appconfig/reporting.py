@@ -1,4 +1,4 @@
-"""Registers an instance, and tells the agent which release it runs, which rollouts need."""
+"""Registers an instance, and reports to the agent which configuration release it runs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from registry.runtime.backoff import retry_pause_s
 
 #: How often a report is repeated, since a restore or the removal of the node silently drops it.
 REPEAT_S = 60.0
-#: The start of the check's notes, which tell our registration from a successor's with the same id.
+#: The prefix of the check's notes. The notes identify our registration, in case another process
+#: registers the same id.
 NOTES_PREFIX = "Registration "
 
 
@@ -31,7 +32,7 @@ class Report(NamedTuple):
 
 @dataclass
 class Instance:
-    """The program as the agent knows it. Without an `id`, it sends nothing.
+    """The service instance of the program. Without an `id`, nothing is sent to the agent.
 
     `service` is its definition, if the sidecar registers it. Methods raise `RegistryError`.
     """
@@ -53,7 +54,7 @@ class Instance:
         return {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
 
     def register(self) -> None:
-        """Register the instance. If the agent is down or loses it, the next report retries."""
+        """Register the instance. If the agent is down or forgets it, the next report retries."""
         self._is_wanted = self.service is not None
         try:
             self._keep_registered()
@@ -114,7 +115,7 @@ class Reporter:
         self._is_due = self._is_closed = False
 
     def runs(self, change: Changed) -> None:
-        """Report that the program runs this release. A rejection of a newer release stays."""
+        """Report that the program runs this release, keeping any rejection of a newer release."""
         with self._changed:
             self._set(self._report._replace(release=change.release, digest=change.digest))
 

@@ -115,7 +115,8 @@ class Sidecar:
         if isinstance(error, Unusable):
             self.reporter.rejects(error.kind, self._source.release)
         elif isinstance(error, ApiError) and error.status in (401, 403) and self._last_good:
-            self._last_good.delete()  # or a later outage would serve it despite the denial
+            # Otherwise the cached copy would bypass the denial in the next outage.
+            self._last_good.delete()
 
     def _say_once(self, consequence: str, error: RegistryError) -> None:
         # Treat all `AgentUnreachable` errors as one: the URL in their text differs between

@@ -53,14 +53,14 @@ class Source:
     def __init__(self, client: Client, app: str, parts: Sequence[Part]) -> None:
         self._client, self._path, self._parts = client, key_path("/v1/appconfig", app), parts
         self._index = 0
-        #: The release of the last answer, also of an unusable one.
+        #: The release number in the last answer, even if that answer was unusable.
         self.release = 0
         self._known = [("", b"")] * len(parts)  # the last ETag and body of each part
 
     def get(self, wait_s: float = 0) -> Result:
-        """Return the current result; with `wait_s`, after the next change or that time.
+        """Return the current result. With `wait_s`, first wait up to that long for a change.
 
-        Raises `RegistryError`. Unless that is `Unusable`, the next call does not wait.
+        Raises `RegistryError`. After any error but `Unusable`, the next call does not wait.
         """
         try:
             for _ in range(_ROUNDS_MAX):
@@ -79,7 +79,10 @@ class Source:
         return self._index > 0
 
     def _read(self, at: int, wait_s: float) -> Response:
-        """Read one part. Only the first part blocks, since every release ends its wait."""
+        """Read one part.
+
+        Only the read of the first part blocks, since any release wakes that read.
+        """
         waiting = {"index": self._index, "wait": f"{wait_s:g}s"} if wait_s and self._index else {}
         etag, _ = self._known[at]
         response = self._client.get(

@@ -4,9 +4,9 @@ The program may end, a signal arrive, the instance leave, or the configuration c
 The events reach the main thread through one queue. It is a `SimpleQueue`, because a signal handler
 may add to it at any moment.
 
-The program gets its own session, unless standard input is a terminal. It could not read from the
-terminal in another session, and there it receives the signals of the keyboard directly. Its
-children end with it, and all of them end with this process (`registry.programs`).
+The program gets its own session, unless standard input is a terminal. In a separate session it
+could not read from the terminal. In our session it receives Ctrl-C directly. Its children end with
+it, and all of them end with this process (`registry.programs`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Brings a result to the host: chooses its variables, checks it, writes its files, and reloads."""
+"""Installs a configuration on the host: chooses variables, checks, writes files and reloads."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NEW_FILES: Final = "{}"
 _NAMES_SHOWN_MAX: Final = 50
 
 #: Matches the API's JSON escapes of `<`, `>` and `&`. It also matches an escaped backslash, so that
-#: its second half is not taken for the start of an escape.
+#: the second backslash is not taken for the start of an escape.
 _HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
 
 

@@ -1,8 +1,8 @@
-"""Which environment variables a release may set. The host decides, because variables run code.
+"""Limits the environment variables that a release may set, because variables can run code.
 
-A release sets only a name that the host has written out, or one in a namespace that the host has
-given it, such as `DB_`. There is no pattern for all names. `_RUNS_CODE` is a second defence, for a
-namespace that another program reads too.
+A release may set only names that the sidecar's flags list, or names with a prefix that the flags
+allow, such as `DB_`. There is no pattern for all names. `_RUNS_CODE` is a second defence, for a
+prefix that another program reads too.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from registry.cli.appconfig.source import Unusable
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*")
 _NAMESPACE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_]*_")
 
-#: Names that loaders, shells, interpreters and common tools obey.
+#: Variables that can make loaders, shells, interpreters or common tools run code.
 _RUNS_CODE: Final = re.compile(
     r"(LD|DYLD|GLIBC|GCONV|MALLOC|BASH|PROMPT|NODE|NPM|YARN|BUN|DENO|JAVA|JDK|JRE|JVM|PYTHON|PIP|UV"
     r"|PERL5?|RUBY|GEM|BUNDLE|PHP|LUA|ERL|DOTNET|CORECLR|COMPLUS|GIT|SSH|SSL|OPENSSL|XDG"
@@ -73,7 +73,10 @@ class VariableRules:
     def choose(
         self, offered: Mapping[str, str | None]
     ) -> tuple[dict[str, str], dict[str, list[str]]]:
-        """Return the variables to set, and the other names by their reason. Raises `Unusable`."""
+        """Return the variables to set, and the skipped names grouped by reason.
+
+        Raises `Unusable`.
+        """
         chosen: dict[str, str] = {}
         left_out: dict[str, list[str]] = {}
         for given, value in offered.items():
@@ -106,7 +109,7 @@ class VariableRules:
 
 
 def _validate_values(variables: Mapping[str, str]) -> None:
-    """Reject what the system would refuse only after the running program has been stopped."""
+    """Reject values that `exec` would refuse, before the running program is stopped for them."""
     total_bytes = 0
     for name, value in variables.items():
         size_bytes = len(f"{name}={value}".encode())

@@ -60,7 +60,7 @@ def members(call: Invocation) -> int:
         return 2
     for member in matching:
         member["Tags"]["segment"] = _segment_label(member["Tags"], segment)
-    # With all segments, this puts the servers first ("<all>").
+    # Sorting by segment puts the servers first, because their segment is "<all>".
     matching.sort(key=lambda member: (member["Tags"]["segment"], member["Name"]))
     rows = [_columns(member, detailed=call["detailed"]) for member in matching]
     versions = {_version(each) for each in found if STATUS_NAMES[each["Status"]] != "left"}

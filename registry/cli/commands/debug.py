@@ -26,7 +26,7 @@ from registry.errors import RegistryError
 from registry.runtime.private_files import open_private
 from registry.values.goflags import Flag, switch
 
-#: What can be captured -> the endpoints to read once, or none if it is sampled or followed.
+#: Capture target -> the endpoints to read once. Sampled and streamed targets have none.
 TARGETS: dict[str, tuple[str, ...]] = {
     "agent": ("/v1/agent/self",),
     "cluster": ("/v1/agent/members?wan",),
@@ -175,7 +175,7 @@ class _Capture:
             time.sleep(min(left, interval_s))
 
     def _ask(self, file: Path, path: str, *more: str) -> None:
-        """Save a response. The lists of further paths are appended to it."""
+        """Save a response to `file`. With several paths, their lists are concatenated."""
         try:
             data = self._client.get(path, timeout=30).json()
             for each in more:

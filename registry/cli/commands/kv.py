@@ -52,7 +52,7 @@ def _rows(found: Response) -> list[Any]:
 def _get(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
     with fails_as(QUERY_FAILED):
         found = call.client.get(key_path("/v1/kv", key), parameters, accept=(200, 404))
-    # Without an index, the 404 is not the agent's answer for a missing key. It may be a proxy's.
+    # The agent's 404 for a missing key has an index header. Any other 404 may come from a proxy.
     if found.status == 404 and "x-consul-index" not in found.headers:
         raise CommandError(f"{QUERY_FAILED}: a 404 without an index; is this an agent's address?")
     return found

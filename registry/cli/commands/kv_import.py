@@ -26,7 +26,7 @@ from registry.values.goflags import Flag
 _KEYS_MAX = 64
 _BODY_BYTES_MAX = 512 * 1024
 
-#: The number of keys from which progress is shown.
+#: Progress is shown for imports of at least this many keys.
 _PROGRESS_KEYS_MIN = 100
 
 #: A single surrogate, which is possible in JSON but not in UTF-8.
@@ -92,7 +92,7 @@ def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[byt
     for entry in entries:
         operation = _operation(entry)
         is_full = len(batch) == _KEYS_MAX or size + len(operation) > _BODY_BYTES_MAX
-        # A key that is not UTF-8 goes alone: a path can carry it, but JSON cannot.
+        # Send a key that is not UTF-8 in its own request: a URL can carry it, but JSON cannot.
         if batch and (is_full or _HALF_LETTER.search(batch[-1].key + entry.key)):
             yield batch, operations
             batch, operations, size = [], [], 0
@@ -150,7 +150,10 @@ class _Import:
             raise CommandError(f"{reason}; {self._outcome()}") from error
 
     def _plan(self, batch: list[_Entry], operations: list[bytes]) -> None:
-        """Plan one transaction. If the agent refuses it, try each key: an error then names it."""
+        """Dry-run one transaction.
+
+        If it is refused, try each key alone to find the offending key.
+        """
         if len(batch) > 1:
             try:
                 self._send(_together(batch, operations), dry_run=True)

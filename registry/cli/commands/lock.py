@@ -4,8 +4,9 @@ Three events can end it: the program ends, the lock is lost, or a signal arrives
 session alive and watch the key. All events go into one queue, and the main thread handles the first
 one. The queue is a `SimpleQueue`, because a signal handler may use it at any moment.
 
-A holder that is cut off cannot learn that it has lost the lock. So its program has a deadline.
-Each renewal moves it, and it holds even while this process is paused (`registry.programs`):
+A holder that is cut off cannot learn that it has lost the lock. So its program has a deadline. Each
+renewal moves the deadline, which is enforced even while this process is paused
+(`registry.programs`):
 
     last good renewal is sent      SIGTERM   SIGKILL   the session may expire
     0 s                            11 s      14 s      15 s
@@ -107,7 +108,7 @@ def lock(call: Invocation) -> int:
     call.agent_facts()
     name = call["name"] or f"Lock for '{' '.join(words)}' at '{given_prefix}'"
     session: dict[str, object] = {"Name": name, "LockDelay": f"{SESSION_TTL_SECONDS}s"}
-    # These blocks start before the session exists, so that a signal cannot leave a session behind.
+    # Install the handlers before the session exists, so that a signal cannot leak the session.
     # SIGINT is set explicitly, because shells make background programs ignore it.
     with (
         handled_by(signal.default_int_handler, signal.SIGINT),
@@ -194,12 +195,12 @@ def _run_held(call: Invocation, holder: Holder, lease: Lease, fence: int) -> int
         if reason == "lost":
             with contextlib.suppress(CommandError):
                 _release(call, holder)
-        elif reason != "expired":  # after an expiry, the servers are unreachable anyway
+        elif reason != "expired":  # after an expiry the servers are unreachable, so do not try
             _release(call, holder)
     if reason in FAILURES:
         raise CommandError(FAILURES[reason])
-    # A program that was stopped by a signal to this command does not count as failed, as existing
-    # scripts expect.
+    # If a signal to `registry lock` stopped the program, that is not a failure. Existing scripts
+    # expect this.
     return 2 if reason == "child" and status and call["child-exit-code"] else 0
 
 

@@ -77,7 +77,7 @@ def _peer_table(servers: Iterable[Any], *, detailed: bool) -> str:
 
 
 def _describe_engine(log: Any) -> None:
-    """Describe the log engine. While it works, scripts get the same output as with Raft."""
+    """Describe the log engine. While it is healthy, scripts get the same output as with Raft."""
     if log["Engine"] != "raft" and (sys.stderr.isatty() or not log["Available"]):
         state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
         if log.get("Name") == "" and log["Problem"]:
@@ -154,8 +154,8 @@ def migrate(call: Invocation) -> int:
     if not (to := call["to"]):
         raise CommandError("Error migrating: -to is required, for example -to=postgres or -to=raft")
     with fails_as("Error migrating"):
-        # Read the engine before the move. After a change of leader, the move's own answer may come
-        # from a repeated request.
+        # Read the old engine first. If the leader changes, the move request may be repeated, and
+        # its answer would then name the wrong old engine.
         former = call.client.get(LOG_PATH).json()
         if former["Engine"] != to:
             print(
@@ -192,7 +192,7 @@ def take_over(call: Invocation) -> int:
             call.client.put("/v1/agent/take-over", {"force": call["force"]})
         except ApiError as error:
             # Explain which token is needed: a waiting server denies even a management token, and a
-            # stopped server cannot look it up.
+            # stopped server cannot look up tokens.
             if error.status == 403 or str(NotServing()) in error.text:
                 raise CommandError(
                     "Error taking over: the server does not accept this token. Without a cluster "
@@ -304,7 +304,7 @@ _SERVER_TITLES = (
 
 
 def _print_fields(data: Any, titles: Sequence[str], indent: int = 0, width: int = 30) -> None:
-    """Print a line for each title. Without its spaces, a title is the name of its field."""
+    """Print one line per title, with the field of that name: "Last Index" shows `LastIndex`."""
     for title in titles:
         value = data[title.replace(" ", "")]
         text = json.dumps(value) if isinstance(value, bool) else value

@@ -109,7 +109,7 @@ def _job(call: Invocation) -> dict[str, Any]:
 
 
 def _session(call: Invocation) -> contextlib.AbstractContextManager[Lease]:
-    """The session of the job; for another datacenter, on the node of a server there."""
+    """Create the job's session. In a remote datacenter, it is tied to a server's node."""
     facts = call.agent_facts()["Config"]
     name = f"Remote Exec via {facts['NodeName']}@{facts['Datacenter']}"
     fields = {"Name": name, "Behavior": "delete"}
@@ -138,8 +138,7 @@ class Results:
         self._seen: set[str] = set()
 
     def follow(self) -> None:
-        """Follow until there were no results for the time of `-wait` (twice that while nodes
-        work)."""
+        """Print results until none has come for `-wait` (doubled while nodes are working)."""
         path = key_path("/v1/kv", f"{self._prefix}/")
         index, quiet_since = 0, time.monotonic()
         while True:

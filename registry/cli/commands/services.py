@@ -80,7 +80,7 @@ def deregister(call: Invocation) -> None:
 
 
 def _may_exist(call: Invocation, service_id: str) -> bool:
-    """False if the agent lacks the service. A deregistration would succeed even then."""
+    """Return False if the agent lacks the service, which a deregistration would not report."""
     try:
         call.client.get(key_path("/v1/agent/service", service_id))
     except RegistryError as error:

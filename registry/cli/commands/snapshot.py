@@ -138,7 +138,7 @@ def restore(call: Invocation) -> None:
 
 
 def _warn_of_drains(before: list[Any], after: list[Any] | None) -> None:
-    """Name the drains that a restore has ended or brought back. No agent repairs those."""
+    """Warn about drains that a restore has ended or brought back, since no sync corrects them."""
     old, new = ({summary(each) for each in it} for it in (before, after or ()))
     # The drains cannot be read if the restore has removed our token.
     ended = "may have ended" if after is None else "has ended"

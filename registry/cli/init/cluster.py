@@ -105,7 +105,7 @@ def cli_files(cluster: Cluster, secrets: Secrets) -> Files:
 
 
 def shared_files(secrets: Secrets) -> Files:
-    """Return the first settings of all servers and of all clients. The operator edits them.
+    """Return the initial `server.json` and `client.json`, which the operator may edit.
 
     Security settings are in each `agent.json` instead, because copying a host's directory may leave
     out the link to these files.
@@ -132,7 +132,7 @@ def host_files(
         "cert_file": str(config_dir / "server.pem"),
         "key_file": str(config_dir / "server-key.pem"),
     }
-    # A server that expects only itself would found a second cluster beside the running one.
+    # With `bootstrap_expect = 1`, an added server would start a second cluster instead of joining.
     founds_another = cluster.bootstrap_expect == 1 and len(cluster.servers) > 1
     config |= {
         "bootstrap_expect": 0 if founds_another else cluster.bootstrap_expect,

@@ -1,10 +1,10 @@
 """Creates the tokens of a directory that its cluster lacks, except those that were revoked.
 
 A token is missing after a restore, and also after an operator has deleted it. To tell these apart,
-the cluster keeps a record of the tokens that it has had. A restore takes the record back together
-with the tokens, and a deletion does not. The record is a policy that has only comments, because
-only those who may create tokens can change a policy. The directory notes each deletion that the
-command has seen, so that a later restore does not hide it.
+the cluster keeps a record of the tokens that it has had. A restore rolls back both the record and
+the tokens, while a deleted token stays in the record. The record is a policy that has only
+comments, because only those who may create tokens can change a policy. The directory notes each
+deletion that the command has seen, so that a later restore does not hide it.
 """
 
 from __future__ import annotations

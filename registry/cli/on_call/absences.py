@@ -1,4 +1,4 @@
-"""The nodes that are healthy in the catalog although gossip misses them."""
+"""Reports nodes that are healthy in the catalog but missing from gossip."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ def check_title(check: CheckState) -> str:
 
 
 def check_text(check: CheckState) -> str:
-    if is_drain_id(check.check_id):  # a drain's check describes it in its output
+    if is_drain_id(check.check_id):  # the output of a drain's check describes the drain
         return screen.excerpt(check.output)
     flapping = " (flapping)" if check.flapping else ""
     output = screen.excerpt(check.output) or ("" if check.status == MAINTENANCE else check.status)
@@ -62,7 +62,7 @@ def service_row(service: ServiceState) -> tuple[str, list[str]]:
 
 
 def read_histories(reader: Reader, service: str = "") -> Histories:
-    """Read since when checks have their status: all, or those of a service and its nodes."""
+    """Read the status histories of all checks, or of the checks of one service and its nodes."""
     rows = reader.part("times and flapping", "/v1/timeline/checks", {"service": service or None})
     return {_check_key(row): row for row in rows or ()}
 
@@ -87,7 +87,7 @@ def _check_key(check: Any) -> tuple[str, str]:
 def check_state(row: Any, histories: Histories) -> CheckState:
     """Combine a check, in the format of the API, with its history."""
     history = histories.get(_check_key(row), {})
-    # The two reads are not atomic: the history may be that of the next status.
+    # The status may have changed between the two reads. Use the history only if it matches.
     past = msgspec.convert(history if history.get("Status") == row["Status"] else {}, CheckPast)
     check = Check(
         node=row["Node"],

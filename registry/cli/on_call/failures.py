@@ -14,7 +14,7 @@ from registry.values.failures import Diagnosis, FailureGroup, Harm
 from registry.values.leases import lease_check_id
 from registry.values.quote import first_few
 
-#: The most nodes that a row names. It also limits the services, unless all are asked for.
+#: The most node names in a row, and by default also the most service names.
 _NAMES_MAX = 3
 
 

@@ -11,7 +11,7 @@ from registry.values.leases import lease_check_id
 
 
 def validate_not_leased(call: Invocation, service_id: str) -> None:
-    """For an id that the agent lacks: raise `CommandError` with the remedy if a lease has it."""
+    """Raise `CommandError` with advice if this id belongs to a leased instance."""
     wanted, found = {"filter": f"CheckID == {json.dumps(lease_check_id(service_id))}"}, None
     with suppress(RegistryError):
         found = call.client.get("/v1/health/state/any", wanted).json()

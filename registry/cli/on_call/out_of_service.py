@@ -35,7 +35,7 @@ def target_of(row: Any) -> Target:
 
 
 def read_drains(reader: Reader, service: str = "") -> list[Any]:
-    """Return all drains, or all but those of other services."""
+    """Return the drains. With `service`, leave out the drains of other services."""
     found = reader.part("drains", DRAINS_PATH, {"service": service or None})
     return [{"Kind": "drain", **each} for each in found or ()]
 
@@ -66,7 +66,7 @@ def _in_maintenance(checks: Iterable[Any], histories: capacity.Histories) -> Ite
 
 
 def read_for_hint(call: Invocation, path: str, *, stale: bool) -> list[Any] | None:
-    """Read a list for a hint. Return None rather than fail or delay the command for long."""
+    """Read a list that only serves to print a hint. Return None if that fails or is slow."""
     call.warns_of_filter = False
     with suppress(RegistryError):
         return list(call.client.get(path, {"stale": stale}, timeout=HINT_TIMEOUT_S).json())

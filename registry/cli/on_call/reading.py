@@ -16,7 +16,8 @@ from registry.client import ApiError, Client, Response
 #: Exit statuses besides 0, and 1 for an error.
 OUTAGE, DEGRADED = 2, 3
 
-#: The timeout for a frozen agent. It is longer than an agent's own wait for a leader or a server.
+#: The request timeout, in case the agent hangs. It is longer than an agent's own wait for a leader
+#: or a server.
 TIMEOUT_S = 60
 
 
@@ -29,7 +30,7 @@ class Reader:
     def __init__(
         self, call: Invocation, datacenter: str = "", *, needs_server: bool = True
     ) -> None:
-        """`datacenter` replaces that of the command's flags.
+        """`datacenter` overrides the command's -datacenter flag.
 
         With `needs_server`, raises `CommandError` if no server answers.
         """
@@ -107,14 +108,14 @@ class Reader:
             return None
 
     def limits(self) -> list[str]:
-        """Return what a person must know to trust the report."""
+        """Return the report's caveats, such as stale, hidden or missing data."""
         stale = [] if self.stale_s is None else [stale_text(self.stale_s)]
         hidden = [f"{self.incomplete}."] if self.incomplete else []
         unchecked = [f"Not checked: {', '.join(it)} ({why})." for why, it in self.unchecked.items()]
         return [*stale, *hidden, *unchecked, *self.notes]
 
     def exit_status(self, found: int) -> int:
-        """Return the status for what was found. A report with a failed read is never 0."""
+        """Return the exit status for the findings. It is never 0 if a read has failed."""
         return found or int(self.has_failed)
 
     def warn_of_limits(self) -> None:
@@ -133,7 +134,7 @@ class Reader:
 
 
 def refusal_text(error: ApiError) -> str:
-    """Say why this token or these versions do not allow a request; "" for other errors."""
+    """Explain a missing permission, a disabled feature or an old server; "" for other errors."""
     if error.status == 403:
         return "the token lacks the permission"
     if error.status == 404:
@@ -144,7 +145,7 @@ def refusal_text(error: ApiError) -> str:
 
 
 def stale_s(answer: Response) -> float | None:
-    """Return the age of an answer whose server knows no leader; None for others."""
+    """Return an answer's age if its server has no leader, and otherwise None."""
     if answer.headers.get("x-consul-knownleader") != "false":
         return None
     return int(answer.headers.get("x-consul-lastcontact", "0")) / 1000

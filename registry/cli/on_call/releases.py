@@ -80,7 +80,7 @@ def print_releases(applications: Sequence[Application]) -> None:
 
 
 def _row(release: Any) -> tuple[str, list[str]]:
-    # The default is for a name that was not known yet, and so was served the release at once.
+    # If the release does not list the application, it was served at once, without a rollout.
     state, time = "applied", release["Time"]
     for each in release["Applications"]:
         state, time = state_text(each), each["Time"]

@@ -1,7 +1,7 @@
 """Formats names, check output and times for a person.
 
-Whoever registers a service chooses its names and output. So every such text passes `plain`, also on
-its way into a pipe, which often ends in a terminal too. Colors are added afterwards.
+Names and check output are untrusted and may contain escape sequences. So `plain` escapes them, even
+for a pipe, which often ends in a terminal too. Colors are added afterwards.
 """
 
 from __future__ import annotations

@@ -55,8 +55,8 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
         key for key, each in (report or {}).get("Servers", {}).items() if not each["Healthy"]
     }
     healthy = (report or {}).get("Servers", {}).keys() - unhealthy
-    # If gossip misses a leader that does answer, gossip is blocked and says nothing about any
-    # server.
+    # If the leader answers although gossip does not list it as alive, gossip is blocked. Its
+    # statuses are then meaningless for all servers.
     of_leader = by_address.get(reader.leader)
     is_gossip_blocked = reader.leader and (
         STATUS_NAMES[of_leader["Status"]] == "failed" if of_leader else not answer.incomplete

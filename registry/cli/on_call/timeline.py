@@ -26,7 +26,7 @@ PATH = "/v1/timeline"
 #: Entries in one request.
 PAGE_MAX = 500
 
-#: How long a request of `-follow` blocks. The loss of the leader shows only when it ends.
+#: A request of `-follow` blocks for this long, so a lost leader is noticed only after this time.
 WAIT_S = 15
 
 _NEW_CHECK = "added (critical until its first result)"
@@ -86,7 +86,8 @@ def timeline(call: Invocation) -> None:
     period = {name: for_api(call[name], datetime.now(UTC)) or None for name in ("since", "until")}
     with fails_as("Error reading the timeline"):
         reader = Reader(call)
-        # `-follow` needs a cursor even if the period has no entry: a duration moves with the clock.
+        # `-follow` needs a fixed cursor even if the period has no entry, because a relative start
+        # such as "1h" moves with the clock.
         newest = _read_newest(reader, filters, 1)[0] if call["follow"] else []
         entries, has_more = _read_newest(reader, filters | period, call["limit"])
     if has_more:
@@ -218,7 +219,7 @@ def describe(entry: Any) -> str:
     if entry.get("Count", 1) > 1:
         first = screen.clock(datetime.fromisoformat(entry.get("FirstTime", entry["Time"])))
         text += f", {entry['Count']} changes since {first}"
-    # The output explains a change of health better than the agent that has reported it.
+    # Leave out the author if there is a check output, which explains the change better.
     if "Output" not in entry and (author := author_text(entry.get("Author", {}))):
         text += f", by {author}"
     if reason := entry.get("Reason"):

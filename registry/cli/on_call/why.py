@@ -31,7 +31,7 @@ from registry.values.traffic import NOT_PREFERRED
 
 
 class Verdict(Fact, frozen=True):
-    """Whether answers have an instance. `reasons` say why not, or with which caveats."""
+    """Whether an instance appears in answers. `reasons` say why not, or give caveats."""
 
     included: bool
     reasons: list[str]

@@ -42,7 +42,7 @@ class Directory:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        #: Why each link to a folder is left out.
+        #: A message for each symlink to a folder that was skipped.
         self.left_out = set[str]()
         self._entries_left = _ENTRIES_MAX
         with file_fails_as("Error reading the directory", str(root)):
@@ -65,7 +65,8 @@ class Directory:
         """Return the paths that git ignores. If it ignores the root itself, nothing is left out."""
         with tempfile.TemporaryDirectory() as empty:
             options = []
-            if not self._is_in_git:  # a copy of a work tree may have its ignored files too
+            # Outside git, the root may be a copy of a work tree that includes ignored files.
+            if not self._is_in_git:
                 self._git("init", "--bare", "--template=", empty)
                 options = [f"--git-dir={empty}", f"--work-tree={self.root.resolve().anchor}"]
             try:

@@ -174,7 +174,7 @@ def _format_of(text: str) -> str | None:
 
 
 class _Value(str):
-    """Text that is always quoted, since the versions of YAML disagree on what looks like text."""
+    """Text that is always written in quotes, so that no YAML version reads it as another type."""
 
     __slots__ = ()
 
@@ -192,7 +192,7 @@ _Dumper.add_representer(_Value, _Dumper.represent_text)
 
 
 def _nested(values: dict[str, str]) -> dict[str, Any]:
-    """Nest keys at their slashes. The keys below a value stand beside it: `db` and `db.host`."""
+    """Nest keys at their slashes. If `db` has a value, `db/host` is written as `db.host`."""
     tree: dict[str, Any] = {}
     for key in sorted(values):  # a key comes before the keys below it
         node, (name, *rest) = tree, key.split("/")

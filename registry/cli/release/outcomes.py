@@ -23,7 +23,8 @@ from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
 
-#: Exit statuses. If several apply, the lowest counts. A plan with changes has 2.
+#: Exit statuses. If several apply, the lowest counts. Status 2 is taken: it means that a plan has
+#: changes.
 REFUSED, TAKEN_BACK, UNFINISHED, UNTRIED = 1, 3, 4, 5
 
 #: For each state: its exit status, and its sentence.
@@ -61,7 +62,7 @@ _PHASES: Final = {
 _WAIT_S: Final = 60
 #: The command gives up when the agent or the servers have been away for this long.
 _OUTAGE_S: Final = 300
-#: The instances are listed for this many applications.
+#: The most applications for which instances are listed.
 _DETAILED_MAX: Final = 3
 _INSTANCES_MAX: Final = 5
 

@@ -16,11 +16,11 @@ from registry.values.quote import first_few
 
 #: A list of remarks about applications ends after this many lines.
 GROUPS_MAX: Final = 10
-#: The repository of all directories that have neither a name nor a remote of git.
+#: The default repository name, for a directory without a given name or a git remote.
 UNNAMED: Final = "default"
 
 _NAMES_MAX: Final = 5
-#: A plan of a directory with more files lists only those that change.
+#: If a directory has more files than this, its plan lists only the changed files.
 _FILES_MAX: Final = 30
 
 _MARKS: Final = {
@@ -104,7 +104,7 @@ def print_gaps(rollouts: list[Any]) -> None:
 
 
 def print_stopped(outcome: Any) -> None:
-    """Print the applications that do not get a release, or that stay behind after it."""
+    """Print the applications that a release skips, or leaves with older files."""
     stopped = {each["Application"]: each["Reason"] for each in outcome["Stopped"]}
     if behind := [app for app in outcome["Behind"] if app not in stopped]:
         warn(

@@ -19,7 +19,7 @@ from registry.cli.release.rollouts import put, release_number
 from registry.client import ApiError, key_path
 from registry.values.goflags import Flag
 
-#: `status` lists more applications only if they need attention.
+#: With more applications than this, `status` lists only those that need attention.
 _APPLICATIONS_MAX: Final = 20
 
 _APP = Flag("app", "Only this application.", default="", metavar="name")

@@ -22,7 +22,7 @@ def release_number(text: str) -> int:
 
 
 def application_argument(call: Invocation, advice: str) -> str:
-    """Return the application's name. Refuse a number, unless an application is named so."""
+    """Return the application argument. Refuse a number, unless an application has that name."""
     app = call.only_argument("APP")
     if app.isdigit():
         with fails_as("Error reading the applications"):

@@ -27,7 +27,8 @@ ABSENT = "is not running"
 SILENT = "does not answer"
 
 ANSWER_S = 70.0  # longer than a query of both gossip pools takes
-#: The bounds of the growing pause between polls. No request can wait for a file on another host.
+#: The bounds of the growing pause between polls. Polling is needed, because no blocking read
+#: reports a new file on another host.
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 5.0
 _QUIET_S = 3.0
 _NAMED_MAX = 10
@@ -55,7 +56,7 @@ class Agents:
             raise CommandError(f"{refusal}. If the others are gone for good, add -only-datacenter")
 
     def until(self, goal: str, check: Callable[[], Behind]) -> None:
-        """Repeat `check` until no agent is behind. Raises `CommandError` after `wait_s`."""
+        """Repeat `check` until all agents have confirmed. Raises `CommandError` after `wait_s`."""
         began_s, told = time.monotonic(), ""
         while reason := self._reason(check):
             waited_s = time.monotonic() - began_s

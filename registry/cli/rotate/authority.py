@@ -121,7 +121,7 @@ def _deploy(rotation: Rotation, goal: str) -> None:
 def _trusting(
     rotation: Rotation, change: Callable[[dict[str, str]], dict[str, str]]
 ) -> dict[Path, str]:
-    """Apply `change` to each file of trusted authorities. The operator's additions stay."""
+    """Apply `change` to each file of trusted CAs, keeping CAs that the operator has added."""
     paths = [each / "ca.pem" for each in rotation.hosts().values()]
     paths.append(rotation.directory.admin / SECRET_FILES.authority)
     return {each: "".join(change(by_fingerprint(each.read_text())).values()) for each in paths}

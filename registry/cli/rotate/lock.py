@@ -1,7 +1,7 @@
 """Keeps two copies of the directory from rotating at once: each would erase the other's new key.
 
-The lock is a key that names the directory, so the same command continues after it was killed. It
-has no session, because `-deploy` may still copy files after any TTL.
+The lock is a key that names the directory, so a killed rotation can be resumed from the same
+directory. The key has no session, because `-deploy` may still copy files after any TTL.
 """
 
 from __future__ import annotations

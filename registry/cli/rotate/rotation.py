@@ -167,7 +167,7 @@ class Rotation:
 
 
 def has_directory(call: Invocation) -> bool:
-    """Whether the command is about a cluster of `init`, and not about the one of `-http-addr`."""
+    """Whether the command works on a directory from `init`, rather than only via `-http-addr`."""
     if call.command.http and call["http-addr"]:
         if call["dir"]:
             raise CommandError("-dir names the servers itself: leave out -http-addr")
@@ -177,7 +177,10 @@ def has_directory(call: Invocation) -> bool:
 
 @contextmanager
 def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotation]:
-    """Begin or continue the only running rotation. `otherwise` is advice for other clusters."""
+    """Begin a rotation, or resume the unfinished rotation.
+
+    `otherwise` is the advice to print if the cluster has no directory from `init`.
+    """
     if not has_directory(call):
         raise CommandError(f"Name the directory of `init` with -dir. Without one, {otherwise}")
     directory = ClusterDirectory(Path(call["dir"] or DEFAULT_DIRECTORY))
@@ -203,5 +206,5 @@ def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotat
 
 
 def addressed_agents(call: Invocation) -> Agents:
-    """The cluster of the HTTP flags."""
+    """Return the agents of the cluster that the HTTP flags point to."""
     return Agents([call.client.settings], call["wait"] / SECOND)

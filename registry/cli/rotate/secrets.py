@@ -72,7 +72,7 @@ def _reencrypt(agents: Agents) -> None:
 
     def checked_attempt() -> Behind:
         # All servers must first agree on the key. Otherwise the leader would make all secrets
-        # unreadable for a server that lacks its key.
+        # unreadable for a server that lacks the leader's key.
         report = agents.ask("GET", SECRETS_KEYS)
         keys = {each["Encrypts"] for each in report["Servers"] if not each["Error"]}
         return _behind(report, lambda _: len(keys) == 1, "differs in its first key") or attempt()
@@ -82,7 +82,7 @@ def _reencrypt(agents: Agents) -> None:
 
 
 def _back_up(agents: Agents) -> None:
-    """If the servers make backups, get one that needs no old key. A failure stops no rotation."""
+    """If the servers make backups, request a backup with the new key. A failure is not fatal."""
 
     def is_saved() -> Behind:
         report = agents.ask("GET", _BACKUP)
@@ -127,7 +127,7 @@ class _Keys:
         self._used: list[str] = []
 
     def survey(self) -> None:
-        """Find the keys in use. Raises `CommandError` if new files would take one away."""
+        """Find the keys in use. Raises `CommandError` if the new files would lack any of them."""
 
         def check() -> Behind:
             report = self._rotation.agents.ask("GET", SECRETS_KEYS)

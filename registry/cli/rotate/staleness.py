@@ -30,7 +30,8 @@ def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
     used = {each["Encrypts"] for each in report["Servers"]}
     used |= {each["Fingerprint"] for each in report["Needed"]}
     if not any(each["Error"] for each in report["Servers"]):
-        used &= loaded  # the other keys are in no file that a deployment could overwrite
+        # A key that no server has loaded is in no file that a deployment could overwrite.
+        used &= loaded
     # Leave out the keys of a key service, which are not in files.
     used = {each for each in used if re.fullmatch("[0-9a-f]+", each)}
     for path in (each / "secrets.keys" for each in servers):
@@ -52,8 +53,8 @@ def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None
             if in_files <= {fingerprint(b64decode(key))}:
                 continue
         changing[str(key)] = path
-    # Check only keys that a deployment would change. A key that all hosts already have may be in no
-    # keyring, after a rotation in another datacenter.
+    # Check only keys that a deployment would change. After a rotation in another datacenter, the
+    # key in the hosts' files may no longer be in any keyring.
     if changing:
         pools = agents.ask("GET", PATH, parameters={"local-only": "true"})
         for key, path in changing.items():

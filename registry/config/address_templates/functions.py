@@ -84,7 +84,7 @@ def _best_address(items: Interfaces) -> str:
     """Return the first forwardable address, or "".
 
     Unlike in go-sockaddr, an IPv4 address of a documentation network comes before IPv6, and
-    loopback comes last. Small installations use both.
+    loopback comes last. Small installations use such addresses.
     """
     forwardable = [item for item in items if is_forwardable(item)]
     ranked = [
@@ -159,7 +159,7 @@ def _offset(given: int | str, items: Interfaces) -> Interfaces:
 
 
 def _unique(by: str, items: Interfaces) -> Interfaces:
-    """Keep the first of each run of neighbours with the same name or address."""
+    """Drop each item that has the same name or address as the item before it."""
     keys: dict[str, Callable[[Interface], str]] = {"address": str, "name": lambda item: item.name}
     if by.lower() not in keys:
         raise unknown("the attribute", by, keys)

@@ -49,7 +49,7 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True):
         return 6 if ":" in self.address else 4
 
     def __str__(self) -> str:
-        """The address, with its prefix length unless it is alone in its network."""
+        """The address with its prefix length, as in `10.0.0.1/24`. A /32 or /128 is omitted."""
         is_single = self.prefix_length == self.ip.max_prefixlen
         return self.address if is_single else f"{self.address}/{self.prefix_length}"
 
@@ -77,8 +77,9 @@ def host_interfaces() -> list[Interface]:
     default = _default_interface()
     found = [
         Interface(
-            name=(name := label.partition(":")[0]),  # "eth0:1" labels an address of eth0
-            address=(address := entry.address.partition("%")[0]),  # without the zone of IPv6
+            name=(name := label.partition(":")[0]),  # "eth0:1" is an alias of eth0
+            # Drop an IPv6 zone such as "%eth0".
+            address=(address := entry.address.partition("%")[0]),
             prefix_length=_prefix_length(address, entry.netmask),
             flags=tuple(_FLAGS[flag] for flag in _FLAGS if flag in flags.get(name, ())),
             is_default=name == default,

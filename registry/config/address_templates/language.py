@@ -32,7 +32,7 @@ Scopes = list[dict[str, Any]]
 _BOOLEANS = {"true": True, "false": False}
 _KINDS = {str: "a string", int: "a number", bool: "a boolean", list: "a list of interfaces"}
 
-#: Fields of an `Interface`, as paths, with the attribute that each means.
+#: The path of each field in a template -> the attribute that it returns.
 _FIELDS = {
     ".Name": "name",
     ".Flags": "flags",
@@ -110,7 +110,7 @@ class _Run:
             return self.body(body, [*scopes, {".": value} if keyword == "with" else {}])
         output = []
         for index, item in enumerate(value):
-            # With one variable it is the item; with two, the index comes first.
+            # `range $x` binds the item; `range $i, $x` binds the index and the item.
             names = reversed(re.findall(r"\$\w*", _declaration(pipeline)))
             variables = dict(zip(names, (item, index), strict=False))
             output.append(self.body(body, [*scopes, {".": item, **variables}]))
@@ -245,7 +245,7 @@ def _slice(value: str | list[Interface], *bounds: object) -> object:
 
 
 def _print(*values: object) -> str:
-    """Concatenate the values, with a space between two of which neither is a string."""
+    """Concatenate the values. As in Go, put a space between two neighbouring non-strings."""
     output, after_string = [], True
     for value in values:
         is_string = isinstance(value, str)

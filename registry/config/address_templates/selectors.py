@@ -64,7 +64,7 @@ def _networks(text: str) -> list[ipaddress.IPv4Network | ipaddress.IPv6Network]:
 
 
 def is_within(networks: str, item: Interface) -> bool:
-    """Whether the whole network of `item` is in one of `networks`, which spaces separate."""
+    """Whether the network of `item` lies within any of the space-separated `networks`."""
     ip = item.ip
     return any(ip in each and item.prefix_length >= each.prefixlen for each in _networks(networks))
 
@@ -110,7 +110,7 @@ def unknown(what: str, name: str, known: Iterable[str]) -> ValueError:
 
 
 def _flags(value: str) -> Condition:
-    """Match if the interface has all listed interface flags, or the address any address flag."""
+    """Match an item that has all the listed interface flags, or any listed address flag."""
     names = value.lower().split("|")
     for name in names:
         if name not in _INTERFACE_FLAGS | _ADDRESS_FLAGS:

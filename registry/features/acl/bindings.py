@@ -80,13 +80,19 @@ def _unknown_variable_error(field: str, text: str, known: _Variables) -> str | N
 def name_format_error(
     method: AclAuthMethod, scope: Scope, value_names: Sequence[str]
 ) -> str | None:
-    """Return why `TokenNameFormat` is invalid, or None. `value_names` are the usable claims."""
+    """Return why `TokenNameFormat` is invalid, or None.
+
+    `value_names` are the claims of a login that the format may use as variables.
+    """
     known = _name_variables(method, scope.variables(dict.fromkeys(value_names, "")))
     return _unknown_variable_error("TokenNameFormat", method.token_name_format, known)
 
 
 def rule_error(rule: BindingRule, scope: Scope, value_names: Sequence[str]) -> str | None:
-    """Return why a binding rule is invalid, or None. `value_names` are the usable claims."""
+    """Return why a binding rule is invalid, or None.
+
+    `value_names` are the claims of a login that the rule may use as variables.
+    """
     try:
         compile_expression(rule.selector, scope.selectable)
     except InvalidFilter as invalid:
@@ -174,7 +180,8 @@ def _bound(
 ) -> str:
     def value_of(variable: re.Match[str]) -> str:
         value = variables.get(variable[1].strip(), "")
-        # Lower only ASCII. The Kelvin sign would become "k", and could give another client's name.
+        # Lowercase only ASCII values. The Unicode Kelvin sign lowercases to "k", so a client could
+        # use it to get another client's name.
         return value.lower() if value.isascii() else value
 
     name = _VARIABLE.sub(value_of, pattern)

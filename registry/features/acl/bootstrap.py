@@ -32,11 +32,12 @@ class AclBootstrap:
         self._reset_file = settings.data_dir / RESET_FILE if settings.data_dir else None
 
     async def bootstrap(self, call: AclBootstrapCall) -> Token:
-        """Create the first management token. The reset file can allow a further token."""
+        """Create the first management token. A second bootstrap needs `RESET_FILE`."""
         await self._state.admit(ReadOptions())
         reader = self._state.machine.reader
         if self._setup.is_needed(reader):
-            await self._state.propose(self._setup)  # stores a configured master token first
+            # If the configuration has a master token, store it first.
+            await self._state.propose(self._setup)
         reset_index = await asyncio.to_thread(self._reset_index)
         command = BootstrapAcl(reset_index=reset_index, secret=call.bootstrap_secret)
         # Any client can ask, so check before proposing: a refusal must not grow the log.
@@ -60,5 +61,5 @@ class AclBootstrap:
 
 
 async def bootstrap_in_primary(primary: RemoteBackend, call: AclBootstrapCall) -> Token:
-    """Answers `AclBootstrapCall` on the leader of another datacenter."""
+    """Forward a bootstrap from the leader of a secondary datacenter to the primary."""
     return await primary.ask(AclBootstrapCall(bootstrap_secret=call.bootstrap_secret))

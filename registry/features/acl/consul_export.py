@@ -33,8 +33,8 @@ _Holder = TypeVar("_Holder", Token, AclRole)
 
 _TOKEN, _POLICY, _ROLE, _RULE, _METHOD = 17, 19, 23, 25, 27
 
-#: The first version of Consul that supports each name in the tables below. 1.17.0 lacks two
-#: templates, and `oidc` is in the paid edition.
+#: The first version of Consul that supports each name in the tables below. Consul 1.17.0 still
+#: lacks two of the templates, and `oidc` exists only in the paid edition.
 _BIND_TYPES: Final = {"node": (1, 8, 1), "templated-policy": (1, 17, 1), "policy": (1, 18)}
 _METHOD_TYPES: Final = {"kubernetes": (1, 5), "jwt": (1, 8), "aws-iam": (1, 12)}
 _MESH_RULES = _NO_LEGACY_TOKENS = (1, 11)
@@ -114,7 +114,10 @@ def _token_fields(exporter: Exporter, token: Token) -> dict[str, Any]:
 
 
 class _Holders:
-    """Adapts tokens and roles to the version of Consul, and writes the policies they then need."""
+    """Adapts tokens and roles to the target version of Consul.
+
+    Links that this version lacks are replaced by equivalent policies.
+    """
 
     def __init__(self, exporter: Exporter) -> None:
         self._exporter = exporter
@@ -145,7 +148,7 @@ class _Holders:
         return replace(token, legacy_type="", rules="")
 
     def _stays_legacy(self, token: Token) -> bool:
-        """Whether to export a legacy token as such.
+        """Whether a legacy token can be exported in the legacy form, with its type and rules.
 
         Consul ignores the type and the rules of a token that has links or identities.
         """

@@ -73,7 +73,7 @@ def _token(importer: Importer, record: Any) -> None:
     accessor = fields.take("AccessorID", str)
     description = fields.take("Description", str)
     with importer.record("tokens", accessor or description, fields, exact=True):
-        fields.ignore("ExpirationTTL")  # the time to live has become ExpirationTime
+        fields.ignore("ExpirationTTL")  # Consul has already converted it to ExpirationTime
         created, expires = fields.time("CreateTime"), fields.time("ExpirationTime")
         token = fields.build(
             Token,
@@ -127,7 +127,10 @@ def _save_token(importer: Importer, token: Token) -> None:
 
 
 def _with_legacy_rights(token: Token) -> Token:
-    """In Consul, type and rules count only for a token without links and identities."""
+    """Convert a token's legacy type and rules.
+
+    Consul applies them only to a token without links and identities.
+    """
     has_links = any(
         (
             token.policies,
@@ -219,7 +222,7 @@ def _auth_method(importer: Importer, record: Any) -> None:
 
 
 def _login_type(importer: Importer, method: AclAuthMethod) -> tuple[LoginType, list[str]]:
-    """The type of a method, and the names of its values. Raises `RecordRefused`."""
+    """Return an auth method's login type and the names of its claims. Raises `RecordRefused`."""
     types = {kind.name: kind for kind in importer.destination.login_types()}
     if (kind := types.get(method.type)) is None:
         raise RecordRefused(f"the type {quote(method.type)} is not supported without a plugin")
@@ -259,7 +262,7 @@ def _validate_binding_rules(importer: Importer, throttle: Throttle) -> None:
     """Validate the rules last, because a snapshot lists them before their auth methods."""
     from registry.features.acl.bindings import Scope, rule_error
 
-    @lru_cache(1)  # one entry is enough: the rules are ordered by method
+    @lru_cache(1)  # the rules are sorted by auth method, so caching the last method is enough
     def variables_of(name: str) -> tuple[Scope, list[str]] | str:
         if (method := login.find_method(importer.tx, name)) is None:
             return f"the auth method {quote(name)} is missing or refused"
@@ -295,7 +298,8 @@ def _close_bootstrap(importer: Importer, index: int) -> None:
 def _namespace(importer: Importer, record: Any) -> None:
     """Skip a namespace, but refuse it if it gives default policies or roles to its tokens.
 
-    The format of the record is not public, so any UUID in it is taken for such a link.
+    The format of the record is not public, so any UUID in the record is assumed to be the id of a
+    policy or role.
     """
     with importer.record("namespaces", "", Fields(None)):
         refuse_on(

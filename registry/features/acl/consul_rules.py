@@ -42,7 +42,7 @@ def has_capital_level(text: str) -> bool:
 
 
 def rewritten(text: str, *, legacy: bool = False) -> str:
-    """The same permissions, with one line for each name."""
+    """Return rules that give the same permissions as `text`, with one line for each name."""
     try:
         rules = Permissions(parse_rules(text, legacy=legacy)).rules
     except InvalidRules:

@@ -48,8 +48,8 @@ from registry.values.acl import Token
 from registry.values.durations import SECOND
 from registry.values.quote import quote
 
-#: The limits for anonymous clients: the length of a bearer token and of the description with its
-#: metadata, and the logins that one auth method verifies at the same time.
+#: Limits for logins, which any client may attempt: the length of the bearer token, the length of
+#: the description with its metadata, and the number of concurrent logins per auth method.
 BEARER_LENGTH_MAX: Final = 64 << 10
 DESCRIPTION_LENGTH_MAX: Final = 8 << 10
 VERIFYING_MAX: Final = 256
@@ -144,7 +144,8 @@ class Logins:
         except LoginRefused as refusal:
             raise Rejected(str(refusal)) from None
         finally:
-            self._verifying -= Counter([method.name])  # also removes a count of zero
+            # `-=` also deletes the key when its count reaches zero.
+            self._verifying -= Counter([method.name])
 
     def preparations(self) -> list[WriteStep]:
         """Return the leader's checks of commands. Each raises `Rejected` for an invalid command."""

@@ -19,7 +19,8 @@ from registry.values.bounded_dict import BoundedDict
 #: Each probe may ask another system, so only the first methods by name are checked.
 METHODS_MAX = 32
 
-#: The time limit of a probe (shorter than the self-check's), and how long a success is cached.
+#: The time limit of one probe, which is shorter than the limit of the whole self-check, and how
+#: long a successful probe is cached.
 PROBE_S, PASSED_S = 1.5, 60.0
 
 

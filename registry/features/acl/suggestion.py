@@ -15,7 +15,7 @@ from registry.values.hcl import quote_hcl
 
 
 def suggest_rules(uses: Collection[Permission]) -> list[str]:
-    """Return the rules in HCL, one line each. None of them can be dropped or lowered."""
+    """Return the minimal rules that allow `uses`, in HCL with one rule per line."""
     trees = _tree_rules(each.name for each in uses if each.access == "write-tree")
     trees += [AclRule(each.resource, "", True, "read") for each in uses if each.access == READ_ALL]
     by_trees = Permissions(trees)
@@ -23,12 +23,12 @@ def suggest_rules(uses: Collection[Permission]) -> list[str]:
     for resource, name, access in uses:
         if access == READ_ALL or by_trees.allows(resource, name, access):
             continue
-        if resource == "intention":  # an attribute of the rule for the service
+        if resource == "intention":  # intentions are granted inside the service's rule
             resource, access = "service", f"{access}-intentions"
         accesses[resource, name].add(access)
     lines = [rule.text for rule in by_trees.rules]
     for (resource, name), used in accesses.items():
-        # An exact rule beats a prefix, so it must not give less than the prefix.
+        # An exact rule overrides a prefix rule, so it must also grant what the prefix rule grants.
         used.update(level for level in ("read", "write") if by_trees.allows(resource, name, level))
         lines.append(_exact_rule(resource, name, used))
     return sorted(lines)
@@ -52,6 +52,6 @@ def _exact_rule(resource: str, name: str, used: set[str]) -> str:
         attributes.append('secrets = "read"')
     if "write-intentions" in used:
         attributes.append('intentions = "write"')
-    elif level == "deny":  # each other level includes reading the intentions
+    elif level == "deny":  # any level but "deny" already allows reading the intentions
         attributes.append('intentions = "read"')
     return f"{resource} {quote_hcl(name)} {{ {', '.join(attributes)} }}"

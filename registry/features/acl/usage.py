@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # client agents do not load the server
 
 #: Time limit for the answer of each server.
 SERVER_TIMEOUT_S: Final = 3.0
-#: The most permissions in one report. Checking them takes about a millisecond.
+#: The most permissions in one report, so that checking a report takes about a millisecond.
 REPORTED_MAX: Final = 256
 
 NOT_RECORDING: Final = 'it records nothing; set acl.mode = "observe" or acl.record_usage = true'
@@ -77,7 +77,7 @@ class ReportUsageCall(Call[None], frozen=True, array_like=True):
 
 
 class UsageHandlers(msgspec.Struct, frozen=True):
-    """Answers these calls on one server."""
+    """Answers the calls of this module on one server."""
 
     consensus: ClusterConsensus
     members: Members

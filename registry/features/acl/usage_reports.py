@@ -12,7 +12,7 @@ from registry.features.acl.usage import REPORTED_MAX, ReportUsageCall
 
 logger = logging.getLogger("registry.agent.acl")
 
-#: The pause after a round of reports, which batches them, and the pause after a failure.
+#: The pause after sending reports, in which the next batch collects, and the pause after a failure.
 PAUSE_S, RETRY_S = 0.1, 1.0
 
 
@@ -34,6 +34,6 @@ async def _send(backend: Backend, report: ReportUsageCall) -> None:
             return await backend.ask(report)
         except Unavailable:
             await asyncio.sleep(RETRY_S)
-        except RegistryError as error:  # such as a token that was deleted meanwhile
+        except RegistryError as error:  # for example, the token was deleted meanwhile
             logger.debug("the use of permissions was not reported: error=%s", error)
             return None

@@ -58,7 +58,9 @@ def shown_endpoint(path: str, match: Match | None) -> str:
 
 
 def shown_parameters(query: Parameters, method: str, match: Match) -> dict[str, str]:
-    """Return the parameters that the operation declares. A repeated one is `topic`, `topic[1]` …
+    """Return the query parameters that the operation declares.
+
+    A repeated parameter is shown as `topic`, `topic[1]` and so on.
 
     The repetitions come last, so that they cannot push another parameter out of the line.
     """
@@ -74,7 +76,7 @@ def shown_parameters(query: Parameters, method: str, match: Match) -> dict[str, 
 
 
 def shown_subjects(subjects: Iterable[Subject]) -> list[str]:
-    """Return the paths; a prefix ends in `*`."""
+    """Return the paths of the subjects, with `*` appended to each prefix."""
     return [path + "*" * is_prefix for path, is_prefix in subjects]
 
 

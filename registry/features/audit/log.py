@@ -162,7 +162,8 @@ class AuditLog:
             return _UNRESOLVED
         if permissions.accessor:
             return {"accessor_id": permissions.accessor}
-        # Only the agent master token has rules but no accessor. A down policy has neither.
+        # Only the agent master token has rules but no accessor. Permissions from the down policy
+        # have no rules either.
         return {"accessor_id": "agent-master"} if permissions.rules else _UNRESOLVED
 
     def _request(
@@ -193,7 +194,10 @@ def _is_refusal(outcome: dict[str, Any]) -> bool:
 
 
 def _outcome(response: ApiResponse) -> dict[str, Any]:
-    """Return the status, and the reason for a denial. Other errors may quote the body."""
+    """Return the status, and the reason for a denial.
+
+    The text of other errors is left out, because it may quote the request's body.
+    """
     outcome: dict[str, Any] = {"status": str(response.status)}
     if response.status >= 400 and (denied := dict(response.headers).get(DENIED_HEADER)):
         outcome["denied"] = json.loads(denied)

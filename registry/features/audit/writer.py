@@ -23,11 +23,12 @@ logger = logging.getLogger("registry.agent.audit")
 
 #: The most bytes in one write.
 BATCH_BYTES_MAX: Final = 256 << 10
-#: While this many bytes wait for a slow disk, further lines are lost.
+#: The limit of the queue. If a slow disk lets it fill up, further lines are dropped.
 QUEUE_BYTES_MAX: Final = 16 << 20
-#: How long an enforced request, or the end of the agent, waits for the disk.
+#: How long to wait for the disk, in a request with an enforced sink and at shutdown.
 DISK_TIMEOUT_S: Final = 5.0
-#: An enforced sink repeats a failed write, so that it notices a repair without any request.
+#: The pause before an enforced sink retries a failed write, so that it recovers even without new
+#: requests.
 RETRY_S: Final = 1.0
 
 
@@ -58,7 +59,7 @@ class _Batch:
 
 
 class AuditWriter:
-    """Writes the lines of one sink, in order. While one batch is written, the next one gathers.
+    """Writes the lines of one sink in order, collecting the next batch during each write.
 
     Only `_write_batches` runs in the thread. It is a daemon, so that a disk that hangs cannot keep
     the process alive.
@@ -151,7 +152,7 @@ class AuditWriter:
             self._refusals.clear(self)
         elif self.is_enforced:
             self._refuse(error)
-            # The empty line makes the retry write only the line that reports the gap.
+            # Retry with an empty line, so that only the notice about the lost lines is written.
             self._retry = self._loop.call_later(RETRY_S, self.add, b"")
 
     def _lose(self, count: int, error: str) -> None:

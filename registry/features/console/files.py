@@ -53,7 +53,7 @@ _OUR_HEADERS = (
 )
 
 #: Prevents clickjacking: other sites cannot show the page in a frame. Browsers ignore this header
-#: if a policy has `frame-ancestors`, so the operator can allow it.
+#: if a policy has `frame-ancestors`, so an operator can still allow framing.
 _FOREIGN_HEADERS = (("X-Frame-Options", "SAMEORIGIN"),)
 
 #: Names of our files in this directory contain a hash of the content.
@@ -86,7 +86,7 @@ def route_of(pipeline: RequestPipeline) -> ApiRoute:
 
 
 class UiFiles(StaticFiles):
-    """The files of a UI, with its page for each view, and headers for security and caching."""
+    """Serves a UI's files with security and caching headers, and `index.html` for each view."""
 
     def __init__(self, config: AgentConfig) -> None:
         self._is_ours = not config.ui_config.dir
@@ -95,7 +95,7 @@ class UiFiles(StaticFiles):
         super().__init__(directory=self._directory, check_dir=False)
 
     async def check_config(self) -> None:
-        """Accept a missing directory: `_page_for` explains it."""
+        """Do not fail for a missing directory. `_page_for` reports that to the browser."""
 
     def get_path(self, scope: Scope) -> str:
         name: str = scope["path"].removeprefix(self._path)
@@ -146,7 +146,7 @@ class UiFiles(StaticFiles):
         return _TEMPLATE.sub(lambda m: path.encode() if m[1] == b"ContentPath" else b"false", page)
 
     def _page_for(self, name: str) -> bytes:
-        """Return the page if `name` may be a view of it. Raise `HttpError` 404 otherwise.
+        """Return `index.html` if `name` can be the path of a view, or raise `HttpError` 404.
 
         The path of a view begins with the name of a datacenter, which has no dot. A missing script
         must be a 404, not the page.

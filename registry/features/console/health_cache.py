@@ -23,7 +23,7 @@ from registry.state.catalog.records import fold, node_checks_topic, service_topi
 from registry.state.machine import StateMachine
 from registry.values.capacity import CheckState, ServiceState
 
-#: How long a row is used whose service or node has not changed.
+#: How long a cached row stays valid if its service or node does not change.
 AGE_MAX_MS: Final = 60_000
 
 _Query = ServiceStates | NodeStates

@@ -199,7 +199,7 @@ def _card(panel: PanelObject) -> str:
 
 
 def _subject_forms(panels: Sequence[PanelObject]) -> str:
-    """List panels of a node, service or key, each with a form for its name."""
+    """List the panels about a node, service or key, each with a form to enter that name."""
     if not panels:
         return ""
     rows = (

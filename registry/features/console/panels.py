@@ -93,7 +93,7 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel)
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
     query.pop("token", None)
     requires = Requires(*panel.needs)
-    # A panel cannot declare the single objects that it shows, so declare its permission.
+    # It is unknown which objects a panel shows, so declare all objects that its permission covers.
     shown_objects = subjects.of_permission(requires, subject)
     request.declare(each._replace(is_prefix=requires.name == EACH) for each in shown_objects)
     permissions = await replace(request, argument=subject).authorize(requires)

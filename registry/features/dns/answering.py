@@ -62,7 +62,8 @@ logger = logging.getLogger("registry.agent.dns")
 
 T = TypeVar("T")
 
-#: Most questions that wait for recursors, so that slow ones leave room for all other questions.
+#: The limit for questions that wait for recursors, so that slow recursors do not crowd out other
+#: questions.
 RECURSING_MAX = 1024
 
 #: Time limit of each read. Clients time out after about as long.
@@ -74,7 +75,7 @@ STALE_MS = 5000
 #: The memory limit for cached replies.
 REPLY_BYTES_MAX = 16 << 20
 
-#: The memory that the objects of a kept reply and of a record need, besides their bytes.
+#: The estimated memory overhead of a cached reply, and of each record in it.
 _ENTRY_BYTES, _RECORD_BYTES = 768, 192
 
 _CLASSES = (RdataClass.IN, RdataClass.ANY)
@@ -83,7 +84,7 @@ _UNANSWERED = Found(ReadResult(index=0, value=None, known_leader=False))
 
 
 class _FromViews(list[FromView]):
-    """Keeps a cached reply valid for as long as all the views behind it are unchanged."""
+    """Keeps a cached reply valid until one of the views that it was built from changes."""
 
     def use(self) -> bool:
         return all(map(FromView.use, self))
@@ -216,7 +217,7 @@ class Answerer:
         return messages.encode_reply(request, drawn, rules)
 
     async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:
-        replies = self._replies  # a reload replaces them together with the rules
+        replies = self._replies  # a reload may replace the cache and the rules meanwhile
         reads: list[Found] = []
         steps = resolve(request.question(rules), rules, self._rng, int(time.time()))
         reply = await self._run_steps(request, steps, rules, reads)
@@ -251,12 +252,13 @@ class Answerer:
         if is_denied and (found := await self._resolve_unknown(request, rules)):
             return found
         if is_denied and any(domain.is_subdomain(request.domain_name) for domain in rules.domains):
-            forwarded.set_rcode(Rcode.NOERROR)  # NXDOMAIN would deny our domain, which is below it
+            # Our domain is below this name, and NXDOMAIN would deny that it exists.
+            forwarded.set_rcode(Rcode.NOERROR)
         forwarded.flags |= dns.flags.RA
         return forwarded.to_wire(want_shuffle=False)
 
     async def _resolve_unknown(self, request: DnsRequest, rules: Rules) -> bytes | None:
-        """Return our response for a name that no recursor knows, or None if we have none either."""
+        """Look in the catalog for a name that no recursor knows. Return None if it is not there."""
         steps = resolve_unknown(request.question(rules), rules, int(time.time()))
         reply = await self._run_steps(request, steps, rules, [])
         return None if reply is None else self._encode(request, reply, rules)
@@ -279,7 +281,8 @@ class Answerer:
                     step = steps.throw(error)
                 else:
                     if (kept := self._find_kept(request)) and kept[0].draws_max:
-                        # While this question waited, another has encoded and cached the same pool.
+                        # While this question waited, another question has cached a reply with the
+                        # same instances.
                         return replace(kept[0], is_reusable=False)
                     step = steps.send(result)
         except StopIteration as end:

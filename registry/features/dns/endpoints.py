@@ -119,7 +119,7 @@ def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
 
 
 async def _reading(request: ApiRequest, lookup: Lookup, rules: Rules) -> Lookup:
-    """Return the service and tag that DNS takes a name for, as far as the caller can see."""
+    """Return how DNS splits a name into tag and service, judged by what the caller may read."""
     steps, value = choose_reading(lookup, rules), None
     try:
         while True:

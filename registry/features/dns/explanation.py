@@ -23,7 +23,10 @@ _HOST_LABEL = re.compile(r"[A-Za-z0-9.-]+")
 
 
 def lookup_of(text: str, rules: Rules) -> Lookup | None:
-    """Parse a DNS name in our domains; any other text is a service. None: an unknown form."""
+    """Parse a DNS name in our domains, or take any other text as a service name.
+
+    Return None for a DNS name of an unknown form.
+    """
     try:
         name = domain_name(text)
     except ValueError:
@@ -44,7 +47,7 @@ def name_of(lookup: Lookup, rules: Rules) -> str:
 
 
 def name_error(lookup: Lookup, rules: Rules) -> str | None:
-    """Return why no DNS name asks for this service and tag, or None."""
+    """Return why this service and tag cannot be expressed as a DNS name, or None."""
     try:
         dns.name.Name([*(labels_of(name_of(lookup, rules)) or (b"", b"")), b""])
     except dns.exception.DNSException:
@@ -94,7 +97,7 @@ class Judge:
         return found
 
     def limits(self, instance: InstanceHealth) -> list[str]:
-        """Return the caveats for an instance that answers may have."""
+        """Return remarks on an instance that DNS does return, such as a low weight."""
         found, ip = [], records.ip_of(self._address(instance))
         if instance.fails_open:
             found.append("it does not pass, but too few do, so the service fails open")

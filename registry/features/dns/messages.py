@@ -46,7 +46,7 @@ MESSAGE_BYTES_MAX = 0xFFFF
 #: forged, and large responses would flood the victim. RFC 6891 recommends the same maximum.
 DATAGRAM_BYTES_MAX = 4096
 
-#: Most SRV records in an answer that the message size does not limit.
+#: The most SRV records in an answer, even if the message has room for more.
 SRV_RECORDS_MAX = 1024
 
 #: Size of the shortest record: a pointer for its name, and an IPv4 address.
@@ -66,7 +66,8 @@ _POINTER, _POINTER_MAX = 0xC000, 0x4000
 
 _QUESTION_POINTER = (_POINTER | HEADER_BYTES).to_bytes(2)
 
-#: An extended DNS error with the code "other" and a text (RFC 8914). Any response may have one.
+#: An extended DNS error with the code "other" and a text (RFC 8914). The RFC allows it in
+#: successful responses too.
 _FAILING_OPEN = b"\0\0failing open"
 
 #: The EDNS options for the client's subnet (RFC 7871) and for an extended error (RFC 8914).
@@ -227,7 +228,7 @@ def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
     # a sample that fits is complete, unless `enable_truncate` is set.
     is_sample = reply.are_instances and request.bytes_max == UDP_BYTES and not rules.truncate
     is_flagged = len(response.answers) < len(answers if is_sample else reply.answers)
-    # Over TCP there is no retry, and a resolver may discard an answer with the flag.
+    # Over TCP there is no retry, and a resolver may discard an answer that has the TC flag.
     is_flagged &= rules.truncate or not (request.over_tcp and reply.are_instances)
     return response.encode(_AA | _TC if is_flagged else _AA)
 
@@ -261,7 +262,7 @@ class _Response:
         self._room = request.bytes_max - self._answers_end - len(self._opt)
         # The size of a plain UDP response is counted without compression.
         self._is_small = request.bytes_max == UDP_BYTES
-        #: The short forms of the names that the packet already has.
+        #: The compressed form of each name that is already in the packet.
         self._names = {ASKED: _QUESTION_POINTER if rules.compress else request.name}
 
     def fill(self, answers: Sequence[AnswerRecord]) -> bool:
@@ -311,7 +312,7 @@ class _Response:
         return True
 
     def _shortened(self, name: WireName) -> bytes:
-        """Replace the end that a name shares with the question by a pointer (RFC 1035, 4.1.4)."""
+        """Replace a suffix shared with the question's name by a pointer (RFC 1035, 4.1.4)."""
         asked, at = self._request.name, 0
         while self._rules.compress and name[at]:
             if asked.endswith(name[at:]):

@@ -39,7 +39,8 @@ class LookupKind(Enum):
 
 _KINDS = {kind.value: kind for kind in LookupKind if kind.value not in ("zone", "branch")}
 
-#: The labels that say what the label before them is. There are no peers, namespaces or partitions.
+#: Labels that qualify the preceding label, as in `east.dc`. Consul's qualifiers for peers,
+#: namespaces and partitions are not supported.
 _QUALIFIERS = ("dc", "port")
 
 
@@ -52,7 +53,7 @@ class Lookup:
     tag: str = ""
     datacenter: str = ""
     port: str = ""  # name of a port; "" for the default port
-    is_srv_only: bool = False  # `_SERVICE._TAG` without `service` has no other records
+    is_srv_only: bool = False  # the form `_SERVICE._TAG`, without `.service`, has only SRV records
     #: The labels before `service`, for `other_readings`. Empty for the form of RFC 2782, which is
     #: not ambiguous.
     labels: tuple[str, ...] = field(default=(), compare=False)
@@ -139,9 +140,9 @@ def _service(before: list[str], datacenter: str) -> Lookup:
 
 
 def other_readings(lookup: Lookup) -> Iterator[Lookup]:
-    """Yield what else the labels of `[TAG.]SERVICE` can mean, since both may have dots.
+    """Yield the other ways to split `[TAG.]SERVICE`, since tag and service may contain dots.
 
-    A longer service comes first: access control guards the names of services, but not tags.
+    The longest service name comes first, because ACLs protect service names but not tags.
     """
     labels = lookup.labels
     if len(labels) > 1 and not lookup.tag:  # `PORT.port`

@@ -25,7 +25,7 @@ from registry.values.catalog import Service, ip_of
 
 
 class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
-    """Whether the name of a "node" ends with `.name`, or an "address" is in a network.
+    """Returns whether any node's name, or any address's reverse name, lies below `name`.
 
     The query scans a table, but only negative answers need it.
     """
@@ -66,9 +66,9 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
 
 
 class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
-    """The service names that have a dot, each with its labels in reverse order: a sorted list.
+    """Returns the sorted service names that contain dots, each with its labels reversed.
 
-    One view of it serves all names.
+    An agent needs only one view of this query for all DNS names.
     """
 
     kept = Kept(is_stored=True)

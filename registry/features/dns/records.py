@@ -21,8 +21,8 @@ from registry.values.catalog import ip_of as ip_of
 #: A name in wire format, without compression.
 WireName = bytes
 
-#: Stands for the name in the question as the owner of a record. The response spells it as the
-#: client did, so one record serves all spellings.
+#: A placeholder for the owner of a record, meaning the name in the question. The response copies
+#: the client's upper and lower case, so one cached record serves all spellings.
 ASKED: WireName = b""
 
 #: The fields between the owner and the data of a record: type, class, TTL and length of the data.
@@ -43,8 +43,8 @@ _VALUE_ONLY_PREFIX = "rfc1035-"
 #: Name of the tagged address for clients in other datacenters.
 _WAN = "wan"
 
-#: The family to look for when an address does not fit the question, by the question's type and the
-#: address's length in bytes.
+#: If an address has the wrong IP family for the question: (question type, address length in bytes)
+#: -> the family to look for instead.
 _OTHER_FAMILY: dict[tuple[int, int], str] = {(A, 16): "ipv4", (AAAA, 4): "ipv6"}
 
 _OUTER_BLANKS = re.compile(r"\A[ \t]+|(?<![ \t])[ \t]+\Z")
@@ -54,9 +54,10 @@ _SOA_FIELDS = struct.Struct("!IIIII")
 
 
 class Record(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
-    """An encoded record. `body` is all that follows the owner.
+    """An encoded DNS record. `body` has all fields after the owner name.
 
-    `target` is the name with which the data ends, if any. Later names in a packet can point to it.
+    If the record's data ends in a name, `target` is that name. Later names in a packet can be
+    compressed by pointing to it.
     """
 
     owner: WireName
@@ -112,7 +113,7 @@ def address_of(node: Node, *, wan: bool, rdtype: int = SRV) -> str:
 
 
 def host_of(instance: InstanceHealth, rdtype: int, *, wan: bool) -> str:
-    """Return the address of an instance for an A or AAAA record. It may have one of each family."""
+    """Return an instance's IPv4 address for an A record, or its IPv6 address for AAAA."""
     place, tagged = place_of(instance, wan=wan), instance.service.tagged_addresses or {}
     for tag in _family_tags(place.address, rdtype, wan=wan):
         if tag in tagged:
@@ -121,7 +122,7 @@ def host_of(instance: InstanceHealth, rdtype: int, *, wan: bool) -> str:
 
 
 def _family_tags(address: str, rdtype: int, *, wan: bool) -> tuple[str, ...]:
-    """The tagged addresses that stand in for an IP address of the wrong family."""
+    """Return the tagged addresses to try if `address` has the wrong IP family for the question."""
     family = _OTHER_FAMILY.get((rdtype, len(ip_of(address) or b"")))
     if family is None:
         return ()

@@ -1,4 +1,4 @@
-"""Forwards other names to the servers in `recursors`, in turn, until one gives a final answer."""
+"""Forwards names outside our domains to each of the `recursors` until one gives a final answer."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ _backend = partial(dns.asyncbackend.get_backend, "asyncio")
 
 
 def load_transports() -> ModuleType:
-    """Import dnspython's transports. They load HTTP and QUIC, so call this only with recursors."""
+    """Import dnspython's transports.
+
+    This loads HTTP and QUIC libraries, so call it only if recursors are configured.
+    """
     _backend()
     return import_module("dns.asyncquery")
 
@@ -90,7 +93,7 @@ async def forward(request: Message, rules: Rules, *, over_tcp: bool) -> Message 
 
 
 async def resolve_alias(name: Name, rdtype: int, rules: Rules) -> Reply:
-    """Return the addresses and aliases of a name, or its denial. Empty if no recursor answers."""
+    """Ask the recursors for a name's addresses and aliases. The reply is empty if none answers."""
     wanted = RdataType.make(rdtype)
     query = dns.message.make_query(name, wanted, use_edns=0, payload=_PAYLOAD)
     answer = await _first_answer(query, rules, _over_either)

@@ -92,8 +92,9 @@ _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
 class Question(msgspec.Struct, frozen=True):
     """One DNS question.
 
-    `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). A reply that is
-    no pool has up to `records_max` + 1 instances, so that the caller can see that there are more.
+    `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). Unless a reply is a
+    pool for later questions, it has up to `records_max` + 1 instances, so that the caller can see
+    that there are more.
     """
 
     name: Name
@@ -129,7 +130,7 @@ class Recurse(msgspec.Struct, frozen=True):
 
 
 class MayKeep(msgspec.Struct, frozen=True):
-    """Step: ask whether a reply from the reads so far can be kept. Result: a bool."""
+    """Step: ask whether a reply built from the reads so far can be cached. Result: a bool."""
 
 
 Step = Read | Find | Recurse | MayKeep
@@ -148,14 +149,15 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     are_instances: bool = False
     #: If not 0, the answers are a pool: each response draws up to this many of them.
     draws_max: int = 0
-    #: The pool lacks some instances. It must be replaced often, so that they get traffic too.
+    #: Whether the pool has only a sample of the instances. It is then replaced often, so that the
+    #: other instances get traffic too.
     is_sample: bool = False
     #: For a pool of addresses with different weights: see `_cuts`.
     cuts: Sequence[int] = ()
     #: The reply depends only on the name and type of the question, the values of its reads, and
     #: the time in its SOA record.
     is_reusable: bool = False
-    #: Some of the instances do not pass: their service fails open.
+    #: Whether the reply includes unhealthy instances, because their service fails open.
     fails_open: bool = False
 
 
@@ -208,7 +210,7 @@ def _sample(items: Sequence[T], count: int, rng: random.Random) -> list[T]:
 
 
 def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
-    """Answer for a reverse name that no recursor knows: NODATA if it leads to our addresses."""
+    """Answer a reverse name that no recursor knows: NODATA if our addresses lie below it."""
     if (zone := reverse_zone_of(question.name)) is None:
         return None
     soa = records.soa_record(_wire(rules.domains[0]), rules.soa, now_s)
@@ -249,8 +251,8 @@ class _Search:
         self.datacenter, self.ttl = self.rules.datacenter, self.rules.node_ttl
         #: If the name is an alias: the reply about its target.
         self.target: Reply | None = None
-        #: Whether the reply may answer later questions. Randomness, plugins and aliases rule that
-        #: out.
+        #: Whether the reply may be cached. It may not if it depends on randomness, plugins or
+        #: aliases.
         self.is_reusable = self.rules.age_max_s is not None and not self.depth
 
     @property
@@ -263,7 +265,11 @@ class _Search:
         return self.rules.translate_wan and self.datacenter != self.rules.datacenter
 
     def reply(self) -> Steps[Reply]:
-        """Find the reply. After aliases, the last name decides code and SOA (RFC 6604, 2308)."""
+        """Find the reply.
+
+        In a chain of aliases, the last name decides the response code and the SOA record (RFC 6604,
+        2308).
+        """
         reply = yield from self._own_reply()
         if self.target is not None and self.rdtype in (RdataType.A, RdataType.AAAA):
             return structs.replace(reply, rcode=self.target.rcode, authority=self.target.authority)
@@ -306,7 +312,10 @@ class _Search:
         return Reply(authority=[self.soa])
 
     def _no_such_name(self, *, has_names_below: bool = False) -> Reply:
-        """Answer NXDOMAIN, or NODATA if names exist below, which NXDOMAIN would deny (RFC 8020)."""
+        """Answer NXDOMAIN, or NODATA if other names exist below the name.
+
+        NXDOMAIN would tell resolvers that those names do not exist either (RFC 8020).
+        """
         name = self.question.name
         if has_names_below or any(domain.is_subdomain(name) for domain in self.rules.domains):
             return self._no_data()
@@ -398,7 +407,7 @@ class _Search:
         return self.rdtype == RdataType.SRV and len(found) > SRV_POOL_MAX
 
     def _may_pool(self, found: list[InstanceHealth]) -> bool:
-        """Whether to encode instances for later questions. Host names would each need a lookup."""
+        """Whether to build a reusable pool of records. Not for host names: each needs a lookup."""
         if not self.is_reusable:
             return False
         return all(records.ip_of(records.place_of(each, wan=self.is_wan).address) for each in found)
@@ -618,9 +627,9 @@ def selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth
 
 
 def _has_names_below(lookup: Lookup, healthy: list[InstanceHealth]) -> bool:
-    """Whether the name is the end of a tag with dots, of `PORT.port`, or of `_SERVICE._TAG`."""
+    """Whether longer names end in this name: dotted tags, `PORT.port` or `_SERVICE._TAG`."""
     if lookup.name.startswith("_"):
-        return True  # assume so: to find a service with this tag would need the whole catalog
+        return True  # assume that they do: finding out would need a scan of the catalog
     ending = f"{lookup.port}.port" if lookup.port else lookup.tag
     names = [tag for each in healthy for tag in each.service.tags or ()]
     names += [f"{port.name}.port" for each in healthy for port in each.service.ports or ()]

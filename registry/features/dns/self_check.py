@@ -20,9 +20,10 @@ async def dns_answers(agent: AgentFacade) -> list[Finding]:
     name = dns.name.from_text("consul.service", answerer.rules.domains[0])
     packet = dns.message.make_query(name, "A", id=0).to_wire()
     request = answerer.answer(packet, ("127.0.0.1", 0), over_tcp=False)
-    assert isinstance(request, DnsRequest)  # a new answerer has kept no reply
+    assert isinstance(request, DnsRequest)  # a new answerer has no cached reply
     try:
-        if not agent.config.acl.is_recording:  # or the probe would be recorded as the token's usage
+        # While recording, the probe would count as a use of the DNS token.
+        if not agent.config.acl.is_recording:
             await answerer.probe(request)
         await agent.acting_as(tokens.dns).permissions()
     except RegistryError as error:

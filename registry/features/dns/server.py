@@ -31,8 +31,8 @@ QUESTIONS_MAX = 2048
 #: Most questions read or started per loop iteration, so that a flood does not block other work.
 ITERATION_MAX = 32
 
-#: Most TCP connections; a further one displaces another. Clients use TCP only for answers too long
-#: for UDP, so few are open at a time.
+#: The most TCP connections. At the limit, a new connection displaces an existing connection.
+#: Clients use TCP only for answers too long for UDP, so few are open at a time.
 CONNECTIONS_MAX = 512
 
 #: Time limit for an idle connection and for transferring one message (RFC 7766, 6.2.3).
@@ -206,7 +206,7 @@ class DnsServer:
 
 
 class _Sender(msgspec.Struct, frozen=True):
-    """The client that sent a datagram, and the way back to it."""
+    """The sender of a datagram, with the data needed to reply to it."""
 
     address: tuple[Any, ...]
     listener: socket.socket
@@ -224,8 +224,8 @@ class _Sender(msgspec.Struct, frozen=True):
 #: Buffer size for ancillary data.
 _ANCILLARY_BYTES = socket.CMSG_SPACE(32) if hasattr(socket, "CMSG_SPACE") else 0
 
-#: Interface, local address, and destination address of the packet. Not every `socket` module has
-#: the constant.
+#: The socket option that reports a packet's interface and local address. Python's `socket` module
+#: does not always define it.
 _IP_PKTINFO = 8
 _PKTINFO = struct.Struct("=I4s4s")
 
@@ -247,8 +247,8 @@ def _report_local_address(sock: socket.socket) -> None:
 def _reply_ancillary(ancillary: tuple[int, int, bytes]) -> tuple[int, int, bytes]:
     """Turn the ancillary data of a question into that of its answer.
 
-    The answer leaves from the same address. For IPv4 the kernel chooses the interface; an IPv6
-    address may need its own.
+    The answer leaves from the same address. For IPv4 the kernel chooses the interface; for IPv6 the
+    interface is kept, since the address may be link-local.
     """
     level, kind, data = ancillary
     if level == socket.IPPROTO_IP and kind == _IP_PKTINFO:

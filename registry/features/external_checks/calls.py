@@ -20,7 +20,8 @@ PROBER_SERVICE = "_external-checks"
 PROBER_RULE = f'service "{PROBER_SERVICE}" {{ policy = "write" }}'
 
 HEARTBEAT_S = 1.0
-#: The most results in one heartbeat, and jobs in its answer. The rest follows at once.
+#: The most results in one heartbeat, and the most jobs in its answer. If there are more, the next
+#: heartbeat is sent at once.
 BATCH_MAX = 64
 #: The most characters in the output of a check.
 OUTPUT_MAX = 4608
@@ -45,7 +46,10 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class Work(msgspec.Struct, frozen=True):
-    """The changes of a prober's jobs, by number. None stops a job; `is_reset` first stops all."""
+    """Changes to a prober's jobs, by job number.
+
+    A value of None stops that job. With `is_reset`, the prober first stops all its jobs.
+    """
 
     cursor: str
     is_reset: bool
@@ -88,7 +92,7 @@ class ExternalCheck(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_like=True):
-    """Asks for the `checks` (node and id), else those of a `service`, else all that are not run."""
+    """Lists the given `checks`, or a `service`'s checks, or by default all checks not being run."""
 
     rpc_name = "Internal.ExternalChecks"
     method = "external-checks"
@@ -102,7 +106,7 @@ class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_lik
 
         def is_shown(check: ExternalCheck) -> bool:
             if self.checks and check.service and may("service", check.service, "write"):
-                return True  # registering this check has needed no right on the node either
+                return True  # registering a service's check needs no permission on the node either
             return may("node", check.node, "read") and (
                 not check.service or may("service", check.service, "read")
             )

@@ -12,7 +12,7 @@ from registry.values.catalog import NO_DEFINITION, Check, CheckSpec
 from registry.values.durations import SECOND
 
 INTERVAL_NS_DEFAULT = 10 * SECOND
-#: Limited because a running probe holds a file descriptor of an agent that others use too.
+#: Limited because each running probe holds one of the agent's file descriptors.
 TIMEOUT_NS_MAX = 30 * SECOND
 #: The size limit for a definition with its notes, since each new status writes both to the log.
 SIZE_BYTES_MAX = 16 << 10
@@ -30,7 +30,7 @@ _COPIED = [
 
 
 def has_kind(spec: CheckSpec) -> bool:
-    """Whether a definition says what to test, so that its author expects it to run."""
+    """Whether a definition names something to probe, and so is meant to be run."""
     return spec != NO_DEFINITION and any(getattr(spec, name) for name in _KINDS + _OTHER_KINDS)
 
 
@@ -55,7 +55,7 @@ def host_of(spec: CheckSpec) -> str:
 
 
 def agent_definition(check_id: str, spec: CheckSpec) -> CheckDefinition:
-    """Return the definition for a check runner. It is never that of a script."""
+    """Convert a catalog definition for the agent's check runner. The result never runs a script."""
     fields = {name: value for name in _COPIED if (value := getattr(spec, name))}
     fields["interval_ns"] = max(spec.interval_ns or INTERVAL_NS_DEFAULT, CHECK_INTERVAL_NS_MIN)
     fields["timeout_ns"] = min(max(spec.timeout_ns, 0), TIMEOUT_NS_MAX)

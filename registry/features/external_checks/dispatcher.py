@@ -1,11 +1,12 @@
 """Decides which probers run each check, and what their results mean. It does no I/O.
 
 Rendezvous hashing gives each check its own order of the probers, so few checks move when a prober
-comes or goes. The first one runs the check. While it finds a failure, the next one runs it too, and
-the better result counts: so a prober that has lost its network cannot mark a healthy service as
-failed.
+comes or goes. The first prober runs the check. While the check fails there, the next prober runs it
+too, and the better result counts: so a prober that has lost its network cannot mark a healthy
+service as failed.
 
-Time is counted in ticks of one second. A leader that stalls has no ticks, and drops no prober.
+Time is counted in ticks of one second. A stalled leader does not tick, so it does not mistake its
+own pause for silent probers.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ class _Entry:
 
 
 class Dispatcher:
-    """The probers and checks of one leadership. Call `decide` for each key in `changed`."""
+    """The probers and checks during one leader's term. Call `decide` for each key in `changed`."""
 
     def __init__(self, epoch: str) -> None:
         """`epoch` must differ from that of each other dispatcher."""
@@ -107,7 +108,8 @@ class Dispatcher:
     def heartbeat(self, call: HeartbeatCall, *, is_alone: bool = False) -> Work:
         """Take results, and return changed jobs. `is_alone`: the cluster has no other agent."""
         known = prober = self.probers.get(call.node)
-        if prober is None or prober.cursor != call.cursor:  # it restarted, or lost our answer
+        # The prober has restarted, or missed our last answer.
+        if prober is None or prober.cursor != call.cursor:
             prober = self._join(call, 0 if is_alone else SETTLE_TICKS)
         prober.heard_at, prober.cursor = self._now, f"{self._epoch}/{next(self._numbers)}"
         for number, result in call.results:
@@ -164,7 +166,7 @@ class Dispatcher:
         return result
 
     def must_reap(self, key: Key) -> bool:
-        """Whether probers have found a failure for all of `DeregisterCriticalServiceAfter`."""
+        """Whether the check has been failing for at least `DeregisterCriticalServiceAfter`."""
         return key in self._reap_at and self._reap_at[key] <= self._now
 
     def _verdict(self, key: Key, entry: _Entry) -> Result | None:

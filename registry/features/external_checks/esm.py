@@ -1,4 +1,4 @@
-"""Works alongside consul-esm: finds the checks that it runs, and completes its writes."""
+"""Coexists with consul-esm: finds the checks it runs, and restores fields that it drops."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _has_expectation(spec: CheckSpec) -> bool:
 
 
 def completed(given: Check, stored: Check) -> Check:
-    """If a client writes back a check that it has read, add the fields that it has dropped."""
+    """Restore the fields that a client dropped when it read a check and wrote it back."""
     if given.modify_index != stored.modify_index:
         return given
     for name in CheckSpec.__struct_fields__:
@@ -75,6 +75,6 @@ def completed(given: Check, stored: Check) -> Check:
         if new != old and (new or (old and name in _COMMON_FIELDS)):
             return given
     if _has_expectation(stored.definition) and not _has_expectation(given.definition):
-        # The client has ignored the expected response, so its result does not count.
+        # The client ran the check without knowing the expected response, so ignore its result.
         given = replace(given, status=stored.status, output=stored.output)
     return replace(given, definition=stored.definition, output=redact_urls(given.output))

@@ -86,7 +86,7 @@ class ExternalChecks:
         return self._leadership
 
     def keep_statuses(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
-        """Keep a client's write from erasing the probers' status, or fields the client dropped."""
+        """Keep a client's write from erasing the probers' status, or fields unknown to it."""
         return proceed(replace(write, command=self._with_checks(write.command)))
 
     def _with_checks(self, command: Command) -> Command:
@@ -305,7 +305,10 @@ def _target(check: Check) -> tuple[str, str, str]:
 
 
 def _is_news(result: Result, check: Check) -> bool:
-    """Whether a result must be written. A new check's first failure must: it adds the output."""
+    """Whether a result must be written.
+
+    A new check is critical already, but its first failure is written for the sake of the output.
+    """
     lacks_reason = check.status != PASSING and not check.output and bool(result.output)
     return result.outcome != check.status or lacks_reason
 

@@ -44,7 +44,7 @@ OWNER_PARTS = 4
 
 async def run_prober(agent: AgentFacade) -> None:
     """Run external checks until cancelled."""
-    # Others have defined these checks, so they must not present this agent's certificate.
+    # These checks come from the catalog and are not trusted, so they get no client certificate.
     tls = client_tls(agent.config) or ClientTls()
     networks = AllowedNetworks(agent.config.external_check_cidrs)
     with closing(Dialer(ClientTls(tls.ca_file, tls.ca_path), networks)) as dialer:
@@ -71,7 +71,8 @@ class _Prober:
                 pause_s = 0.0 if await self._beat() else HEARTBEAT_S
                 failures, logged = 0, ""
             except RegistryError as error:
-                self._reset()  # results from a time without network must not count later
+                # Drop the results, which may be failures caused by our own lost network.
+                self._reset()
                 is_outage = isinstance(error, Unavailable)
                 if not is_outage and logged != str(error):
                     logger.warning("this agent cannot run external checks: error=%s", error)

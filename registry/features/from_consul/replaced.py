@@ -14,9 +14,9 @@ from registry.runtime.private_files import sync_directory
 def set_aside(
     parent: Path, paths: Iterable[Path], move: Callable[[Path, Path], object] | None = None
 ) -> Path | None:
-    """Rename, or `move`, the paths that exist into a new folder of `parent`.
+    """Move the existing `paths` into a new folder in `parent`, using the function `move`.
 
-    Returns that folder, if there is one. Raises `OSError`.
+    Returns the new folder, or None if no path exists. Raises `OSError`.
     """
     if found := list(filter(Path.exists, paths)):
         folder = Path(tempfile.mkdtemp(prefix=time.strftime("replaced-%Y%m%d-%H%M%S-"), dir=parent))

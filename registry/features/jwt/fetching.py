@@ -15,14 +15,17 @@ from registry.redaction import INVALID_URL
 
 FETCH_LIMIT_S: Final = 5.0
 DOCUMENT_BYTES_MAX: Final = 512 << 10
-#: A change of the system's authorities takes effect within this time.
+#: A change of the system's CA certificates takes effect within this time.
 TRUST_TTL_S: Final = 300.0
 
 T = TypeVar("T")
 
 
 def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
-    """Trust only these authorities, or with "" those of the system. Raises `ValueError`."""
+    """Return a TLS context that trusts `ca_cert`, or the system's CAs if "".
+
+    Raises `ValueError`.
+    """
     try:
         return ssl.create_default_context(cadata=ca_cert or None)
     except (ssl.SSLError, TypeError, ValueError):
@@ -31,7 +34,7 @@ def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
 
 @lru_cache(64)
 def _cached_trust(ca_cert: str, period: float) -> ssl.SSLContext:
-    """Cache the loaded authorities, so that anonymous requests do not each cause that work."""
+    """Cache the TLS context, so that anonymous requests cannot force CAs to be loaded again."""
     return trust(ca_cert)
 
 
@@ -75,7 +78,7 @@ async def fetch(url: str, ca_cert: str, headers: Mapping[str, str] | None = None
 
 
 def decoded(document: bytes, kind: type[T], title: str) -> T:
-    """Decode JSON. Raises `ValueError`, which begins with "invalid" and the title."""
+    """Decode JSON. Raises `ValueError` with a text that begins "invalid TITLE"."""
     try:
         return msgspec.json.decode(document, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

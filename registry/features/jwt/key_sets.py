@@ -31,7 +31,7 @@ _fetchers = ThreadPoolExecutor(8, thread_name_prefix="jwks")
 
 
 class RemoteKeySet:
-    """The keys at one URL. A login or self-check causes a fetch, and concurrent ones share it."""
+    """The keys at one URL, fetched on demand. Concurrent callers share one fetch."""
 
     _field = "JWKSURL"
 
@@ -50,7 +50,8 @@ class RemoteKeySet:
         is_due = self._clock() - self._tried_s >= FETCH_PAUSE_S
         if self._fetching is None or (is_due and self._fetching.done()):
             self._fetching = asyncio.wrap_future(_fetchers.submit(self._renew))
-        # Shielded, or a client could stop each fetch, and so all logins, by disconnecting.
+        # Shield the shared fetch. Otherwise a client could cancel it by disconnecting, and so break
+        # all logins.
         await shielded(self._fetching)
         if keys := self.known():
             return keys

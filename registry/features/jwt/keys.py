@@ -56,7 +56,7 @@ def _load_pem(data: bytes) -> Any:
 
 
 def _algorithms_of(key: object) -> frozenset[str]:
-    """The algorithms for this kind of key. Raises `ValueError` for all but strong public keys."""
+    """Return the algorithms for a key. Raises `ValueError` unless it is a strong public key."""
     from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
     if isinstance(key, rsa.RSAPublicKey):

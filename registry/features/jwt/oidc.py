@@ -25,7 +25,7 @@ from registry.values.quote import quote
 
 logger = logging.getLogger("registry.server")
 
-#: Time limit for one step, with its wait for a thread.
+#: The time limit for one step of a login, including the wait for a free thread.
 STEP_LIMIT_S: Final = 10.0
 
 #: Separate threads, so that anonymous clients and a slow provider delay no other work.
@@ -81,7 +81,8 @@ class OidcLogin:
         )
         self._used.validate_unused(login)
         _validate_redirect(settings, login.redirect_uri)  # the URI may no longer be allowed
-        # The code of another provider must not be sent to this one, which could use it (RFC 9207).
+        # Never send another provider's authorization code to this provider, which could redeem it
+        # (RFC 9207).
         if callback.issuer not in ("", settings.discovery_url):
             raise LoginRefused("the Issuer of the code is not the OIDCDiscoveryURL")
         if not callback.code:
@@ -137,7 +138,7 @@ def _id_token_error(claims: Mapping[str, Any], client_id: str, nonce: str) -> st
 
 
 async def _step(title: str, settings: OidcSettings, work: Callable[[], T]) -> T:
-    """Run `work` in a thread. Only log why it fails, because the client is anonymous."""
+    """Run `work` in a thread. Errors are logged, and not shown to the anonymous client."""
     try:
         async with asyncio.timeout(STEP_LIMIT_S):
             return await asyncio.wrap_future(_workers.submit(work))

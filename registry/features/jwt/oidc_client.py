@@ -28,7 +28,8 @@ def authorization_url(
     provider: Provider, settings: OidcSettings, login: PendingLogin, state: str
 ) -> str:
     client = _client(settings)
-    # OAuthLib refuses http://, also on localhost.
+    # OAuthLib refuses http:// even on localhost, so build the URL with https and then restore the
+    # scheme.
     scheme, _, rest = _endpoint(provider, "authorization_endpoint").partition(":")
     url: str = client.prepare_request_uri(
         f"https:{rest}",
@@ -70,7 +71,7 @@ async def redeem_code(
 
 
 async def user_info(provider: Provider, settings: OidcSettings, tokens: Tokens) -> dict[str, Any]:
-    # The error of httpx would quote an invalid token.
+    # Validate the token here, because httpx would quote an invalid token in its error.
     if not re.fullmatch(r"[!-~]+", tokens.access_token):
         raise ValueError("the access token is not valid in a header")
     url = _endpoint(provider, "userinfo_endpoint")
@@ -86,7 +87,7 @@ def _client(settings: OidcSettings) -> Any:
 
 def _endpoint(provider: Provider, name: str) -> str:
     url: str = getattr(provider, name) or ""
-    # A provider elsewhere must not make the leader send requests to its own loopback ports.
+    # A remote provider must not be able to direct requests to the leader's loopback ports.
     is_local = not provider.issuer.startswith("https://")
     if not (is_private_transport(url) if is_local else url.startswith("https://")):
         raise ValueError(f"the discovery document has no {name} with https://")

@@ -30,7 +30,7 @@ class OidcSettings(JwtSettings, frozen=True, rename="pascal", forbid_unknown_fie
         return f"OidcSettings(client_id={self.client_id!r})"  # keeps the secret out of logs
 
     def allows_redirect(self, uri: str) -> bool:
-        """Only the port of a loopback address may differ from the list (RFC 8252, 7.3)."""
+        """Whether a redirect URI is listed. For loopback, any port matches (RFC 8252, 7.3)."""
         return _LOOPBACK.sub(r"\1", uri) in {
             _LOOPBACK.sub(r"\1", allowed) for allowed in self.redirect_uris
         }

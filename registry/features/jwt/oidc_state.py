@@ -75,7 +75,8 @@ def _derived_cipher(secret: str, salt: str) -> Fernet:
     from cryptography.fernet import Fernet
     from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-    # Slow on purpose: anybody can get a state, and test guesses of the secret with it.
+    # Scrypt is slow on purpose: any client can obtain an encrypted `state`, and use it to test
+    # guesses of the client secret.
     key = Scrypt(salt.encode(), length=32, n=1 << 14, r=8, p=1).derive(secret.encode())
     return Fernet(urlsafe_b64encode(key))
 

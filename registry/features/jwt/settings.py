@@ -47,7 +47,7 @@ Settings = TypeVar("Settings", bound=JwtSettings)
 
 
 def leeway_s(given: int | str, default_s: float) -> float:
-    """Convert a duration or nanoseconds. Zero means the default, and a negative value none."""
+    """Convert a leeway setting to seconds. Zero means the default; negative means no leeway."""
     nanoseconds = parse_duration(given or "0") if isinstance(given, str) else given
     return max(0.0, nanoseconds / 1e9) if nanoseconds else default_s
 

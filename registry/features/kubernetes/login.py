@@ -85,7 +85,8 @@ async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
     if not bearer_token:
         raise LoginRefused("missing jwt")
     settings, status = await _review(config, bearer_token)
-    # Check the audiences here too. An authenticator without support for them ignores ours.
+    # Check the audiences here too, because some Kubernetes authenticators ignore the requested
+    # audiences.
     is_for_us = not settings.audiences or not set(settings.audiences).isdisjoint(status.audiences)
     match status.user.username.split(":"):
         case ["system", "serviceaccount", namespace, name] if status.authenticated and is_for_us:
@@ -105,7 +106,7 @@ async def probe(config: Mapping[str, Any]) -> None:
 
 
 async def _review(config: Mapping[str, Any], bearer_token: str = "") -> tuple[_Settings, _Status]:
-    """Review a token, by default that of the reviewer."""
+    """Ask Kubernetes to review a token; by default the token that authorizes our reviews."""
     try:
         settings = await asyncio.to_thread(_settings, config)
     except ValueError as error:  # this leader may run outside Kubernetes

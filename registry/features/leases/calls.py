@@ -13,7 +13,8 @@ class History(msgspec.Struct, frozen=True):
 
     #: Identifies the servers' data. It changes with a restore, and when servers start without data.
     data_id: str
-    #: How long this server has been the leader, and the last change of a lease before then.
+    #: How long this server has been the leader, and the index of the last change of a lease before
+    #: its election.
     led_s: float
     first_index: int
     #: The index of the last change of a lease under this and each former `data_id`.

@@ -56,7 +56,10 @@ async def register_lease(request: ApiRequest) -> bool:
 
 
 def _ms(nanoseconds: int) -> int:
-    """Convert to milliseconds, clamped so that the command can be encoded and then refused."""
+    """Convert to milliseconds.
+
+    A huge value is clamped, so that it fails validation instead of encoding.
+    """
     return min(max(0, nanoseconds // MILLISECOND), 1 << 62)
 
 

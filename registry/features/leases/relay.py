@@ -35,8 +35,8 @@ from registry.values.leases import Lease
 
 logger = logging.getLogger("registry.agent")
 
-#: The memory limit for remembered leases. Beyond it, the token and address that use the most lose
-#: their oldest entry.
+#: The memory limit for remembered leases. At the limit, the caller (token and address) that uses
+#: the most memory loses its oldest lease.
 MEMORY_BYTES_MAX: Final = 32 << 20
 _ENTRY_BYTES: Final = 600
 
@@ -118,7 +118,7 @@ class LeaseRelay:
             try:
                 receipt = await agent.acting_as(entry.token).write(command)
             except Rejected:
-                continue  # the servers may have lost its token too; the next sync retries
+                continue  # the servers may have lost the lease's token too; the next sync retries
             if isinstance(receipt, Receipt) and receipt.lease:
                 entry.data_id, entry.index = receipt.data_id, receipt.lease.modify_index
                 entry.confirmed_s = time.monotonic()

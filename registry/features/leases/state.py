@@ -69,7 +69,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 
 
 class LastChange(msgspec.Struct, frozen=True, gc=False):
-    """Records that the state has all changes of leases up to `index` under this `data_id`."""
+    """The `index` of the last change of a lease while the servers' data had this `data_id`."""
 
     data_id: str
     index: Unsigned
@@ -102,7 +102,7 @@ def is_in_catalog(reader: Reader, key: Key) -> bool:
 
 
 def find_lease(reader: Reader, name: str, service_id: str) -> Lease | None:
-    """Return a lease, or None. `name` must match in case too, as the rules of policies do."""
+    """Return a lease, or None. `name` is case-sensitive, like ACL rules."""
     lease = LEASES.get(reader, *(key := key_of(name, service_id)))
     return lease if lease and lease.service.name == name and is_in_catalog(reader, key) else None
 
@@ -152,7 +152,7 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
         validate_service_write(permissions, reader, "", self.lease.service)
 
     def renews(self, reader: Reader) -> Lease | None:
-        """The stored lease, if this command does no more than renew it."""
+        """Return the stored lease if this registration is unchanged or outdated: a mere renewal."""
         old = find_lease(reader, self.lease.service.name, self.lease.service.id)
         if old is None or 0 < self.lease.registered_ms <= old.registered_ms:
             return old

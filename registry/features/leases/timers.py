@@ -52,7 +52,7 @@ class LeaseTimers:
             timer.handle.cancel()
 
     def retry(self, key: Key, seconds: float) -> None:
-        """Make a key due again, unless its timer was started or forgotten since `take_due`."""
+        """Retry a key later, unless its timer was restarted or removed since `take_due`."""
         if self._has_run_out(key):
             self._wait(key, seconds)
 

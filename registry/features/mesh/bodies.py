@@ -169,14 +169,17 @@ def _list(value: Any, _path: str) -> list[Any]:
 
 
 def _members_in_order(value: Any, path: str, kind: ObjectKind) -> dict[str, Any]:
-    """Return the known members in their order, then the others. Of two spellings the last wins."""
+    """Return the known fields in their declared order, then the unknown fields.
+
+    If a field is given in two spellings, the last wins.
+    """
     given = {kind.fold(name): (name, item) for name, item in _object(value, path).items()}
     known = [given.pop(name) for name in kind.members if name in given]
     return dict([*known, *given.values()])
 
 
 def _shown(kind: str, /, **given: Any) -> dict[str, Any]:
-    """Return an object without its empty fields, and with those that are always shown."""
+    """Drop an object's empty fields, except for the fields that the API always shows."""
     shown: dict[str, Any] = {}
     for field in SETTINGS[kind]:
         if field.name in given:

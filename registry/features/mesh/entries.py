@@ -72,7 +72,10 @@ def _may_read_entry(permissions: Permissions, entry: ConfigEntry) -> bool:
 
 
 def destination_services(kind: str, name: str, settings: Settings) -> set[str]:
-    """The services to which an entry sends traffic. As in Consul, its writer must read them."""
+    """Return the services to which an entry routes traffic.
+
+    As in Consul, writing the entry needs read on these services.
+    """
     targets: list[Settings] = []
     if kind == "service-router":
         routes = settings.get("Routes") or ()

@@ -16,7 +16,7 @@ HIDDEN_TOKEN = "<hidden>"
 
 
 def has_name(query: PreparedQuery) -> bool:
-    """Whether rules apply to the query. The name of a template may be empty."""
+    """Whether ACL rules apply to the query: it has a name, or is a template."""
     return bool(query.name or query.template.type)
 
 
@@ -39,7 +39,7 @@ def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> Prep
 def listed_queries(
     self: Any, permissions: Permissions, value: list[PreparedQuery]
 ) -> list[PreparedQuery]:
-    """Filter a list of queries. Only acl write shows their tokens, and queries without a name."""
+    """Filter a list of queries. Stored tokens and unnamed queries need acl write."""
     if permissions.would_allow("acl", "", "write"):
         return value
     named = filter(has_name, value)

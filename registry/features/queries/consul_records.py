@@ -23,7 +23,10 @@ _QUERY: Final = 7
 
 
 def _label(query_id: str, name: str) -> str:
-    """Name a query for the report without its full id, which grants the use of its token."""
+    """Name a query in the report.
+
+    The full id is left out, because anybody who knows it can run the query with its stored token.
+    """
     return name or f"{query_id[:8]}…"
 
 

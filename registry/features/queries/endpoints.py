@@ -108,7 +108,7 @@ _EXECUTE, _EXPLAIN = "/execute", "/explain"
 
 
 def _parse_limit(text: str) -> int:
-    """Return 0 for no limit. A negative limit means none, too."""
+    """Parse `?limit`. Return 0, meaning no limit, also for a negative number."""
     if not re.fullmatch("[+-]?[0-9]{1,18}", text):
         raise ValueError("invalid syntax")
     return max(int(text), 0)
@@ -226,7 +226,10 @@ def query_object(query: PreparedQuery) -> QueryObject:
 
 
 def _about_read(meta: ReadResult) -> tuple[int, int, bool, str]:
-    """Return the last four fields of a result. Bodies have nanoseconds, headers milliseconds."""
+    """Return the fields of a result that describe the read.
+
+    Times are in nanoseconds here, and in milliseconds in the headers.
+    """
     return 0, meta.last_contact_ms * MILLISECOND, meta.known_leader, CONSISTENCY_NAMES[meta.mode]
 
 
@@ -333,7 +336,8 @@ async def delete(request: ApiRequest) -> None:
 
 
 def _methods(request: ApiRequest) -> str:
-    runs = request.path.endswith((_EXECUTE, _EXPLAIN))  # also matches a query named like that
+    # Also true for a query whose name is "execute" or "explain".
+    runs = request.path.endswith((_EXECUTE, _EXPLAIN))
     return "GET" if runs else "GET,PUT,DELETE"
 
 

@@ -103,7 +103,8 @@ async def _kept_failover(
 ) -> QueryResult:
     """Fail over, and fall back on the cached result if datacenters do not answer.
 
-    The whole failover is cached as one, so any live answer wins over a cached answer.
+    Only the result of the whole failover is cached, so a live answer from any datacenter wins over
+    the cache.
     """
 
     async def fetch() -> QueryResult:
@@ -197,7 +198,10 @@ class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
 
 
 async def fail_over(state: ReplicatedState, call: FailoverCall) -> Execution:
-    """Answer the call on the leader. Only a datacenter of the query's failover gets its token."""
+    """Run a `FailoverCall` on the leader.
+
+    The query's token is sent only to datacenters that its failover allows.
+    """
     await state.admit(ReadOptions())
     query = resolve(state.machine.reader, call.query.name, call.query.segment)
     there = state.datacenters.path(call.datacenter)

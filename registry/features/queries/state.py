@@ -280,9 +280,10 @@ class Execution(InstanceSelection, frozen=True):
     unusable: tuple[Locality, ...] = ()
 
     def __bool__(self) -> bool:
-        """Count as empty without instances, so that such a view displaces no useful view.
+        """Be false without instances, so that the view cache treats the result as empty.
 
-        A template matches endless names that have no instances.
+        A template matches any number of names without instances. Their views must not evict useful
+        views.
         """
         return bool(self.instances)
 
@@ -355,7 +356,8 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         query = resolve(reader, self.name, self.segment)
         if not isinstance(query, PreparedQuery):
-            # Also wake when the server has caught up, since the query may exist after all.
+            # Also wake when the server has caught up, since the missing prepared query may exist by
+            # then.
             return table_topic("queries"), WARM_TOPIC
         connect = self.connect or query.service.connect
         found = instance_topics(reader, query.service.service, connect=connect)
@@ -432,7 +434,7 @@ def resolve(reader: Reader, name_or_id: str, segment: str) -> PreparedQuery | Re
         return Refused(f"failed to render template: {error}")
 
 
-#: The `near` node is put first if it is among this number of first instances after sorting.
+#: The `near` node is moved to the front only if it is among the first `_NEAR_MAX` sorted instances.
 _NEAR_MAX = 10
 
 

@@ -14,7 +14,10 @@ from registry.values.traffic import locality_of
 
 
 class Matcher:
-    """Matches instances with drains and weights. Do not change these meanwhile: it caches them."""
+    """Matches instances with drains and weights.
+
+    It caches the drains and weights, so create a new matcher after changing any.
+    """
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
@@ -30,7 +33,7 @@ class Matcher:
             found = instances_of(self._reader, target.service)
         else:
             found = SERVICES.scan(self._reader)
-        if target.service_id:  # with an id, most nodes need no lookup
+        if target.service_id:  # filter by id first, which avoids most node lookups
             found = (each for each in found if fold(each.id) == fold(target.service_id))
         return (it for it in found if not _is_server(it) and target.covers(*self._names(it)))
 
@@ -61,5 +64,5 @@ class Matcher:
 
 
 def _is_server(service: Service) -> bool:
-    """Whether this is the servers' service, which agents must find even in a drained zone."""
+    """Whether this is the servers' own service, which must stay visible even in a drained zone."""
     return service.id == service.name == SERVERS_SERVICE_ID

@@ -144,7 +144,7 @@ class DrainOutcome(msgspec.Struct, frozen=True):
 
 
 class SetDrain(_TargetCommand, tag="drain-set", frozen=True, kw_only=True):
-    """Drain a target, or replace its drain. A drain with a label never replaces one without.
+    """Drain a target, or replace its drain. A labelled drain never replaces an unlabelled drain.
 
     `ttl_ms` sets the expiry by the leader's clock, in place of `expires_ms`.
     """
@@ -300,7 +300,7 @@ class ExpireDrain(Command, tag="drain-expire", frozen=True, kw_only=True):
 class WeightOutcome(msgspec.Struct, frozen=True):
     had_weight: bool
     instances: int
-    #: How many of the instances have another weight, from another target.
+    #: How many of the instances keep a different weight, set for another target.
     shadowed: int
 
 
@@ -345,7 +345,7 @@ def after_command(tx: Transaction) -> None:
         for each in moved:
             if service := get_service(tx, each.node, each.id):
                 adjust_service(tx, service, matcher.adjustment(service))
-        # The listener that records histories has already run for this command.
+        # Update the histories here, because their own listener has already run for this command.
         update_histories(tx, tx.catalog_changes[count:])
 
 
@@ -358,7 +358,7 @@ def _moved(tx: Transaction) -> Iterator[Service]:
 
 
 def _place(node: Node) -> object:
-    """Return a node's location. `locality` also counts alone, since it outranks the metadata."""
+    """Return a node's `locality`, and its effective locality, which may come from metadata."""
     return node.locality, locality_of(node)
 
 

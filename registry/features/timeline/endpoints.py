@@ -203,7 +203,7 @@ async def _objects(request: ApiRequest, page: TimelinePage) -> list[TimelineEntr
 
 
 def _subjects(entry: Entry) -> list[subjects.Subject]:
-    """The paths of the endpoints that show the same things as the entry."""
+    """Return the API paths that show the objects which this entry is about."""
     if entry.kind in KEY_KINDS:
         return subjects.of_key(entry.key)
     if entry.kind == "acl":

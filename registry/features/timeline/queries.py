@@ -56,8 +56,9 @@ class TimelinePage(msgspec.Struct, frozen=True):
 class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
     """Returns a `TimelinePage`: the `limit` entries after `after`, or else the newest entries.
 
-    With `prefix` and also `service` or `node`, an entry has to match only one of the two. The index
-    is that of the last entry. Readers of a folded entry of keys wake at most once a second.
+    With `prefix` and also `service` or `node`, an entry has to match either the prefix, or the
+    service and node. The index is that of the last entry. Readers of a folded entry of keys wake at
+    most once a second.
     """
 
     limit: int = 100
@@ -85,8 +86,8 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         return self if self.prefix else replace(self, only_listable=True)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        # Do not depend on what was found, or the "filtered" header would reveal whether a guessed
-        # name has entries.
+        # Ignore what the query found. Otherwise the "filtered" header would reveal whether a
+        # guessed name has entries.
         is_selective = bool(self.service or self.node or self.prefix)
         return (
             (is_selective and self.may_hide(permissions))
@@ -132,8 +133,8 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
             found = (takewhile(lambda entry: entry.time_ms >= self.since_ms, run) for run in found)
         merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
         if self.prefix and permissions.hides_some("key", self.prefix):
-            # Drop hidden entries first. The time of the comparison could reveal a hidden key letter
-            # by letter.
+            # Drop hidden entries before matching. Otherwise the response time could reveal a hidden
+            # key letter by letter.
             merged = (
                 each
                 for each in merged

@@ -22,13 +22,15 @@ from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
 from registry.values.session import Session
 from registry.values.steering import adjustment_of, is_drain
 
-#: Outputs are cut to this many characters, and keys to this many bytes. Other texts get half.
+#: Check outputs are cut to this many characters, and keys to this many bytes. Other texts are cut
+#: to half of that.
 OUTPUT_MAX: Final = 512
 _KEY_MAX: Final = 512
 TEXT_MAX: Final = 256
 
-#: A source with this many entries in one window is busy, and its entries are folded into one. Wider
-#: sources have higher limits, so that the narrowest source of the noise becomes busy first.
+#: A source (such as a key or a folder) with this many entries in one window is busy, and its
+#: entries are merged into one. Wider sources have higher limits, so that a noisy key becomes busy
+#: before its folder does.
 SUBJECT_LIMIT: Final = 10  # one key, check, instance or node
 FOLDER_LIMIT: Final = 50  # the keys directly in a folder
 _SUBTREE_LIMIT: Final = 100  # all keys below a folder such as a/b/
@@ -52,7 +54,10 @@ class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
 
 
 class AddNote(Command, tag="timeline-note", frozen=True, kw_only=True):
-    """Add a plugin's note about a service. Notes are a separate kind, so cannot fake an event."""
+    """Add a plugin's note about a service.
+
+    Notes have their own kind, so they cannot fake events.
+    """
 
     service: Annotated[str, Bound(max_length=TEXT_MAX)]
     text: Annotated[str, Bound(max_length=TEXT_MAX)]
@@ -98,7 +103,10 @@ def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
 
 
 def _who(kind: str, origin: WriteOrigin) -> bytes:
-    """Return the group of a change. It is per author, so a program cannot hide a person's edit."""
+    """Return the group in which a change is counted.
+
+    Each author has its own group, so that a busy program cannot hide a person's edit.
+    """
     who = f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.via}\0{origin.identity}"
     return who.encode()[:_KEY_MAX] + b"\0"
 
@@ -139,7 +147,8 @@ def _record_key(
         entry.key, entry.is_prefix = entry.key[:_KEY_MAX], True
     who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
     sources = _key_sources(who, entry.key)
-    # Most writes of a busy cluster end here, without a lookup of their author.
+    # The fast path for a busy key: count the write in the existing entry, without looking up its
+    # author.
     if entry.kind == "key" and writer.grow(tx, sources, entry, origin.reason[:TEXT_MAX]):
         return
     held = find_session(tx, new.session) if new and entry.action == "acquired" else None
@@ -168,9 +177,10 @@ def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
     for old, new in tx.catalog_changes:
         record = new or old
         if _is_adjustment(old, new):
-            continue  # one entry of the drain or weight stands for all of its instances
+            continue  # the drain or weight has its own entry, so its instances get none
         if type(record) is Service:
-            if old and new and fold(old.name) != fold(new.name):  # the id now has another service
+            # The instance id now belongs to a different service.
+            if old and new and fold(old.name) != fold(new.name):
                 yield _service_entry(old, "deregistered")
                 yield _service_entry(new, "registered")
             else:

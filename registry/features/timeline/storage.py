@@ -51,7 +51,7 @@ BUDGETS: Final = {
     **dict.fromkeys(("member", BUSY), 5_000),
 }
 _BUDGET: Final = 2_000
-#: Entries that are removed together. A lane exceeds its budget by less than this.
+#: Entries are removed in batches of this size, so a lane can exceed its budget by almost as many.
 TRIMMED_AT_ONCE: Final = 64
 #: Trimming a full lane of rare entries removes one entry in this many.
 _TRIMMED_PART: Final = 16
@@ -80,7 +80,7 @@ Source = tuple[bytes, int, bytes | None]
 
 
 class Entry(msgspec.Struct, gc=False, array_like=True, omit_defaults=True):
-    """One change, or `count` changes since `first_ms`, of which it describes the last."""
+    """One change, or a summary of `count` changes since `first_ms` that describes the latest."""
 
     kind: str
     action: str
@@ -191,7 +191,10 @@ def runs(
     *,
     reverse: bool,
 ) -> Iterator[Iterator[Entry]]:
-    """Return sorted sequences with all wanted entries between two positions, and maybe others."""
+    """Return sorted sequences of the entries between two positions.
+
+    They may include entries of unwanted kinds.
+    """
     folded = (fold.entry for fold in _folds(reader).values() if fold.entry)
     between = (entry for entry in folded if after < entry.position < before)
     yield iter(sorted(between, key=lambda entry: entry.position, reverse=reverse))
@@ -222,7 +225,7 @@ class Writer:
         return writer
 
     def grow(self, tx: Transaction, sources: Sequence[Source], change: Entry, reason: str) -> bool:
-        """Count a change in the entry of its first busy source. Returns False if there is none.
+        """Fold a change into the entry of its first busy source. Return False if none is busy.
 
         This is the short form of `add` for a change that differs from the last only in its action,
         sequence and reason.

@@ -8,7 +8,7 @@ from .memory import Memory
 
 
 class Caller(msgspec.Struct, frozen=True):
-    """The source of a call. Only the token of a call gives permissions, never a certificate."""
+    """The client that makes a call. Permissions come only from its token, never its certificate."""
 
     address: str  # its IP address
     memory: Memory

@@ -70,7 +70,7 @@ def _refuse_extension(code: int, data: bytes) -> NoReturn:
 
 
 def decode_with_kind(data: bytes) -> Any:
-    """Like `decode`, for a text and then a struct. The text becomes the struct's `Kind`."""
+    """Decode a string followed by a struct, and store the string in the struct's `Kind`."""
     values = decode(b"\x92" + data)  # 0x92 wraps both values in an array
     return {**values[1], "Kind": values[0]} if isinstance(values[1], dict) else values
 
@@ -129,14 +129,14 @@ _FORMS: Final[Mapping[str, _Form]] = {
     **dict.fromkeys(("StableSince", "LastSuccess", "LastError"), _GO_TIME),
 }
 
-#: Fields that are maps and no structs. Their keys are the user's, and their values stay unchanged.
+#: Fields that are maps, not structs. Users choose their keys, so their content is not converted.
 _MAPS: Final = frozenset(
     {"Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses"}
     | {"Config", "Header", "SidecarService"}
     | {"Subsets", "Add", "Set", "Arguments", "Messages"}
 )
 
-#: Fields that only the client agent itself uses, by the name of the field that holds their struct.
+#: Parent field -> the fields in it that only the client agent itself uses.
 _LOCAL_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "Service": ("LocallyRegisteredAsSidecar",),
     "Upstreams": ("IngressHosts", "CentrallyConfigured"),

@@ -1,4 +1,4 @@
-"""The memory of one connection, which the server limits together with that of all others."""
+"""Tracks a connection's memory, so that the server can limit the total of all connections."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ class Memory:
         self._responses: dict[asyncio.Task[Any], list[RelayedResponse]] = {}
 
     def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
-        """Note what the streams hold now."""
+        """Record the bytes that the streams hold in partial requests and unsent replies."""
         self._unfinished_bytes, self._unsent_bytes = unfinished_bytes, unsent_bytes
         self._report_all()
 
     async def receive(self, sending: Awaitable[RelayedResponse]) -> RelayedResponse:
-        """Await a response of the HTTP API, and for a large response also a turn to convert it.
+        """Await a response of the HTTP API. For a large response, also wait for a conversion slot.
 
-        Its memory counts until the current task ends. The turn ends then, or with the task's next
-        request.
+        The response's memory counts until the current task ends. The slot is freed then, or at the
+        task's next request.
         """
         task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"

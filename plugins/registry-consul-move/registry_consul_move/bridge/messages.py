@@ -17,8 +17,8 @@ _SCANNER_BYTES: Final = 48 << 10
 
 _EMPTY_STRUCT: Final = b"\x80"
 
-#: A client agent searches an error for these texts. After the first it sends the call to another
-#: server, even a write. For the second it responds with 429.
+#: A client agent looks for these texts in errors. `NO_LEADER` makes it retry the call on another
+#: server, even a write. The second text makes it respond with 429.
 NO_LEADER: Final = "No cluster leader"
 RATE_LIMITED: Final = "RPC rate limit exceeded"
 
@@ -35,7 +35,7 @@ class Values:
 
     @property
     def held_bytes(self) -> int:
-        """The memory in use. The scanner keeps a buffer for the most that it ever held."""
+        """The memory in use. The scanner's buffer never shrinks, so its peak size counts."""
         return len(self.rest) + _SCANNER_BYTES + self._most_bytes if self.rest else 0
 
     def add(self, data: bytes) -> None:

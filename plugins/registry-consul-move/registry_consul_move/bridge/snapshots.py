@@ -25,7 +25,7 @@ from .methods.call import Call, CallError, Reply, validated
 _PATH: Final = "/v1/snapshot"
 _SAVE, _RESTORE = 0, 1
 
-#: The time in which the request must arrive, and for which a refused file is still read.
+#: The time limit for receiving the request, and for discarding the upload of a refused restore.
 _WAIT_S: Final = 30.0
 
 

@@ -18,8 +18,8 @@ from .messages import NO_LEADER, RATE_LIMITED, Request, Requests
 from .single_stream import SingleStream
 from .yamux import End, Event, Yamux
 
-#: We ping too, because a client pings only every 30 s, just when the server drops a silent
-#: connection.
+#: The server drops a connection after 30 s of silence. A client pings only every 30 s, so the
+#: bridge sends its own pings more often.
 PING_INTERVAL_S = 10.0
 UNANSWERED_PINGS_MAX: Final = 3
 
@@ -43,7 +43,7 @@ class _Stream:
     held_bytes: int = 0
     deadline: float = math.inf
     call: asyncio.Task[None] | None = None
-    query: Request | None = None  # the request of `call`, if it blocks
+    query: Request | None = None  # the request of `call`, if it is a blocking query
     is_closed: bool = False  # by the client
 
 

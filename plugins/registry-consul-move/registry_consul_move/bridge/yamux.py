@@ -24,7 +24,7 @@ SYN, ACK, FIN, RST = 1, 2, 4, 8
 
 WINDOW_BYTES: Final = 256 << 10
 
-#: The same limit as for the requests on a connection from our own agents.
+#: The most streams per connection, equal to the limit for requests from one of our own agents.
 STREAMS_MAX: Final = 32_768
 
 #: Streams take turns with frames of this size, so that a large reply does not delay the others.
@@ -70,7 +70,7 @@ class Yamux:
         #: The data frame that is arriving.
         self._body_stream = self._body_flags = self._body_bytes_left = 0
         self.unsent_bytes = 0
-        #: The pings that were sent since anything has arrived.
+        #: The number of pings sent since the last bytes were received.
         self.unanswered_pings = 0
         self.is_ending = False
 

@@ -42,7 +42,8 @@ STOP_TIMEOUT_S = 60.0
 POLL_S = 0.05
 
 NO_TOKEN = {"X-Consul-Token": ""}
-#: Headers for client agents that the operator has not named, and that could steal a credential.
+#: Headers without credentials, for requests to client agents. The operator has not named these
+#: agents, so they are not trusted with a token.
 NO_CREDENTIALS = NO_TOKEN | {"Authorization": ""}
 
 
@@ -111,9 +112,9 @@ def client_at(entry: Client, address: str, tls_name: str) -> Client:
 
 
 def guesses(entry: Client, host: str, tls_name: str) -> list[Client]:
-    """Return clients for the agent at `host`, if it has the HTTP port of `entry`.
+    """Return candidate clients for the agent at `host`, assuming the HTTP port of `entry`.
 
-    Certificates seldom name an address, so each name that the agent may have gets a client.
+    Certificates seldom name an IP address, so there is a client for each likely TLS name.
     """
     url = urlsplit(entry.url)
     if url.port is None:  # a unix socket
@@ -131,7 +132,7 @@ def has_quorum(peers: Iterable[RaftPeer], running: frozenset[str]) -> bool:
 
 
 def sample(names: Sequence[str], count_max: int) -> Sequence[str]:
-    """Return at most this many names, at even distances."""
+    """Return at most `count_max` names, evenly spaced."""
     return names[:: math.ceil(len(names) / count_max) or 1]
 
 
@@ -163,7 +164,7 @@ def patiently(request: Callable[[], T]) -> T:
 
 
 def polls(seconds: float, interval_s: float = POLL_S) -> Iterator[None]:
-    """Yield now, and after each interval for so many seconds."""
+    """Yield at once and then every `interval_s`, until `seconds` have passed."""
     deadline = time.monotonic() + seconds
     yield
     while time.monotonic() < deadline:

@@ -15,17 +15,17 @@ from registry.values.members import Member, MemberStatus
 
 from .clusters import RaftPeer
 
-#: The oldest clients whose calls the bridge was tried with, and the first that may be Consul
-#: Dataplane instead of an agent.
+#: The oldest Consul version that the bridge was tested with, and the first version in which a
+#: client may be Consul Dataplane instead of an agent.
 OLDEST, DATAPLANES_SINCE = (1, 7), (1, 14)
 
 MANAGEMENT_POLICY = "00000000-0000-0000-0000-000000000001"
 
 
-#: The speed of a copy on two cores. The bytes are those of the compressed snapshot.
+#: The estimated speed of converting a snapshot on two cores, in records and in compressed bytes.
 RECORDS_PER_S, BYTES_PER_S = 12_000, 5_000_000
 
-#: From the stop of Consul to the first write, for a small state.
+#: The estimated time from stopping Consul until the registry accepts writes, for a small state.
 START_S = 5.0
 
 NAMES_SHOWN = 5
@@ -233,7 +233,8 @@ def bridge_finding(off: Collection[str]) -> Finding:
 def is_management(token: Mapping[str, Any] | None) -> bool:
     """Whether this is a management token.
 
-    A legacy token does not show its rights. It passes, because taking the snapshot tests them.
+    A legacy token does not show its rights. It is accepted here, because taking the snapshot fails
+    without them.
     """
     if token is None or token.get("Legacy"):
         return True

@@ -60,7 +60,7 @@ def validate_findings(call: Invocation, findings: Sequence[Finding]) -> None:
 
 
 def with_accepted(findings: Iterable[Finding], values: Iterable[str]) -> list[Finding]:
-    """Turn the warnings that these values of the flag name into notes."""
+    """Turn the warnings that -accept names into notes."""
     names = {name.strip() for value in values for name in value.split(",")}
     return [
         Finding(Level.NOTE, each.topic, f"Accepted: {each.text}", each.remedy)

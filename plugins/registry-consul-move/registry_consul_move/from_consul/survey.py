@@ -63,7 +63,7 @@ def _try_snapshot(server: Client) -> Trial:
     # Imported here, because it loads most of the agent.
     from registry.app.snapshot_records import consul_report
 
-    # A snapshot has all tokens. A file without a name is gone even after SIGKILL.
+    # A snapshot contains all tokens, so use an unnamed file, which disappears even after SIGKILL.
     with tempfile.TemporaryFile() as file:
         file.writelines(server.stream("/v1/snapshot", timeout=SNAPSHOT_TIMEOUT_S))
         size_bytes = file.tell()

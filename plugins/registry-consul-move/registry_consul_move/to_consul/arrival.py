@@ -37,8 +37,9 @@ _REMEDY = (
 class Arrivals:
     """Finds the client agents that have called Consul's servers, which keep no list of callers.
 
-    A client has called if it answers a consistent read, which our servers refuse by now. If its
-    HTTP API cannot be reached, a new coordinate shows it. Each client sends one every 15 to 30 s.
+    If a client answers a consistent read, it has reached Consul, because our servers now refuse
+    such reads. If its HTTP API is unreachable, a new network coordinate is the proof. Each client
+    sends its coordinate every 15 to 30 s.
     """
 
     def __init__(self, consul: Client, plan: Plan) -> None:
@@ -110,7 +111,7 @@ def finish(consul: Client, arrivals: Arrivals, wait_s: float) -> bool:
 
 
 def _fail_absent_nodes(consul: Client, unseen: set[str]) -> None:
-    """Mark absent nodes as failed. The copy omits their `serfHealth`, so they look healthy."""
+    """Mark absent nodes as failed. The snapshot omits `serfHealth`, so they would look healthy."""
     absent = unseen - {member.name for member in members_of(consul)}
     check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
     for node in read(consul, "/v1/catalog/nodes") if absent else ():

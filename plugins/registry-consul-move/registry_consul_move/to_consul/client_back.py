@@ -30,7 +30,7 @@ _SERVICES = "/v1/agent/services"
 #: An agent runs Consul's program three times, for up to 10 s each.
 _EXAMINATION_TIMEOUT_S = 45.0
 
-#: The next step after a failure, by the program that answers.
+#: The advice after a failure, depending on which program answers at the agent's address.
 _AFTER_WRITING = {
     "registry": (
         "The registry answers, and refuses registrations. Stop it for good and start Consul, or "
@@ -49,9 +49,9 @@ _WHILE_WRITING = _AFTER_WRITING | {
 
 
 class Examination(msgspec.Struct, frozen=True, rename="pascal"):
-    """What an agent has found out about Consul in its place."""
+    """An agent's report on whether Consul can replace it."""
 
-    #: Of the installed Consul; "" if there is none, which is a blocker.
+    #: The version of the installed Consul; "" if Consul is not installed, which blocks the switch.
     version: str
     findings: list[Finding]
 
@@ -122,7 +122,7 @@ def _advising(agent: Client, steps: Mapping[str, str]) -> Iterator[None]:
 
 
 def _bridge_findings(agent: Client) -> Iterator[Finding]:
-    """Report servers without the bridge, as far as the token and this machine can reach them."""
+    """Report the servers whose bridge is off. Hidden or unreachable servers are skipped."""
     members = msgspec.convert(agent.get("/v1/agent/members").json(), list[Member])
     if off := servers_without_bridge(members):
         yield bridge_finding(off)

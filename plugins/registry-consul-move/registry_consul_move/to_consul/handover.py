@@ -63,7 +63,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[RaftPeer, ...]
     #: The URL and the TLS name of each server's HTTP API.
     apis: dict[str, tuple[str, str]] = {}
-    #: The oldest version among the servers' programs of Consul.
+    #: The oldest version of Consul that is installed on any server.
     version: str
     #: The gossip address of each client agent that is alive.
     clients: dict[str, str] = {}
@@ -166,7 +166,7 @@ class Handover:
                 "The servers are frozen, but not by `to-consul run`. "
                 f"To end that freeze, send PUT {FREEZE_PATH}?stage=none."
             )
-        # It was verified before the hand-over, and cannot have changed since.
+        # After the hand-over, skip the verification: the plan was verified before, and is frozen.
         return stored.plan if self.stage == "handed-over" else stored.verified(self.ours.settings)
 
     def hand_over(self, plan: Plan) -> None:
@@ -176,7 +176,7 @@ class Handover:
             self._put(PLAN_PATH, {}, signed(plan, self.ours.settings))
             self._paused_at = time.monotonic()
         else:
-            self.plan()  # fail here if at all: an error below would end another run's freeze
+            self.plan()  # verify the plan now, since an error below would end another run's freeze
         self.set_stage("frozen")
         try:
             if msgspec.structs.replace(self.plan(), clients=plan.clients) != plan:

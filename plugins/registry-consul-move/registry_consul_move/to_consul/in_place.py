@@ -1,6 +1,7 @@
-"""Swaps the program on the same servers. Each writes Consul's data directory from its own state.
+"""Replaces the registry by Consul on the same servers.
 
-No server is swapped before all have written theirs, so Consul never starts without data.
+Each server writes Consul's data directory from its own state. No server is swapped before all have
+done so, so Consul never starts without data.
 """
 
 from __future__ import annotations
@@ -205,7 +206,7 @@ def _validate_not_alone(name: str, consul: Client, plan: Plan) -> None:
 
 
 def _write(server: Client, handover: Handover, plan: Plan) -> object:
-    """Make a server write Consul's directory. Returns what must be equal on all servers."""
+    """Make a server write Consul's directory. The result must be the same on all servers."""
     handover.await_stage_at(server)
     answer = server.put(PATH, {"version": plan.version}, timeout=SNAPSHOT_TIMEOUT_S).json()
     return answer["Index"], answer["Servers"]
@@ -243,9 +244,11 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
             apis[name].delete(PATH, timeout=TIMEOUT_S)
 
     handover.validate_claim()
-    withdraw_files()  # first, since a repeated abort that finds the stage "frozen" only thaws
+    # Withdraw first: if this abort is interrupted at the stage "frozen", a repeated abort only ends
+    # the freeze.
+    withdraw_files()
     handover.set_stage("frozen")
-    withdraw_files()  # again, since another run could have rewritten them until now
+    withdraw_files()  # withdraw again, since another run may have rewritten the files meanwhile
     handover.thaw()
     return "The registry's servers take writes again, without Consul's." if outdated else THAWED
 
@@ -267,7 +270,7 @@ def _instead_of_abort(programs: Mapping[str, str], *, can_force: bool) -> str:
 
 
 def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:
-    """Return `program_at` of each server, after a wait for those that are between two programs."""
+    """Return the program of each server, waiting for servers that are being swapped."""
     for _ in polls(SWAP_S):
         if all((programs := {name: program_at(api) for name, api in apis.items()}).values()):
             break
@@ -277,7 +280,8 @@ def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:
 def _apis(entry: Client, plan: Plan) -> dict[str, Client]:
     with suppress(CommandError, RegistryError):
         if len(plan.apis) == 1 and facts_of(entry)["Config"]["Server"]:
-            # Do not use the plan's address: in a new container, the only server has another.
+            # Do not use the address in the plan: a single server may have a new address in a new
+            # container.
             return dict.fromkeys(plan.apis, entry)
     return {name: client_at(entry, url, tls_name) for name, (url, tls_name) in plan.apis.items()}
 

@@ -1,4 +1,4 @@
-"""After a failure: which program answers at each server, and a step that works from there."""
+"""After a failure, finds out which program each server runs, and advises the next step."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ ANSWERS = {"registry": "the registry answers", "consul": "Consul answers", "": "
 
 
 def running(programs: Mapping[str, str], program: str) -> str:
-    """Name the servers at which this program answers. `programs` has `program_at` of each."""
+    """Name the servers that run `program`. `programs` maps each server to its program."""
     return ", ".join(name for name, each in programs.items() if each == program)
 
 

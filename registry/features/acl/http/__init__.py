@@ -1,2 +1,4 @@
-"""The endpoints under `/v1/acl`. They read and show values; the servers decide about
-permissions."""
+"""The endpoints under `/v1/acl`.
+
+They parse requests and format responses. The servers check the permissions.
+"""

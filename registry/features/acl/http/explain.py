@@ -177,7 +177,8 @@ async def suggest(request: ApiRequest) -> SuggestionObject:
         Permission(*permission) for each in records if each.usage for permission in each.usage.needs
     }
     if not used:
-        await _grant(request, accessor)  # a mistyped accessor must not look like an idle token
+        # Raises for an unknown accessor, so that a typo does not look like an unused token.
+        await _grant(request, accessor)
     lines = await in_background(lambda throttle: suggest_rules(used))
     servers = list(map(_recorder, records))
     is_complete = not any(server.error for server in servers)

@@ -113,7 +113,7 @@ def policy_object(policy: Policy) -> PolicyObject:
 
 
 def synthetic_policy_object(rendered: RenderedPolicy) -> PolicyObject:
-    """An identity or a templated policy in the form of a policy, which is not stored."""
+    """Show an identity or a templated policy as if it were a stored policy."""
     digest = hashlib.sha256(repr(rendered).encode()).hexdigest()[:32]
     policy = Policy(
         id=digest,

@@ -12,7 +12,7 @@ _SECRET_KEYS = ("oidcclientsecret", "serviceaccountjwt")
 
 
 class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A named way to verify bearer tokens, and the kind of ACL tokens that they give."""
+    """Says how to verify the bearer token of a login, and what kind of ACL token to issue."""
 
     name: str = ""
     type: str = ""  # the name of a `registry.hooks.LoginType`
@@ -21,7 +21,7 @@ class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     max_token_ttl_ns: int = 0  # 0 = the tokens never expire
     token_locality: str = ""  # "local", "global", or "" for local
     token_name_format: str = ""  # may contain variables; "" = the tokens have no name
-    config: str = "{}"  # a JSON object that only the type understands
+    config: str = "{}"  # a JSON object; only the login type interprets it
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 

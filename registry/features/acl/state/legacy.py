@@ -30,14 +30,14 @@ from registry.values.acl import ANONYMOUS_SECRET, MANAGEMENT_POLICY_ID, Token
 
 
 def legacy_type_of(token: Token) -> str:
-    """The type with which the old endpoints show a token; "" if they do not show it.
+    """Return a token's type for the legacy endpoints, or "" if they must not show the token.
 
     As in Consul, they also show the first management tokens.
     """
     is_first = token.description in (CONFIGURED, BOOTSTRAPPED)
     is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
-    # A local or expiring token must not pass for a legacy management token: the old endpoints would
-    # clone it as global and permanent.
+    # A local or expiring token must not be shown as a legacy management token: the old endpoints
+    # would clone it as global and permanent.
     is_limited = token.local or token.expires_ms
     return token.legacy_type or (
         "management" if is_first and is_management and not is_limited else ""
@@ -45,7 +45,7 @@ def legacy_type_of(token: Token) -> str:
 
 
 class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=True, kw_only=True):
-    """Replace or create the legacy token with a secret, or with a new one. Returns the secret."""
+    """Create or replace a legacy token, and return its secret. A missing secret is generated."""
 
     secret: str = ""
     name: str = ""

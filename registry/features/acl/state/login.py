@@ -165,7 +165,7 @@ class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only
     """Delete an auth method with its rules and tokens, if it exists."""
 
     name: str
-    #: Set by the leader of a secondary datacenter. Its global tokens belong to the primary one.
+    #: Set by the leader of a secondary datacenter, because only the primary deletes global tokens.
     only_local: bool = False
 
     def apply(self, tx: Transaction) -> None:
@@ -211,7 +211,6 @@ class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=Tru
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
     def owner(self, reader: Reader) -> AclAuthMethod | Refused:
-        """The auth method of the rule."""
         name = self.rule.auth_method
         if self.rule.id:
             known = find_rule(reader, self.rule.id)
@@ -356,7 +355,7 @@ class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
 
 
 class ListBindingRules(AclQuery, Listing, tag="acl-bindings", frozen=True, kw_only=True):
-    """The binding rules of one auth method, or with "" of all."""
+    """Lists the binding rules of one auth method, or of all methods if the name is ""."""
 
     auth_method: str = ""
 

@@ -179,7 +179,7 @@ class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
 
 
 class ListRoles(AclQuery, Listing, tag="acl-roles", frozen=True, kw_only=True):
-    """All roles, or those that link the policy with an id."""
+    """Lists all roles, or only the roles that link to a given policy."""
 
     uses_subject_index = True
     waits_for = (ROLES.topic, LINKS_TOPIC)

@@ -58,7 +58,7 @@ LIFETIME_NS_MAX: Final = 2**63 - 1  # the longest duration of Go
 
 RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 
-#: Expired tokens that one command deletes. This takes a few milliseconds.
+#: The most expired tokens that one command deletes, so that it takes only a few milliseconds.
 _REAPED_MAX: Final = 64
 
 
@@ -268,7 +268,7 @@ class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
 
 
 class ExpandedToken(msgspec.Struct, frozen=True):
-    """A token with its roles, and with the policies that it or these roles link."""
+    """A token, its roles, and all policies that the token or the roles link to."""
 
     token: Token
     roles: tuple[AclRole, ...]
@@ -329,8 +329,8 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
 class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True):
     """The tokens that are valid at a time and match each filter that is set.
 
-    Only acl write shows their secrets, and gets them in Consul's order, which is by secret. Others
-    get them by accessor, because that order would tell something about each secret.
+    A caller with acl write sees the secrets, and gets the tokens sorted by secret, as in Consul.
+    Other callers get them sorted by accessor, because an order by secret would leak information.
     """
 
     uses_subject_index = True
@@ -371,7 +371,10 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
 
 
 def ordered_by_secret(reader: Reader, tokens: Iterable[Token]) -> Iterator[Token]:
-    """Yield the stored form of the tokens. A heap spreads the work of sorting over the rows."""
+    """Yield the encoded tokens, sorted by secret.
+
+    A heap sorts them a little with each row, which avoids one long pause.
+    """
     heap: list[tuple[str, str]] = []
     for token in tokens:
         heappush(heap, (token.secret_id, token.accessor_id))

@@ -29,7 +29,8 @@ _POLICY_CHARACTERS: Final = "Only alphanumeric characters, a single '/', '-' and
 _NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
 #: The most links or identities of one kind in a token or role. It bounds the time of a command.
 _ITEMS_MAX: Final = 1000
-#: A record must fit into one command of another datacenter, or it would stop the replication.
+#: Secondary datacenters replicate a record in a single command. A record too large for a command
+#: would stop the replication.
 _RECORD_BYTES_MAX: Final = 512 * 1024
 
 
@@ -112,10 +113,10 @@ def identities_error(holder: Token | AclRole) -> str | None:
 
 
 def with_merged_identities(holder: _Holder) -> _Holder:
-    """The token or role with each identity and templated policy once.
+    """Return the token or role without duplicate identities and templated policies.
 
     A list without duplicates keeps its order, because clients compare what they read with what they
-    wrote. Other lists of identities are sorted.
+    wrote. A list of identities that had duplicates is sorted.
     """
     services, nodes = holder.service_identities, holder.node_identities
     scopes: dict[str, list[tuple[str, ...]]] = {}

@@ -4,5 +4,6 @@
 
 All functions are pure. They do not limit their own cost, so a server calls them only in
 `registry.runtime.sandbox`. They raise `InvalidInput`, whose text never quotes a value. Start with
-`values.py` and `names.py`, which have the data model. Only `sources.py` is for the event loop.
+`values.py` and `names.py`, which have the data model. Only `sources.py` may be used on the event
+loop.
 """

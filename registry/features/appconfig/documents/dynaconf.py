@@ -1,4 +1,8 @@
-"""Dynaconf's way to merge: a top-level value replaces the lower one, unless it is marked."""
+"""Merges as dynaconf does.
+
+A top-level value replaces the value of a lower layer, unless it has a mark such as
+`dynaconf_merge`.
+"""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ def without_comments(text: str) -> str:
 
 
 def _blanked(match: re.Match[str]) -> str:
-    """Keep a match with a group, and blank any other. Errors then keep their line and column."""
+    """Replace a comment or trailing comma by spaces, so that errors keep their positions."""
     return match[0] if match.lastindex else re.sub(".", " ", match[0])
 
 

@@ -57,8 +57,9 @@ class Node:
     children: dict[str, Node] = field(default_factory=dict)
     value: Any = ABSENT
     layer: int = -1  # the position of the source that set the value
-    rank: int = 0  # counts the nodes in the order in which they got their first value
-    binding_rank: tuple[int, int] = (0, 0)  # Spring's order: by file, the highest first
+    rank: int = 0  # the order in which the nodes first got a value
+    # The sort key for Spring: by file, the highest layer first.
+    binding_rank: tuple[int, int] = (0, 0)
     is_variable: bool = False  # the name is that of an environment variable
 
     def tree(self) -> Any:
@@ -81,16 +82,17 @@ class Layers:
         documents = {
             at: Document.decode(it.document) for at, it in enumerate(sources) if it.document
         }
-        #: The dialect of the highest document. It also applies to assignments.
+        #: The dialect of the document with the highest precedence. Overrides use this dialect too.
         self.dialect = next((each.dialect for each in reversed(documents.values())), "")
-        #: Whether any document is a flat list of full names. The tree alone would lose their order.
+        #: Whether any document is a flat list of names such as `db.host`. Nesting such names in the
+        #: tree loses their order.
         self.is_flat = any(map(_is_flat, documents.values()))
         is_env = next((each.format == "env" for each in reversed(documents.values())), False)
         self._fold = str.lower if self.dialect in ("dotnet", "dynaconf") else str
         self._root = Node((), "")
         self._leaves: dict[str, Node] = {}  # keyed by folded name, like `_branches`
         self._branches: dict[str, Node] = {}
-        self._spellings: dict[str, str] = {}  # Spring: a name by its `_relaxed` form
+        self._spellings: dict[str, str] = {}  # for Spring: `_relaxed(name)` -> name
         self._indexes: dict[tuple[Node, str], int] = {}  # .NET: the position of an index in a list
         self._ranks = count(1)
         for at, source in enumerate(sources):
@@ -165,7 +167,11 @@ class Layers:
         return self._leaves.get(self._fold(name_of(path)))
 
     def _place(self, path: Path, is_flat: bool, is_split: bool) -> Node:
-        """Find or make the node of a path. `is_split` says that its nesting is only a guess."""
+        """Find or create the node of a path.
+
+        `is_split` means that the path comes from splitting a dotted name, so its nesting is a
+        guess.
+        """
         if (leaf := self._leaf(path)) and (
             is_flat
             or leaf.path == path
@@ -264,7 +270,10 @@ class Layers:
         return 0
 
     def _set_in_list(self, path: Path, value: Any) -> bool:
-        """Set .NET's `Hosts:1`, if `Hosts` is a list. Its binder closes gaps between indexes."""
+        """Set a list item by its .NET name, such as `Hosts:1`, if `Hosts` is a list.
+
+        As in .NET, gaps between the indexes are closed.
+        """
         at = self._list_at(path)
         if not (at and INDEX.fullmatch(f"[{path[at]}]") and (node := self._leaf(path[:at]))):
             return False

@@ -48,7 +48,8 @@ def read_properties(text: str, dialect: str) -> list[dict[str, str]]:
 def _logical_lines(text: str) -> Iterator[tuple[int, str | None]]:
     """Each property with the number of its last line; None separates documents."""
     parts: list[str] = []
-    # The comment character of the previous line. Next to a comment, `#---` separates nothing.
+    # The character that began the previous line, if that line was a comment. Spring does not treat
+    # `#---` as a document separator next to a comment.
     comment = ""
     lines = [*_NEWLINE.split(text), ""]
     for number, whole in enumerate(lines, 1):
@@ -195,7 +196,7 @@ def read_ini(text: str) -> dict[str, Any]:
 
 
 def _with_full_headers(lines: list[str]) -> Iterator[str]:
-    """In ConfigObj's files, `[[b]]` lies within `[a]`, and indentation means nothing."""
+    """Rewrite ConfigObj's nested sections (`[[b]]` within `[a]`) for `configparser`."""
     path: list[str] = []
     for line in lines:
         if header := _HEADER.fullmatch(line):

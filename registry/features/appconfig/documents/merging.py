@@ -45,7 +45,7 @@ class Configuration:
 
     @cached_property
     def digest(self) -> str:
-        """Hash the names, values and their order. Origins are left out, and a secret is its id."""
+        """Hash the names, the values and their order. A secret is represented by its id."""
         names = [(each.path, each.is_variable) for each in self.nodes]
         values = [each.value for each in self.nodes]
         tree_order = [each.name for each in self.layers.nodes]
@@ -88,7 +88,7 @@ def merge(sources: Sequence[Source]) -> Configuration:
 
 
 def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
-    """The assignments such as `users[0].pw` whose item the new files have moved or removed."""
+    """Return the overrides like `users[0].pw` whose list item the new files move or remove."""
     kept = {each.name for each in old.sources} & {each.name for each in new.sources}
     places = [
         (name_of(path), name_of(path[:at]), int(word.strip("[]")))
@@ -116,7 +116,7 @@ def _items(layers: Layers, name: str) -> list[bytes]:
 
 
 def typed_value(text: str, name: str, configuration: Configuration) -> str:
-    """The JSON for `name=text`: typed like the present value, else as YAML.
+    """Convert the text of `name=text` to JSON, keeping the setting's present type if possible.
 
     Raises `InvalidInput` rather than turn a boolean, a number or a list into text by mistake.
     """

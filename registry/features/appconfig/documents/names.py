@@ -64,8 +64,8 @@ def leaves_of(mapping: dict[str, Any], path: Path = ()) -> Iterator[Leaf]:
 def tree_of(leaves: Iterable[Leaf]) -> dict[str, Any]:
     """Nest values by their paths.
 
-    Names below a name that has a value stand beside it, as in `{acme: INFO, acme.sql: DEBUG}`.
-    A null with names below it is only a heading, and is left out.
+    If `acme` has both a value and names below it, those names keep their dots:
+    `{acme: INFO, acme.sql: DEBUG}`. If that value is null, it is left out.
     """
     values = dict(leaves)
     root: dict[str, Any] = {}
@@ -89,7 +89,7 @@ def tree_of(leaves: Iterable[Leaf]) -> dict[str, Any]:
 
 
 def with_lists(leaves: Iterable[Leaf]) -> Iterator[Leaf]:
-    """Join `hosts[0]` and `hosts[1]` to a list. With a gap, they stay names of their own."""
+    """Combine `hosts[0]` and `hosts[1]` into one list, unless the indexes have a gap."""
     groups: dict[Path, list[Leaf]] = {}
     for path, value in leaves:
         groups.setdefault(path[: first_index(path) or None], []).append((path, value))
@@ -109,7 +109,7 @@ def _items(at: int, group: list[Leaf]) -> list[Any] | None:
 
 
 def scalars_of(path: Path, value: Any, show: Callable[[Any], Any] = text_of) -> Iterator[Leaf]:
-    """Flatten as Spring does: an empty list is an empty text, and an empty mapping is nothing."""
+    """Flatten a value as Spring does: an empty list yields "", an empty mapping nothing."""
     value = bare(value)
     if isinstance(value, dict):
         for word, each in value.items():

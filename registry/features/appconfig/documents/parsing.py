@@ -41,7 +41,7 @@ _SUFFIXES: Final = {each: each for each in FORMATS} | {"yml": "yaml", "jsonc": "
 
 
 class Document(msgspec.Struct, frozen=True):
-    """One document of a file. The names in `tree` are as the file has them, not split."""
+    """One document of a file. Dotted names in `tree` are kept as written, not nested."""
 
     format: str
     dialect: str
@@ -61,7 +61,7 @@ class Document(msgspec.Struct, frozen=True):
         return {name_of(path): text for path, text in scalars_of((), self.tree)}
 
     def sections(self) -> dict[str, Document]:
-        """A document for each top-level name that has a mapping or nothing below it."""
+        """Split the document into one document per top-level name with a mapping or no value."""
         is_marked = self.dialect == "dynaconf" and dynaconf.MARK in self.tree
         mark = {dynaconf.MARK: self.tree[dynaconf.MARK]} if is_marked else {}
         return {
@@ -79,7 +79,10 @@ def format_of(path: str) -> str | None:
 
 
 def parse(data: bytes, format: str, dialect: str = "") -> list[Document]:
-    """The documents of a file that set something, or one empty document. Raises `InvalidInput`."""
+    """Parse a file into its non-empty documents, or one empty document if there are none.
+
+    Raises `InvalidInput`.
+    """
     with reading():
         trees = _READERS[format](_decoded(data, format), dialect)
         validate_value(*trees)
@@ -92,7 +95,7 @@ def parse(data: bytes, format: str, dialect: str = "") -> list[Document]:
 
 @contextmanager
 def reading() -> Iterator[None]:
-    """Translate the errors that all readers have in common."""
+    """Turn the errors that any of the parsers can raise into `InvalidInput`."""
     try:
         yield
     except InvalidInput:

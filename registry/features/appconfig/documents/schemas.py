@@ -1,4 +1,4 @@
-"""Validates a configuration, as the tree that JSON has, by a JSON Schema."""
+"""Validates a merged configuration against a JSON Schema."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Merged(Protocol):
 
 
 def violations(schema: bytes, configuration: _Merged) -> list[str]:
-    """The errors, which quote no value. Raises `InvalidSchema`.
+    """Return the schema errors, without quoting any value. Raises `InvalidSchema`.
 
     Text without a type counts as a number or a boolean where the schema needs that. A secret that
     is not revealed only has to exist.

@@ -15,7 +15,7 @@ MEDIA: Final = {
     "properties": "text/plain; charset=utf-8",
     "env": "text/plain; charset=utf-8",
 }
-#: The name under which a document of Spring states the profiles for which it applies.
+#: Matches the setting with which a Spring document restricts itself to some profiles.
 ON_PROFILE: Final = re.compile(
     r"spring\.config\.activate\.on[-_]?profile(?:\[\d+\])?", re.IGNORECASE
 )
@@ -24,7 +24,7 @@ ON_PROFILE: Final = re.compile(
 class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One input of a merge: a document, or the assignment of an override or a secret."""
 
-    origin: str  # for people: the path of the file, or which override it is
+    origin: str  # shown to users: the file's path, or a description of the override
     document: bytes = b""  # the encoded `Document`
     profile: str = ""  # the profile of the document's file or section
     position: int = 0  # the position of that profile among the active profiles, from 1

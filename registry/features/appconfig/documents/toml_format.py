@@ -55,7 +55,10 @@ def write_toml(tree: dict[str, Any]) -> bytes:
 
 
 def _table(path: Path, mapping: dict[str, Any]) -> Iterator[str]:
-    """Mappings at the end get a header. Earlier ones get dotted keys, which keeps the order."""
+    """Write a table, keeping the order of its keys.
+
+    Only trailing mappings can get a `[header]`. Earlier mappings are written with dotted keys.
+    """
     pairs, tables = dict(mapping), []
     for word in reversed(mapping):
         if not isinstance(mapping[word], dict):

@@ -23,7 +23,7 @@ BYTES_MAX: Final = 16 << 20
 
 
 class Unwritable(InvalidInput):
-    """A format cannot hold a configuration."""
+    """The configuration cannot be expressed in the requested format."""
 
 
 class Untyped(str):
@@ -88,7 +88,7 @@ def decimal(text: str) -> Scalar:
 
 
 def mapped(value: Any, change: Callable[[Any], Any]) -> Any:
-    """A copy of the lists and mappings in `value`, with `change` applied to everything else."""
+    """Return a deep copy of `value`, with `change` applied to each leaf."""
     if isinstance(value, dict):
         return {key: mapped(each, change) for key, each in value.items()}
     if isinstance(value, list):
@@ -121,7 +121,7 @@ def json_of(value: Any, hook: Callable[[Any], Any] = for_json) -> bytes:
 
 
 def text_of(value: Any) -> str:
-    """A value in a format without types. Null is empty; lists and mappings are JSON."""
+    """Convert a value to text for an untyped format. Null is "", lists and mappings are JSON."""
     value = bare(value)
     if isinstance(value, str):
         return str(value)
@@ -130,7 +130,8 @@ def text_of(value: Any) -> str:
     return "" if value is None else json_of(value).decode()
 
 
-# The stored form is MessagePack with three extension types. Releases keep it: never change it.
+# The stored form is MessagePack with three extension types. Never change the format, because stored
+# releases use it.
 
 _SCALAR, _TAGGED, _TYPED_KEY = 1, 2, 3
 
@@ -162,7 +163,8 @@ def _with_boxed_keys(value: Any) -> Any:
 def _to_extension(value: Any) -> Any:
     if isinstance(value, _Box):
         value = value.key
-    # Only a digest encodes secrets. No other value is bytes, so the id cannot collide with one.
+    # A secret is encoded only to compute a digest. Its id is encoded as bytes, a type that no
+    # ordinary value has, so the two cannot collide.
     if isinstance(value, Secret):
         return value.id.encode()
     if isinstance(value, Scalar):

@@ -88,10 +88,11 @@ def property_source(configuration: Configuration) -> bytes:
 def property_sources(configuration: Configuration) -> bytes:
     """One entry for each source that has values, the lowest first.
 
-    An override has no `path`. `document` is the number within a file that has several documents.
-    A document of Spring has all its values, also those that a higher source hides. Other dialects
-    merge in ways that Spring's client does not know, so their sources have only what is left.
-    They also name their `profile`, which Spring's client could not tell from their path.
+    An override has no `path`. `document` is the number within a file that has several documents. A
+    document of Spring has all its values, also those that a higher source hides. Other dialects
+    merge in ways that Spring's client does not know, so their sources have only the values that
+    survive the merge. These sources also name their `profile`, which Spring's client could not tell
+    from their path.
     """
     nodes: list[list[Node]] = [[] for _ in configuration.sources]
     for node in configuration.nodes:
@@ -149,7 +150,7 @@ def _unique(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def environment(configuration: Configuration) -> dict[str, str]:
-    """Environment variables. Names from an env file are as written, others like `DB_POOL`.
+    """Return environment variables: `db.pool` as `DB_POOL`, names from env files unchanged.
 
     If an env file and another file set one variable, the higher layer wins.
     """

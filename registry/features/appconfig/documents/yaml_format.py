@@ -1,7 +1,7 @@
 """Reads and writes YAML.
 
-Only the parser and the emitter of PyYAML are used. Its constructor loses the text of a scalar, and
-knows one dialect.
+Only the parser and the emitter of PyYAML are used. PyYAML's constructor would lose the spelling of
+scalars, and supports only YAML 1.1.
 """
 
 from __future__ import annotations

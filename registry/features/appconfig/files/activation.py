@@ -1,4 +1,4 @@
-"""For which profiles a document of Spring applies, and which profiles activate others.
+"""Evaluates Spring's profile conditions and profile groups.
 
 An expression such as `prod & (eu | !us)` is expanded into its alternatives when it is released.
 So a read needs no parser, and each alternative has one profile whose permission protects it.
@@ -49,7 +49,8 @@ def conditions_of(properties: Mapping[str, str]) -> tuple[Condition, ...]:
 def without_conditions(tree: dict[str, Any], dialect: str, prefix: str = "") -> dict[str, Any]:
     """Remove the profile conditions from a document.
 
-    Spring's own documents keep `on-profile`, because its client gets it. A merge leaves it out.
+    Documents in Spring's dialect keep `on-profile`, because Spring's client receives that setting.
+    Merging removes it later.
     """
     found = {}
     for key, value in tree.items():
@@ -123,7 +124,7 @@ def groups_of(properties: Mapping[str, str]) -> dict[str, list[str]]:
 def joined_groups(documents: Iterable[Mapping[str, list[str]]]) -> dict[str, tuple[str, ...]]:
     """Return the profiles that each group activates, directly or through other groups.
 
-    `documents` has the lowest first.
+    `documents` is ordered by precedence, the lowest first.
     """
     direct: dict[str, list[str]] = {}
     for groups in documents:

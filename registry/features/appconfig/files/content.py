@@ -30,7 +30,7 @@ class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     role: str  # "values", "schema", "manifest" or "whole"
     name: str = ""  # the name under which the file is served whole
     profile: str = ""  # "" for all profiles
-    priority: int = 0  # a whole file hides those of a lower priority, whatever their profiles
+    priority: int = 0  # among files served whole, the higher priority wins, regardless of profiles
     error: str = ""  # why the file cannot be read, with its path and line
 
 
@@ -39,12 +39,13 @@ class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     path: str
     digest: str  # the digest of the encoded document
-    #: The layer applies only if the reader names this profile, and needs its permission.
+    #: The layer applies only if the client asks for this profile and has the permission to read it.
     profile: str = ""
     needs: tuple[str, ...] = ()  # further profiles that must be active
     unless: tuple[str, ...] = ()  # profiles that must not be active
     rank: int = 0  # a higher rank overrides a lower one, whatever their profiles
-    slot: str = ""  # within a rank, the position of this profile decides; "" comes first
+    # Layers of equal rank are ordered by this profile's position in the request; "" comes first.
+    slot: str = ""
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -54,7 +55,8 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     layers: tuple[Layer, ...] = ()
     terms: Terms = Terms()  # the steps and times of its rollouts
     approval: tuple[str, ...] = ()  # the profiles whose changes need approval
-    # If several profiles have a whole file, the first wins, as in Spring.
+    # If several active profiles have a file of the requested name, the first profile wins, as in
+    # Spring.
     prefers_first_file: bool = False
     #: Pairs of a profile and the profiles that it activates. The group "" is always active.
     groups: tuple[tuple[str, tuple[str, ...]], ...] = ()
@@ -97,7 +99,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             and positions.keys().isdisjoint(each.unless)
         )
         ordered = sorted(chosen, key=lambda each: (each.rank, positions[each.slot]))
-        # A document that is reached in two ways counts once, in its highest place.
+        # If a document is selected twice, keep only the occurrence with the higher precedence.
         once = {(each.path, each.digest, each.slot): each for each in reversed(ordered)}
         return list(once.values())[::-1]
 

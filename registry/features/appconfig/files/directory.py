@@ -105,7 +105,8 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
 def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
     """Validate the names in a place.
 
-    An invalid profile stops only its application. An invalid application raises `InvalidInput`.
+    An invalid profile name blocks only the release of its application. An invalid application name
+    raises `InvalidInput`.
     """
     is_parsed = place.path in parser.parsed or place.path in parser.errors
     if is_spring and is_parsed and place.role == "whole":
@@ -274,7 +275,10 @@ def _about_whole_files(places: list[Place]) -> Iterator[str]:
 
 
 def _left_out(paths: list[str], unselected: list[str], places: list[Place]) -> Iterator[str]:
-    """Warn of unreleased files that look like configuration, first those beside released files."""
+    """Warn about files that look like configuration but are not part of the release.
+
+    Files in the same folder as a released file are listed first.
+    """
     folders = {posixpath.dirname(each.path) for each in places}
     owners = {name for each in places for name in each.owners}
     scripts = set(scripts_beside(paths, (it.path for it in places if not it.dialect)))

@@ -39,7 +39,7 @@ def places(paths: Iterable[str], manifest: Manifest) -> Iterator[Place]:
 
 
 def _is_code(name: str) -> bool:
-    # "compose" is also a common name for a profile.
+    # Do not skip compose.yaml, because "compose" is also a common name for a profile.
     return is_project_file(name) and stem_of(name) != "compose"
 
 

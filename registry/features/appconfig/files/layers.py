@@ -33,7 +33,7 @@ from registry.values.quote import first_few
 #: Matches a value that Jasypt or sops has encrypted.
 _ENCRYPTED: Final = re.compile(r"\s*ENC[(\[]")
 _UTF8_IN_VALUE: Final = re.compile(rb"(?m)^[ \t]*[^\s#!].*[\xc2-\xf4][\x80-\xbf]")
-#: What dynaconf evaluates while it loads a file.
+#: Matches the expressions that dynaconf evaluates while it loads a file.
 _COMPUTED: Final = re.compile(rb"dynaconf_include|(?<=[\"' =])@[a-z_]{3,20}(?=[\"' ])")
 _IMPORT: Final = re.compile(r"spring\.config\.import(\[\d+\])?")
 _UNEXPANDED: Final = re.compile(r"\$\{\w+\}")
@@ -94,7 +94,7 @@ class Parser:
                 yield Part(digest, conditions)
 
     def _imports(self, importer: str, properties: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-        """The files that a document imports, each before its variants for profiles."""
+        """Return the files that a document imports, each followed by its profile variants."""
         texts = ",".join(text for name, text in properties.items() if _IMPORT.fullmatch(name))
         found = []
         for text in dict.fromkeys(filter(None, map(str.strip, re.split("[,;]", texts)))):

@@ -34,7 +34,7 @@ _OTHER_FRAMEWORK: Final = re.compile(
     r"package\.json|go\.mod|pyproject\.toml|Gemfile|Cargo\.toml|(.*/)?(Chart\.yaml|appsettings\.json)"
     r"|(values|settings|default|prod|production|config\.\w+)\.(ya?ml|json|toml)"
 )
-#: Puts the files of `_shared` below those of each rule and layout.
+#: Gives the files of `_shared` a lower precedence than all other files.
 _SHARED_RANK: Final = -10_000
 
 
@@ -44,7 +44,8 @@ class Survey(NamedTuple):
     layout: str  # "" if the manifest's rules take all files
     places: list[Place]
     left_out: list[str]  # files that are not released, although the manifest does not ignore them
-    # A file of another framework. If set, only file contents can prove Spring's layout.
+    # A file that suggests a framework other than Spring. If there is such a file, Spring's layout
+    # is accepted only if the content of the files confirms it.
     foreign_file: str
 
     @property
@@ -63,7 +64,8 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
     paths = sorted(set(paths) - {MANIFEST})
     paths = patterns.without_ignored(paths, manifest.ignore)
     for path in paths:
-        # Other odd names matter only if the release takes the file.
+        # Reject paths with an empty, "." or ".." part now. The other checks of a path apply only to
+        # released files.
         if {"", ".", ".."}.intersection(path.split("/")):
             validate_path(path)
     places = patterns.places(paths, manifest)

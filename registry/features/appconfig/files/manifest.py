@@ -58,7 +58,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Policies(Policy, frozen=True, kw_only=True):
-    """The policy of the directory, and what differs for single applications."""
+    """The rollout policy of the whole directory, with exceptions for single applications."""
 
     applications: dict[_Text, Policy] = {}
 
@@ -73,7 +73,7 @@ class Policies(Policy, frozen=True, kw_only=True):
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     layout: Literal["", "folders", "spring"] = ""  # for the files that match no rule
-    search_paths: _Texts = ()  # as in Spring Cloud Config Server; implies its layout
+    search_paths: _Texts = ()  # as in Spring Cloud Config Server; implies `layout: spring`
     applications: _Texts = ()  # what the directory claims: names, and prefixes that end in *
     profiles: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] = ()
     files: Annotated[tuple[Rule, ...], msgspec.Meta(max_length=1000)] = ()

@@ -1,4 +1,4 @@
-"""What the path of a file tells, and the `Place` that a layout gives to it."""
+"""Classifies files by their paths, and defines `Place`, the role of a file in a layout."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _PROJECT: Final = re.compile(
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a file is, and for whom. A file may have several places."""
+    """The role of a file, and the applications and profile it is for. A file may have several."""
 
     path: str
     owners: tuple[str, ...] = ()  # the applications; empty for all

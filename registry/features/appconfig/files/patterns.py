@@ -1,4 +1,7 @@
-"""Applies the patterns of the manifest: `{app}`, `{profile}`, `*` within a name, `**` across."""
+"""Matches paths against the patterns of the manifest.
+
+A pattern may contain `{app}`, `{profile}`, `*` (within one name) and `**` (across folders).
+"""
 
 from __future__ import annotations
 
@@ -80,14 +83,21 @@ class _Matcher:
 
 
 def _served_name(pattern: str, path: str) -> str:
-    """A pattern for a tree, such as `etc/**` or `etc/**/*.conf`, keeps the folders in that tree."""
+    """Return the name under which a file is served.
+
+    With a pattern such as `etc/**`, the name keeps the subfolders of `etc`.
+    """
     if tree := _TREE.fullmatch(pattern.removeprefix("./").strip("/")):
         return path.split("/", tree[1].count("/"))[-1]
     return posixpath.basename(path)
 
 
 def _matchers(manifest: Manifest) -> Iterator[_Matcher]:
-    """Adjacent rules for profiles have one rank, so that the reader's order of profiles decides."""
+    """Build the matchers of the manifest's rules.
+
+    Adjacent rules for profiles share a rank, so that the order in which a client lists its profiles
+    decides their precedence.
+    """
     rank = len(manifest.search_paths) + 2  # rules override the files of a layout
     for rule in manifest.files:
         rank += rule.sections or not (rule.profile or "{profile}" in rule.path)
@@ -96,7 +106,10 @@ def _matchers(manifest: Manifest) -> Iterator[_Matcher]:
 
 
 def places(paths: Iterable[str], manifest: Manifest) -> list[Place]:
-    """The files that match a rule, in the order of the rules. The most literal pattern counts."""
+    """Place the files that match a rule, in the order of the rules.
+
+    If several patterns match a file, the pattern with the most literal text wins.
+    """
     matchers = list(_matchers(manifest))
     listed = set(manifest.applications)
     found: list[tuple[int, Place]] = []

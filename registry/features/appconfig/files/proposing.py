@@ -1,6 +1,6 @@
-"""Writes the manifest for a framework, from the names that it gives to its files.
+"""Proposes a manifest for a directory, by recognizing a framework from the file names.
 
-This may guess, because a person reads the result, and a plan shows what it means.
+Guessing is acceptable here, because a person reviews the manifest, and a plan shows its effect.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _TELLING: Final = re.compile(
     r"(.*/)?(settings|config)\.[^/]*"
     r"|([^/]*/|.*(conf|nacos|_GROUP).*/)?[^./][^/]*\.(ya?ml|properties)"
 )
-#: Samples, and files for the secrets of one machine.
+#: Matches files that are not released: examples, and files with one machine's secrets.
 _UNRELEASED: Final = re.compile(
     r".*[-._](example|sample|template|dist|schema)(\..*)?|\.env.*\.local(\..*)?|\.secrets\..*"
     r"|custom-environment-variables\..*"
@@ -153,7 +153,7 @@ def _layout(paths: list[str]) -> str:
 
 
 def _frameworks_of(folders: list[_Folder], named: str, has_gemfile: bool) -> dict[str, str]:
-    """By folder, the first framework whose files it has."""
+    """Map each folder to the first framework whose typical files the folder contains."""
     found: dict[str, str] = {}
     for folder in folders:
         is_ruby = has_gemfile or folder.rules("database.yml", "settings/*.yml")
@@ -166,7 +166,7 @@ def _frameworks_of(folders: list[_Folder], named: str, has_gemfile: bool) -> dic
 
 
 def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
-    # What lies below a chart is a part of it.
+    # The folders charts/ and examples/ of a Helm chart belong to that chart.
     charts = [posixpath.dirname(each) for each in paths if f"/{each}".endswith("/Chart.yaml")]
     below_charts = tuple(
         posixpath.join(each, it) for each in charts for it in ("charts/", "examples/")
@@ -200,7 +200,7 @@ def _dynaconf(folder: _Folder) -> list[Rule]:
 
 
 def _rails(folder: _Folder) -> list[Rule]:
-    """The files of the gem `config` are one application. So is each file with sections."""
+    """Make one application of the files of the `config` gem, and one of each file with sections."""
     if posixpath.basename(folder.path) not in ("config", ""):
         return []
     own = [each for each in folder.names if each.endswith(".yml") and folder.has_sections(each)]
@@ -296,7 +296,10 @@ def _placed(rule: Rule, folder: str, app: str) -> Rule:
 
 
 def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[str, str]:
-    """Name each folder's application after its last specific word, or its path if that clashes."""
+    """Name each folder's application after the last non-generic part of its path.
+
+    If two names would clash, the whole path is used.
+    """
     titles = (re.search(pattern, files.get(name, b"")) for name, pattern in _TITLES.items())
     title = next((each[1].decode() for each in titles if each), "app")
     generic = {*_CONFIG_FOLDERS, *_GENERIC}
@@ -314,7 +317,7 @@ def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[s
 
 
 def _precedence(rule: Rule) -> tuple[bool, bool, bool]:
-    """Local files are the highest, and the folder of a profile overrides its other files."""
+    """Return a sort key that puts rules for profiles after the others, and local files last."""
     has_profile = bool(rule.profile) or "{profile}" in rule.path
     return "local" in posixpath.basename(rule.path), has_profile, bool(rule.profile)
 
@@ -323,7 +326,10 @@ def _precedence(rule: Rule) -> tuple[bool, bool, bool]:
 
 
 def _spring(paths: list[str], folders: list[_Folder], framework: str) -> list[str]:
-    """Folders are searched only if the root has no files, because they override the root."""
+    """Propose a manifest for Spring's layout.
+
+    Subfolders become search paths only if the root has no files, because they would override it.
+    """
     folders = [it for it in folders if any(name.endswith(spring.SUFFIXES) for name in it.names)]
     served = [] if _layout(paths) == "spring" else [*filter(_is_served, folders)] or folders
     parents = {posixpath.dirname(each.path) for each in served if each.path}
@@ -355,7 +361,10 @@ def _is_served(folder: _Folder) -> bool:
 
 
 def _may_be_served(folder: _Folder) -> bool:
-    """A weaker test for neighbours of a Spring folder: a properties file or a profile's name."""
+    """A looser `_is_served`, for folders next to a Spring folder.
+
+    A properties file, or a profile in a file name, is enough.
+    """
     has_profile = any(_is_stage(stem_of(each).rpartition("-")[2]) for each in folder.names)
     is_likely = has_profile or any(each.endswith(".properties") for each in folder.names)
     return is_likely and not folder.path.endswith("/resources")

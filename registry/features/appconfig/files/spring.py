@@ -87,7 +87,8 @@ def _locations(paths: Sequence[str], manifest: Manifest) -> dict[str, _Location]
     """Return the searched locations, by folder. The default search path is `{app}`."""
     given = [each.replace("{application}", "{app}") for each in manifest.search_paths]
     patterns = [compiled(each) for each in ("", *(given or ["{app}"]))]
-    # A folder that is listed by its name is not an application.
+    # Try literal search paths first, so that `{app}` does not take such a folder for an
+    # application.
     ranked = sorted(enumerate(patterns), key=lambda each: each[1].groups)
     found: dict[str, _Location] = {}
     for folder in {each for path in paths for each in _folders_above(path)}:
@@ -104,7 +105,7 @@ def _is_code(path: str, locations: dict[str, _Location]) -> bool:
 
 
 def _readings(path: str, location: _Location) -> Iterator[tuple[str, Place]]:
-    """Each name under which Spring finds this file, with the place that it has then."""
+    """Yield a `Place` for each application and profile that this file's name can stand for."""
     stem = stem_of(path)
     for name, profile in [(stem, ""), *hyphen_splits(stem)]:
         app = location.app if name == COMMON else name
@@ -126,7 +127,10 @@ def format_of(path: str) -> str:
 
 
 def _whole(path: str, locations: dict[str, _Location], own_folders: set[str]) -> Iterator[Place]:
-    """A file is served by its path below each location. Spring looks into the root first."""
+    """Place a file that is served whole, named by its path relative to each search location.
+
+    As in Spring, the root has the highest priority.
+    """
     folders = [each for each in _folders_above(path) if each in locations]
     # A file in an application's own folder belongs to that application. Otherwise a change of the
     # file would affect all applications.

@@ -1,4 +1,4 @@
-"""A whole parsed directory. Releases store it, so it imports no parser."""
+"""A whole parsed directory. Stored releases use these types, so this module imports no parser."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from registry.features.appconfig.files.content import DEFAULT, Content, File, La
 from registry.features.appconfig.files.paths import Place
 from registry.features.appconfig.files.policy import Terms
 
-#: As a claim, this covers all names. In Spring's layout it is also the name of a reader that can
-#: fetch every file whole.
+#: As a claim, "*" covers all application names. In Spring's layout, a client that asks as the
+#: application "*" can fetch every file unparsed.
 ANY: Final = "*"
 #: Limited because servers select layers on the event loop. An entry is a file, a layer, or a
 #: profile in a condition, a group or the manifest.
@@ -41,7 +41,7 @@ class Part(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The files of a repository, and what each name selects from them."""
+    """The files of a repository, and which of them apply to each application."""
 
     claims: tuple[str, ...] = ()  # sorted names, and prefixes that end in *
     applications: tuple[str, ...] = ()  # the names that the layout or the manifest gives
@@ -71,11 +71,11 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return name in self.claims or name.startswith(prefixes)
 
     def content_of(self, name: str) -> Content:
-        """All that this name can select. It is empty if the tree does not claim the name."""
+        """Return an application's files and layers; empty if the tree does not claim it."""
         return self.selectable(name) if self.is_claimed(name) else Content()
 
     def selectable(self, name: str) -> Content:
-        """Like `content_of`, whatever the claims.
+        """Like `content_of`, but also for a name that the tree does not claim.
 
         Raises `InvalidInput` beyond the limits, but never for a tree from `read_directory`.
         """
@@ -88,7 +88,8 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             part.groups for place, part in parts if _is_unconditional(place, part)
         )
         layers = _limited(each for place, part in parts for each in _layers(place, part, groups))
-        # Ranks are renumbered, so that a rule for another application changes nothing here.
+        # Renumber the ranks from 0, so that adding a rule for another application does not change
+        # this application's content.
         ranks = {rank: at for at, rank in enumerate(sorted({each.rank for each in layers}))}
         files = map(self._file, [*places, *(place for place, _ in steps)])
         terms, approval = self.policies.get(name) or self.policies.get("", (Terms(), ()))
@@ -149,7 +150,7 @@ class _Imports:
                     yield from self._walk(self._imported(path, profile, place, condition), chain)
 
     def _imported(self, path: str, profile: str, importer: Place, condition: Condition) -> Place:
-        """An imported file applies only if the document that imports it does."""
+        """Follow one import. The imported file inherits the condition of the importing document."""
         slot, rank = importer.profile, importer.rank
         if profile and rank == 0:
             key = importer.path, path.rpartition(f"-{profile}.")[0]

@@ -133,7 +133,7 @@ def _application(
 
 
 def stays_behind(reader: Reader, current: Current) -> bool:
-    """Whether the application has older files than the head, and no rollout is bringing them."""
+    """Whether the application's files are older than the head, and no rollout is updating them."""
     if (rollout := unfinished_rollout(reader, current.app)) is None:
         return is_behind(reader, current, revision_of(reader, current))
     after = replace(current, files_number=rollout.files_number)
@@ -160,7 +160,7 @@ class RepositoryObject(ApiObject, frozen=True):
 
 
 class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=True):
-    """The repositories by name, with those of their claims that the token may read."""
+    """Lists the repositories by name. Claims that the token may not read are left out."""
 
     waits_for = (TOPIC,)
     uses_subject_index = True

@@ -58,10 +58,11 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: `apply` refuses the release if any has changed.
     expected: dict[str, int] = {}
     expected_repository: int = 0
-    makes_release: bool = True  # False if it only ends rollouts
+    makes_release: bool = True  # False if the proposal only ends rollouts
     is_rollback: bool = False
     person: str = ""  # the author, whose token may be gone by the time of `apply`
-    is_immediate: bool = False  # whether the instances of an ended rollout return together
+    # Whether the instances of an aborted rollout all switch back at once.
+    is_immediate: bool = False
 
     name: str = ""  # the repository's name
     repository: Repository | None = None  # the repository with its new claims
@@ -69,11 +70,15 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     held_claims: tuple[str, ...] = ()
     claims: dict[str, tuple[str, str]] = {}  # claim -> its old and its new repository
 
-    rows: tuple[Current, ...] = ()  # for applications that become known, held or moved
-    freed: tuple[str, ...] = ()  # names that stop being held on old files, and read the head again
+    # New rows for applications that become known, are kept on old files, or change their
+    # repository.
+    rows: tuple[Current, ...] = ()
+    # Applications that were kept on old files, and are now served the head again.
+    freed: tuple[str, ...] = ()
     ended: tuple[str, ...] = ()  # the applications whose unfinished rollout is aborted
     rollouts: tuple[Rollout, ...] = ()
-    repeated: tuple[tuple[str, int], ...] = ()  # withdrawn rollouts whose changes come back
+    # The withdrawn rollouts whose changes this release makes again.
+    repeated: tuple[tuple[str, int], ...] = ()
 
     objects: dict[str, Stored] = {}  # the objects that are not stored yet
     size_bytes: int = 0
@@ -101,7 +106,8 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
     is_slow = has_dry_run = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        validate_any(permissions)  # a first check; only the files say which applications need more
+        # A rough check; the applications are known only once the files are parsed.
+        validate_any(permissions)
 
     def apply(self, tx: Transaction) -> Outcome | Refused:
         if (prepared := self.prepared) is None or _has_moved(tx, prepared):
@@ -151,7 +157,8 @@ def _has_moved(reader: Reader, prepared: Prepared) -> bool:
     for app, index in prepared.expected.items():
         if (CURRENT.get(reader, app) or Current(app=app)).modify_index != index:
             return True
-    # A name that gets its first row must not have read a newer head than the row has.
+    # An application that gets its first row has been served from its repository's head. That head
+    # must not have changed since the row was prepared.
     new_rows = (each for each in prepared.rows if not each.modify_index)
     return any(current_of(reader, each.app).last_head != each.last_head for each in new_rows)
 
@@ -167,7 +174,7 @@ def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
 
 
 def _used_objects(prepared: Prepared) -> list[str]:
-    """One id for each new use. Both the release and its repository use the tree."""
+    """List an object's id once per new reference. Release and repository each refer to a tree."""
     tree = prepared.tree or (prepared.repository.tree if prepared.repository else "")
     is_kept = prepared.repository is not None and bool(prepared.repository.claims)
     return [

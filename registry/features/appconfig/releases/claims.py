@@ -32,16 +32,20 @@ class Ownership(msgspec.Struct, frozen=True):
     """Which repository holds each claim, before and after a release of one repository."""
 
     repository: str
-    before: dict[str, str]  # the holder of each claim, of all repositories
+    before: dict[str, str]  # claim -> the repository that holds it
     after: dict[str, str]
-    rows: dict[str, Current]  # by application, of all repositories
-    taken: frozenset[str]  # the claims and applications that it takes from other repositories
+    rows: dict[str, Current]  # application -> its row, across all repositories
+    # The claims and applications that the release takes from other repositories.
+    taken: frozenset[str]
 
     @classmethod
     def of(
         cls, old: Repository, claims: Collection[str], asserted: Collection[str], reader: Reader
     ) -> Ownership:
-        """Compute the effect of new `claims`. Only `asserted` ones displace other repositories."""
+        """Compute the ownership after a release with these `claims`.
+
+        Only the claims in `asserted` are taken away from other repositories.
+        """
         name, asserted = old.name, set(asserted)
         before = {each.claim: each.repository for each in CLAIMS.scan(reader)}
         others = {claim: holder for claim, holder in before.items() if holder != name}
@@ -66,7 +70,10 @@ class Ownership(msgspec.Struct, frozen=True):
         return {each: (self.before.get(each, ""), self.after.get(each, "")) for each in claims}
 
     def owns(self, app: str) -> bool:
-        """Whether the repository owns the application. It keeps unclaimed ones until a prune."""
+        """Whether the repository owns the application.
+
+        A repository keeps an application that it no longer claims, until a release prunes it.
+        """
         if (row := self.rows.get(app)) and row.repository:
             return row.repository == self.repository or app in self.taken
         return self.repository == (_claimant(self.after, app) or _claimant(self.before, app))
@@ -96,7 +103,7 @@ class Ownership(msgspec.Struct, frozen=True):
 
 
 def named_in(tree: Tree) -> list[str]:
-    """The claimed names that the layout, the manifest or the name of a file gives."""
+    """Return the claimed applications that the layout, the manifest or a file name mentions."""
     claims = set(tree.claims)
     names = (each for each in tree.positions if is_name(each) and best_claim(claims, each))
     return sorted({*tree.applications, *names})

@@ -44,10 +44,11 @@ class Case(msgspec.Struct, frozen=True):
     app: str
     old: Revision
     new: Revision
-    objects: dict[str, bytes]  # the documents and schemas of both, compressed
+    objects: dict[str, bytes]  # the compressed documents and schemas of both revisions
     secrets: dict[str, str] = {}  # the values of new secrets, so that they are validated once
     reported: list[Profiles] = []  # the sets of profiles that its instances report
-    withdrawn: dict[int, tuple[int, ...]] = {}  # fingerprints, by the number of their release
+    # Withdrawn release -> the fingerprints of its changes.
+    withdrawn: dict[int, tuple[int, ...]] = {}
 
 
 class Comparison(msgspec.Struct):
@@ -57,7 +58,7 @@ class Comparison(msgspec.Struct):
     errors: list[str] = []
     override_errors: list[str] = []
     warnings: list[str] = []
-    emptied: list[str] = []  # the profiles for which the files no longer give anything
+    emptied: list[str] = []  # the profiles whose configuration the new files leave empty
     #: For each override that hides a change, the new value in the files. Keyed by "PROFILE NAME".
     hidden: dict[str, bytes | None] = {}
     changed: list[Profiles] = []
@@ -65,7 +66,7 @@ class Comparison(msgspec.Struct):
     #: Samples of the fingerprints of the changes that the release makes, and that it undoes.
     fingerprints: tuple[int, ...] = ()
     undone: tuple[int, ...] = ()
-    repeated: list[int] = []  # the withdrawn releases whose changes all come back
+    repeated: list[int] = []  # the withdrawn releases whose changes this release makes again
 
 
 def needed_objects(*revisions: Revision) -> set[str]:
@@ -79,7 +80,7 @@ def size_bytes_of(change: Change) -> int:
 
 
 class _Result(NamedTuple):
-    """What the readers with one set of profiles get."""
+    """The configuration that is served for one set of profiles."""
 
     configuration: Configuration
     files: dict[str, str]  # the digest of each file that is served whole, by its name
@@ -295,7 +296,7 @@ def needs_approval(case: Case) -> bool:
     listed = (tuple(name for name in each.split(",") if name != DEFAULT) for each in policy)
 
     def guarded(revision: Revision, profiles: Profiles) -> object:
-        # A secret counts also below another override, because a rollback can uncover it.
+        # Include secrets that another override hides, because a rollback can remove that override.
         active = revision.content.positions(profiles)
         secrets = {it.secret for it in revision.overrides if it.secret and it.profile in active}
         return merger.result(revision, profiles).identity, secrets
@@ -306,7 +307,7 @@ def needs_approval(case: Case) -> bool:
 def without_contained(case: Case) -> Revision:
     """The new revision without the overrides that no longer change any value."""
     merger, kept = _Merger(case), case.new
-    # An override for one profile stays while it undoes an override for all profiles.
+    # An override for one profile is still needed if it hides an override for all profiles.
     plain = (each for each in kept.overrides if not each.secret)
     for override in sorted(plain, key=lambda each: bool(each.profile)):
         fewer = replace(kept, overrides=tuple(it for it in kept.overrides if it is not override))
@@ -331,7 +332,7 @@ def typed(case: Case, assignments: list[Assignment]) -> list[str]:
             return _valid_json(each.name, text)
         if each.type == "text" or each.is_secret or each.value is None:
             return msgspec.json.encode(text).decode()
-        # An override for all profiles may name a value that only one of them has.
+        # An override for all profiles may set a name that exists in only one profile.
         own = (each.profile,) if each.profile else ()
         known = (
             it for it in (own, *_configurations(case.new)) if each.name in merged(it).settings()

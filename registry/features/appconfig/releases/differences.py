@@ -1,4 +1,4 @@
-"""How single files have changed: their values, or their lines. Both run in the sandbox."""
+"""Compares the old and new version of each file, by value or by line. Runs in the sandbox."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Files = dict[str, tuple[tuple[Part, ...], tuple[Part, ...]]]
 
 
 def changed_files(old: Tree, new: Tree) -> Files:
-    """The files of values that differ, without the broken ones."""
+    """Return the changed files that hold settings, except for files that cannot be parsed."""
     paths = sorted((old.parsed | new.parsed).keys() - {it.path for it in new.files if it.error})
     pairs = {path: (old.parsed.get(path, ()), new.parsed.get(path, ())) for path in paths}
     return {path: pair for path, pair in pairs.items() if pair[0] != pair[1]}

@@ -52,17 +52,17 @@ T = TypeVar("T")
 #: The limit for the JSON of an override or a secret.
 VALUE_BYTES_MAX: Final = 32 << 10
 REPOSITORY_CHARACTERS_MAX: Final = 256
-#: The repository of a directory that has neither a name nor a remote of git.
+#: The default repository name, for a directory without a given name or a git remote.
 UNNAMED: Final = "default"
 
 
 class Conflict(Exception):
-    """The proposal wants what belongs to another repository."""
+    """The proposal claims an application that belongs to another repository."""
 
 
 @dataclass(slots=True)
 class Attempt:
-    """One attempt at one proposal, on one snapshot."""
+    """One attempt to prepare a proposal, based on one snapshot of the state."""
 
     proposal: Proposal
     snapshot: Snapshot
@@ -135,7 +135,7 @@ def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[s
 
 
 def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
-    """The directory becomes the head, and each known application gets its files."""
+    """Draft a release of the whole directory, which becomes the repository's new head."""
     draft, plan = attempt.draft, attempt.plan
     old = get_repository(reader, attempt.proposal.repository)
     asserted = set(tree.claims).difference(() if attempt.proposal.takes_over else old.claims)
@@ -154,7 +154,8 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         is_used = app in named or own.base.overrides or has_service(reader, app)
         if attempt.proposal.prunes and own.current.is_known and not is_used:
             attempt.validate_right([app])
-            own.new, own.is_removal = EMPTY, True  # it is served from the head again
+            # The application falls back to the repository's head.
+            own.new, own.is_removal = EMPTY, True
         if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
             raise Conflict(
                 f"{app} may belong to another directory, because all directories without a name "
@@ -256,7 +257,7 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
 
 
 def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
-    """Keep a name that is not known on its last good files, for as long as the head is broken."""
+    """Keep an application that is not known on its last valid files while the head is broken."""
     draft.row = None
     if content.errors:
         draft.new = Revision(content)
@@ -290,7 +291,11 @@ def validate_repository(name: str) -> None:
 
 
 def draft_rollback(attempt: Attempt, reader: Reader) -> None:
-    """Draft a rollback. It keeps the approval policy, and the secrets: old ones may be revoked."""
+    """Draft a rollback.
+
+    It keeps the current approval policy, and also the current secrets, since the old secrets may
+    have been revoked.
+    """
     app, number = attempt.proposal.rollback, attempt.proposal.rollback_to
     validate_name(app)
     if not (attempt.is_dry_run and may_read_folder(attempt.permissions, app)):
@@ -334,7 +339,10 @@ Encrypt = Callable[[bytes, bytes], Awaitable[bytes]]
 
 
 async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt) -> None:
-    """Each new override gets the time, the author and the message of the `stamp`."""
+    """Draft changes of overrides.
+
+    New overrides take their time, author and message from `stamp`.
+    """
     assignments = attempt.proposal.assignments
     for each in assignments:
         _validate_assignment(each)
@@ -344,7 +352,8 @@ async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt)
     for app, own in sorted(by_application.items()):
         draft = await attempt.read(attempt.load, app)
         base = draft.base
-        # A secret may come before the first files, because their schema may require it.
+        # Only a secret may be set before the first release of files, whose schema may require that
+        # secret.
         if not base.content.files and any(it.value is not None and not it.is_secret for it in own):
             raise NotFound(f"there is no configuration for {app}: release its files first")
         case = await attempt.read(attempt.draft.case, app, base, base)

@@ -54,10 +54,11 @@ class AppDraft(msgspec.Struct):
     old: Revision  # the revision that is served now
     pending: Rollout | None  # its unfinished rollout
     pending_revision: Revision
-    #: The release builds on the one that is being rolled out, or else on the current one.
+    #: The revision that this release builds on: the revision being rolled out, or else `old`.
     base: Revision
     files_number: int  # the release that the wanted files come from; 0 for this release
-    #: The row to store for the application, which makes it known, held or moved. None for no row.
+    #: The application's new row, if it becomes known, is kept on old files, or changes its
+    #: repository.
     row: Current | None
     new: Revision | None = None  # the wanted revision; None if the proposal leaves it alone
     is_removal: bool = False
@@ -206,7 +207,7 @@ def _validate_size(revision: Revision, size_bytes: int) -> None:
 
 
 def drift(app: str, old: Revision, new: Revision, ending: DriftAction) -> Iterator[Drift]:
-    """What becomes of each override, and of each secret that changes."""
+    """Report what the release does to each override, and to each secret that changes."""
 
     def row(each: Override, action: DriftAction) -> Drift:
         return Drift(app, label_of(each.profile), each.name, each.value, action)
@@ -224,7 +225,7 @@ def drift(app: str, old: Revision, new: Revision, ending: DriftAction) -> Iterat
 def file_changes(
     pairs: Iterable[tuple[Mapping[str, str], Mapping[str, str]]], meanings: Mapping[str, str]
 ) -> list[ReleaseFileObject]:
-    """The files whose old and new digests differ, and those with a meaning, by path."""
+    """List the files that have changed or have an entry in `meanings`, sorted by path."""
     actions: dict[str, FileAction] = dict.fromkeys(meanings, "")
     for old, new in pairs:
         for path, _ in old.items() ^ new.items():

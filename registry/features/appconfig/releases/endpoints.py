@@ -104,7 +104,7 @@ async def _listed(
     names_of: Callable[[Any], Iterable[str]],
     show: Callable[[Any], T] = lambda row: row,
 ) -> ReadResponse[list[T]]:
-    """Answer with the rows whose applications the request may reach."""
+    """Run a list query, and leave out the rows of applications outside the request's subjects."""
     meta, paths = await ask(request, query), request.subjects
     rows = (each for each in meta.value if not paths or paths.allows(subjects_of(names_of(each))))
     shown = await in_background(lambda throttle: list(map(show, throttle.through(rows))))
@@ -234,7 +234,7 @@ async def approve(request: ApiRequest) -> list[str]:
     wanted = (each for each in summary.applications if not only or each.application in only)
     if not (waiting := [each for each in wanted if each.state is State.WAITING]):
         raise to_error(Refused(f"release {number} is not waiting for this approval", "conflict"))
-    # If the token may approve none of them, the leader says why.
+    # If the token may approve no application, send the first anyway, to get the leader's error.
     apps = [each.application for each in [it for it in waiting if it.may_approve] or waiting[:1]]
     request.declare(subjects_of(apps))
     reason = REASON.of(request) or ""

@@ -29,7 +29,7 @@ class Earlier(NamedTuple):
 
 
 def was_head_for(current: Current, release: Release) -> bool:
-    """Whether the application read this release as the head of its repository."""
+    """Whether the application was served this release as its repository's head."""
     if release.repository != current.repository or release.number > current.last_head:
         return False
     # Only a release of the whole directory has claims.
@@ -37,7 +37,7 @@ def was_head_for(current: Current, release: Release) -> bool:
 
 
 def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
-    """Yield the stored releases up to a number that all readers got, the newest first."""
+    """Yield the stored releases up to `until` that were served to all instances, newest first."""
     for each in reversed(rollouts_of(reader, current.app)):
         if each.number <= until and each.state.is_published:
             revision = get_revision(reader, each.revision)
@@ -63,13 +63,16 @@ def revision_as_of(reader: Reader, current: Current, number: int) -> Revision:
 
 
 def _restored(revision: Revision) -> object:
-    """What a rollback restores: all but the secrets and the approval policy."""
+    """Return the part of a revision that a rollback restores: not secrets or approval policy."""
     plain = {each.target: each.value for each in revision.overrides if not each.secret}
     return replace(revision.content, approval=()), plain
 
 
 def served_before(reader: Reader, current: Current) -> Earlier | None:
-    """Return the last release with other files or overrides. Repeated rollbacks go further back."""
+    """Return the latest earlier release with different files or overrides.
+
+    After a rollback, the search continues before that rollback's target.
+    """
     own = get_rollout(reader, current.app, current.number)
     until = (own.rollback_of if own and own.rollback_of else current.number) - 1
     present = _restored(revision_of(reader, current))

@@ -1,4 +1,4 @@
-"""Judges each application of a draft alone: it is stopped, or gets a rollout."""
+"""Decides for each application of a draft whether its release is stopped or rolled out."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ from registry.features.appconfig.store.rights import may_read_folder
 from registry.runtime.sandbox import in_sandbox
 from registry.storage.store import Reader
 
-#: The most instances that a plan names per step, and the most errors in a stop's reason.
+#: The most instances that a plan names per step, and the most errors that it quotes for a stopped
+#: application.
 _NAMED_MAX, _ERRORS_MAX = 5, 3
 
 _IMMEDIATE: Final = "it was asked for without a rollout"
@@ -63,7 +64,7 @@ class Judge:
                 self._stop(draft, "invalid", [str(error)])
 
     def _continues(self, draft: AppDraft) -> bool:
-        """Whether the unfinished rollout already has what is wanted."""
+        """Whether an unfinished rollout is already bringing the revision that the draft wants."""
         proposal, pending, new = self.attempt.proposal, draft.pending, draft.new
         if pending is None or new is None or proposal.rollback:
             return False
@@ -160,7 +161,7 @@ class Judge:
         return await attempt.read(plan_rollout, rollout, self.attesting)
 
     def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> str:
-        """Why the release is served at once, whatever instances there are; "" if it is not."""
+        """Return why the release needs no rollout regardless of its instances, or "" if it does."""
         if draft.rollback_of:
             return f"it returns to release {draft.rollback_of}"
         if draft.is_removal:

@@ -35,8 +35,8 @@ from registry.state.authors import author_of
 from registry.state.base import ReadOptions, Refused, Transaction
 from registry.storage.store import Reader
 
-#: Each concurrent release of the same application uses up one attempt. There are enough attempts
-#: for a rollback to get through.
+#: An attempt fails if another release of the same application commits first. Ten attempts let a
+#: rollback succeed even among concurrent releases.
 _ATTEMPTS: Final = range(10)
 
 _TOO_SLOW: Final = Refused(
@@ -163,7 +163,7 @@ async def _encrypt(server: ServerParts, key: bytes, value: bytes) -> bytes:
 
 
 def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> None:
-    """Refuse a policy that cannot work, and warn of one that is probably mistyped."""
+    """Refuse an approval policy that cannot work, and warn if the policy looks mistyped."""
     assert draft.new is not None
     app, content, warnings = draft.app, draft.new.content, attempt.plan.warnings
     if content.approval and attempt.proposal.upload:
@@ -194,7 +194,7 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
 
 
 def _excuse_earlier_stops(attempt: Attempt) -> None:
-    """Turn a stop into a warning if the head already has the same files.
+    """Only warn about a stopped application if its files are the same as in the current head.
 
     One team's plan must not fail because of files that another team has already merged.
     """

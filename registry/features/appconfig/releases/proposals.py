@@ -12,7 +12,7 @@ from registry.http.schemas.objects import ApiObject
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Sets an override or a secret. Without a `value`, it drops one."""
+    """Sets an override or a secret, or removes it if `value` is None."""
 
     application: str
     profile: str = ""
@@ -40,9 +40,9 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removes: bool = False
     base: str = ""  # `Plan.base` of the plan that was reviewed; "" skips this check
     prunes: bool = False  # allows empty results, and removes unclaimed applications
-    takes_over: bool = False  # whether it may take applications from other repositories
-    is_retry: bool = False  # whether it may have changes that were rolled back
-    # If False, a dry run only warns of applications already stopped.
+    takes_over: bool = False  # whether the release may take applications from other repositories
+    is_retry: bool = False  # whether the release may repeat changes that were rolled back
+    # If False, a dry run only warns about applications that an earlier release has already stopped.
     lists_earlier_stops: bool = False
     is_immediate: bool = False  # whether it skips the rollout
     terms: Terms | None = None  # overrides the rollout terms of the manifest
@@ -53,7 +53,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     application: str  # "" if this is the change of a single file
     path: str  # the path of that file
-    profile: str  # "default" if there is none
+    profile: str  # "default" for a change without a profile
     name: str
     old: bytes | None
     new: bytes | None
@@ -131,7 +131,7 @@ class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
 class Plan(msgspec.Struct, kw_only=True):
     """What a proposal would do. If files are `missing`, the other fields are not known yet."""
 
-    #: The files that were named by a digest, and have to be sent.
+    #: The files for which the client sent only a digest, but whose content the servers need.
     missing: list[str] = []
     repository: str = ""
     claims: list[str] = []  # the application names and prefixes that the proposal concerns

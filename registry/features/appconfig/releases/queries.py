@@ -1,4 +1,7 @@
-"""Reads of stored releases. A token sees the files of the applications that it may read whole."""
+"""Queries for stored releases.
+
+A token sees an application's files only if it may read all of `config/APP/`.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,8 @@ class ReleaseStandingObject(ApiObject, frozen=True):
 class Summary(msgspec.Struct, frozen=True):
     """A release as one token sees it."""
 
-    release: Release  # without the tree's id, a digest that could confirm a guess of the files
+    # The tree's id is removed, because this digest would let a caller test guesses of the files.
+    release: Release
     is_head: bool
     applications: list[ReleaseStandingObject]
 
@@ -171,7 +175,7 @@ class StoredRelease(msgspec.Struct, frozen=True):
     summary: Summary
     content: Side
     earlier: Side  # what the same applications were served before, if requested
-    objects: dict[str, bytes]  # the files and documents of both, compressed
+    objects: dict[str, bytes]  # digest -> compressed file or document, for both sides
     is_partial: bool  # whether parts are left out because the token may not read them
     reported: dict[str, list[Profiles]]  # the instances' present profiles; only with `is_compared`
 

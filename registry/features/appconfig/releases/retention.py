@@ -100,7 +100,7 @@ def _prefix_of(length: int, release: Release) -> str:
 def _largest_share_first(
     releases: list[Release], share_of: Callable[[Release], object]
 ) -> list[Release]:
-    """Order releases for removal: always the first release of the group that is then largest."""
+    """Order releases for removal, always taking next from the group that uses the most space."""
     shares, remaining = Counter[object](), {}
     for each in reversed(releases):
         shares[share := share_of(each)] += _weight(each)

@@ -68,7 +68,10 @@ def unpack(packed: bytes) -> Upload:
 
 
 def _wanted(packed: bytes, only: tuple[str, ...]) -> tuple[Upload, list[str]]:
-    """The upload without the unsent files that no application needs, and all paths."""
+    """Return the upload and all its paths.
+
+    Files that were not sent and that no application needs are dropped from the upload.
+    """
     from registry.features.appconfig.files.directory import wanted_paths
 
     upload = unpack(packed)

@@ -32,18 +32,18 @@ logger = logging.getLogger("registry.appconfig")
 LINGER_S: Final = 0.05
 
 _WATCH_MS: Final = 600_000
-#: The pauses before a retry. They are long because all agents retry, while a rollout waits for few
-#: of them. Both stay well below a rollout's timeout.
+#: The backoff after an outage and after a refusal. The pauses are long because all agents retry,
+#: although a rollout waits for only a few. They stay well below a rollout's timeout.
 _OUTAGE, _REFUSAL = Backoff(0.1, 5.0), Backoff(5.0, 60.0)
 
-#: The id of an instance, and an `asked_index`.
+#: A request to confirm checks: the id of an instance, and its trial's `asked_index`.
 _Request = tuple[str, int]
 
 
 class Attester:
     def __init__(self, agent: AgentFacade) -> None:
         self._agent, self._local = agent, agent.local
-        #: When this agent has heard of each request, by bucket and `asked_index`.
+        #: When this agent received each request, by bucket and `asked_index`.
         self._heard: dict[int, dict[int, float]] = {}
         self._answered: set[_Request] = set()
         self._has_news = asyncio.Event()
@@ -119,7 +119,8 @@ class Attester:
             command = ConfirmChecks(node=agent.node_name, service=service, instances=part)
             try:
                 await backend.write(command)
-            except RegistryError as error:  # no warning: the sync of the service already logs one
+            # Not a warning, because the service's sync already logs the failure.
+            except RegistryError as error:
                 logger.debug("cannot confirm checks: service=%s error=%s", service, error)
                 return False
             self._answered.update(part)

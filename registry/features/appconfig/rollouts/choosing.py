@@ -46,7 +46,7 @@ class Group(NamedTuple):
         return len(self.departed) > self.departures_max and not is_settled
 
     def lacking(self, step: str) -> list[Candidate]:
-        """The instances that a step still needs."""
+        """Return the instances of this group that the step still has to take."""
         if self.is_deserted:
             return [each for each in self.eligible if each.instance.is_new][:1]
         if step == "all":
@@ -78,9 +78,9 @@ def _eligible(
 ) -> list[Candidate]:
     """Return the instances that a step may take, in order.
 
-    Instances that run a replaced release come first, above all if it has harmed them. New instances
-    are preferred, because a deployment is least likely to replace them. Ties are broken in a
-    different order for each release.
+    Instances that run a replaced release come first, especially if that release made them fail. New
+    instances are preferred, because a deployment is least likely to replace them. Ties are broken
+    in a different order for each release.
     """
     earlier = {it.instance.place: it for it in trials if it.number != rollout.number}
     taken = {it.instance.place for it in trials if it.number == rollout.number}

@@ -112,7 +112,7 @@ class PauseRollout(_Steering, tag="config-rollout-pause", frozen=True, kw_only=T
 
 
 class ResumeRollout(_Steering, tag="config-rollout-resume", frozen=True, kw_only=True):
-    """Continue after a pause, with new confirmations of the checks."""
+    """Continue a paused rollout. Its instances have to pass their checks again."""
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if rollout.is_paused:
@@ -173,7 +173,7 @@ class LeaderCommand(Command, frozen=True, kw_only=True):
     app: _App
     number: Unsigned
     reason: _Reason = ""
-    #: The `modify_index` of the rollout as the leader has judged it; 0 for any.
+    #: The rollout's `modify_index` when the leader made this decision; 0 skips the comparison.
     judged_index: Unsigned = 0
 
     is_slow = True
@@ -196,7 +196,7 @@ class LeaderCommand(Command, frozen=True, kw_only=True):
 
 
 class EndRollout(LeaderCommand, tag="config-rollout-end", frozen=True, kw_only=True):
-    """Serve the release to all instances, or the former release again."""
+    """End a rollout, either by serving its release to all instances or by rolling it back."""
 
     state: State
 

@@ -1,4 +1,4 @@
-"""How an agent learns which checks have to run again, and says that they have passed."""
+"""The query and the command with which an agent confirms that checks have passed again."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ class AskedChecks(Query, tag="config-asked-checks", frozen=True, kw_only=True):
 
 
 class ConfirmChecks(Command, tag="config-confirm-checks", frozen=True, kw_only=True):
-    """The checks of some instances have run and passed. Ignores what is not asked for any more."""
+    """Record that the checks of some instances have passed. Outdated confirmations are ignored."""
 
     node: str
     service: str
-    #: The id of each instance, and the `asked_index` that this answers.
+    #: For each instance: its id, and the `asked_index` of the request being confirmed.
     instances: Annotated[tuple[tuple[str, Unsigned], ...], Bound(max_length=CONFIRMED_AT_ONCE)]
 
     repeatable = True

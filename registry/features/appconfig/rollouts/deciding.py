@@ -28,22 +28,22 @@ from registry.values.durations import MILLISECOND, format_duration
 
 #: One in this many instances of a group may fail without failing the release.
 TOLERANCE: Final = 10
-#: The time within which a restart becomes visible. If an instance has only fetched the release, or
-#: has no agent, a passing check may until then come from the old process.
+#: How long a restart may take to show in the checks. During this time a passing check may still
+#: come from the old process, if the instance has only fetched the release or has no agent.
 SETTLE_MS: Final = 10_000
 #: The most instances that one command takes.
 TAKEN_MAX: Final = 200
 
 
 class Stopwatch:
-    """Measures how long ago a leader first saw an index, and notes when it has to look again."""
+    """Measures the time since the leader first saw an index, and tracks the next deadline."""
 
     def __init__(self) -> None:
         self._seen: dict[int, int] = {}
         self.begin(0, ())
 
     def begin(self, now_ms: int, indexes: Sequence[int]) -> None:
-        """Begin a decision that may ask about these indexes."""
+        """Start a decision, during which `has_passed` may be called with any of `indexes`."""
         self._now_ms = now_ms
         self._seen = {index: self._seen.get(index, now_ms) for index in indexes}
         #: The next time at which `has_passed` will give a different answer.
@@ -64,11 +64,11 @@ class Judgement(NamedTuple):
 
 
 class Advance(NamedTuple):
-    """The next state of a rollout. Without a phase, nothing is left to do for it."""
+    """The next state of a rollout. An empty phase means that the rollout needs no more work."""
 
     step: int
     phase: str
-    # Instances that get the release, or that return to the current one.
+    # The instances that get the new release or, in a rollback, return to the current release.
     taken: Sequence[Instance] = ()
     baked: Sequence[Place] = ()  # instances that have baked, and must pass a check again
     freed: Sequence[Place] = ()  # instances that stop being served a replaced release
@@ -157,7 +157,7 @@ def _lacks_witnesses(group: Group) -> bool:
 
 
 def _is_abandoned(group: Group, terms: Terms, watch: Stopwatch) -> bool:
-    """Whether too many instances of a group have left, and none has replaced them in time.
+    """Whether too many instances of a group have left without being replaced in time.
 
     Further departures do not prolong the wait, since programs may exit again and again.
     """
@@ -204,7 +204,7 @@ def _unwatched(
 ) -> list[Instance]:
     """Return the instances to begin watching once all readers get the release.
 
-    They either serve, or have registered since then.
+    These are the instances that are healthy, or that registered after that moment.
     """
     watched = {each.instance.place for each in trials if each.number == rollout.number}
     found = (it for it in fleet if it.is_serving or 0 < rollout.open_index < it.create_index)
@@ -212,7 +212,7 @@ def _unwatched(
 
 
 def _is_restarting(groups: Sequence[Group], terms: Terms, watch: Stopwatch) -> bool:
-    """Whether instances of one service that have got the release are not back yet."""
+    """Whether any instance of a service is still restarting after it got the release."""
     last_index = max(
         (it.taken_index for g in groups for it in (*g.present, *g.departed)), default=0
     )
@@ -290,7 +290,7 @@ def _is_confirmed(rollout: Rollout, group: Group) -> bool:
 
 
 def _limit_ms(terms: Terms) -> int:
-    """The time for one restart, and for the evidence after it."""
+    """Return the time that an instance has to restart and to show that the release works."""
     return terms.grace_ms + terms.timeout_ms
 
 
@@ -321,7 +321,10 @@ def _watch_untried(
     groups: Sequence[Group],
     watch: Stopwatch,
 ) -> Advance | None:
-    """Watch an untried release for one bake, and longer while failed instances may recover."""
+    """Watch a release that no canary could try, for the bake time.
+
+    The watch lasts longer while failed instances may still recover.
+    """
     if not watch.has_passed(rollout.terms.bake_ms, rollout.phase_index):
         new = _unwatched(rollout, trials, fleet)
         return Advance(rollout.step, BAKING, new[:TAKEN_MAX]) if new else None
@@ -337,7 +340,8 @@ def _return_more(
 ) -> Advance | None:
     """Choose the next instances that return to the current release.
 
-    An instance that is down returns at once. The others wait until it is back, up to `grace`.
+    An instance that is down returns at once. The others wait until that instance has recovered, for
+    at most `grace`.
     """
     terms, target = rollout.terms, rollout.returns_to
     known = {each.instance.place: each.instance for each in fleet}

@@ -42,7 +42,7 @@ _STEERING: Final = (APPLICATION, DATACENTER, REASON, INVALID, CONFLICT)
 
 
 def subjects_of(claims: Iterable[str]) -> list[subjects.Subject]:
-    """The subjects of some applications or claims."""
+    """Return the key prefixes that a request about these applications or claims touches."""
     return [each for it in claims for each in subjects.of_key(claim_prefix(it), is_prefix=True)]
 
 

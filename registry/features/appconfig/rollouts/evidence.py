@@ -1,6 +1,7 @@
-"""Records what happens to the instances of a rollout, inside the command in which it happens.
+"""Records changes in the health and reports of a rollout's instances.
 
-So no failure is lost, however short it is, and whichever server leads afterwards.
+Each change is recorded by the same command that makes it. So even a short failure is never missed,
+also if the leader changes.
 """
 
 from __future__ import annotations
@@ -82,7 +83,10 @@ def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool)
 
 
 def _with_report(trial: Trial, report: Report, *, is_new_error: bool) -> Trial:
-    """Update a trial from a report. A new error that names no release is blamed on the trial's."""
+    """Update a trial from a report.
+
+    A new error that names no release counts against the release being tried.
+    """
     is_meant = report.rejected == trial.number if report.rejected else is_new_error
     has_release = report.release == trial.number
     # An instance that started with the release may send its first report after its trial began.
@@ -99,7 +103,8 @@ def _with_report(trial: Trial, report: Report, *, is_new_error: bool) -> Trial:
 def _with_health(tx: Transaction, old: Trial) -> Trial:
     checks = _checks_of(tx, old.instance)
     new = replace(old, health=GONE if checks is None else own_health(checks))
-    if checks is None:  # deregistered: its report is gone, and a successor is a new process
+    # Deregistered: the report is gone, and an instance that reuses the id is a new process.
+    if checks is None:
         instance = replace(old.instance, is_new=True)
         new = replace(new, instance=instance, has_release=False, has_applied=False, asked_index=0)
     if (new.is_serving, new.has_left) == (old.is_serving, old.has_left):
@@ -134,7 +139,7 @@ def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:
 
 
 def _problem(checks: list[Check] | None) -> str:
-    """Why an instance does not serve; "" if it does."""
+    """Return why an instance is unhealthy, or "" if it is healthy."""
     if checks is None:
         return "it was deregistered"
     failing = (each for each in checks if each.status == CRITICAL)

@@ -32,7 +32,8 @@ class Candidate(NamedTuple):
 
     instance: Instance
     health: str = PASSING  # see `own_health`
-    labels: frozenset[str] = frozenset()  # the steps that name it, such as "zone:a"
+    # The step names that select this instance, such as "zone:a".
+    labels: frozenset[str] = frozenset()
     create_index: int = 0  # the index at which the instance registered
 
     @property
@@ -41,7 +42,7 @@ class Candidate(NamedTuple):
 
 
 def health_of(checks: Iterable[Check]) -> str:
-    """The health of an instance with these checks, its own and those of its node."""
+    """Return an instance's health, given its own checks and its node's checks."""
     found = {MAINTENANCE if is_maintenance_id(each.check_id) else each.status for each in checks}
     found.discard(PASSING)
     worst = next((each for each in (MAINTENANCE, CRITICAL) if each in found), WARNING)
@@ -49,7 +50,10 @@ def health_of(checks: Iterable[Check]) -> str:
 
 
 def own_health(checks: Sequence[Check]) -> str:
-    """The health that a rollout sees. Of the node, only maintenance and a failed agent count."""
+    """Return an instance's health as a rollout sees it.
+
+    Node checks are ignored, except for maintenance and a failed agent.
+    """
     if any(each.check_id == SERF_CHECK_ID and each.status == CRITICAL for each in checks):
         return GONE
     return health_of(each for each in checks if each.service_id or is_maintenance_id(each.check_id))
@@ -75,7 +79,7 @@ def attesting_nodes(members: Iterable[Member]) -> set[str]:
 
 
 def services_of(rollout: Rollout) -> list[str]:
-    """The service with the name of the application, and those that the terms name."""
+    """Return the rollout's services: the application's name, and the services in its terms."""
     return sorted(set(map(fold, (rollout.app, *rollout.terms.services))))
 
 

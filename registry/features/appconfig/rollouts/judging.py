@@ -1,4 +1,7 @@
-"""Asks the judges of plugins about a step, in tasks of their own, so that they delay nothing."""
+"""Asks the rollout judges of plugins about a step.
+
+Each judge runs in its own task, so that a slow judge does not block the leader's work.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ class Question(NamedTuple):
 
 class Answers(NamedTuple):
     question: Question = Question()
-    #: None from a judge without an opinion on the application.
+    #: The answer of each judge; None if the judge has no opinion on this application.
     by_judge: Mapping[str, Judgement | None] = {}
 
     def judgement(self, rollout: Rollout) -> Judgement:
@@ -89,7 +92,10 @@ class Judges:
         return self._answers
 
     def ask(self, question: Question) -> None:
-        """Ask the judges this question from now on. An earlier "fail" still counts."""
+        """Replace the question that the judges are asked.
+
+        A "fail" for the old question still counts.
+        """
         if question == self._answers.question:
             return
         for task in self._tasks:

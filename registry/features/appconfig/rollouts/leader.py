@@ -59,14 +59,15 @@ logger = logging.getLogger("registry.appconfig")
 _REST_FACTOR, _REST_MS_MIN, _REST_MS_MAX = 4, 20, 2000
 #: The most rollouts that are examined at once, so that a thousand of them delay no other write.
 _LOOKS_MAX: Final = 4
-#: A leader that wakes this much too late was stalled, so the evidence may still be on its way.
+#: If the leader wakes up later than this, it was stalled, and check results may not have reached it
+#: yet.
 _LATE_MS_MAX: Final = 5000
 
 _RESTORED: Final = "a snapshot was restored, so its evidence is out of date"
 
 
 async def run_rollouts(server: ServerParts) -> None:
-    """Run until cancelled, with one task for each application that has an activity."""
+    """Drive all rollouts until cancelled, with one task for each application with an `Activity`."""
     machine, attended, turn = server.state.machine, set[str](), asyncio.Semaphore(_LOOKS_MAX)
 
     async def attend(app: str) -> None:
@@ -109,7 +110,7 @@ class _Attendant:
         self._turn = turn
 
     async def run(self, judges: Judges, group: asyncio.TaskGroup) -> None:
-        """Run while the rollout has a phase. Sleeps until it changes or something is due."""
+        """Drive the rollout until it has no phase left, waking at each change and deadline."""
         machine, topics = self._server.state.machine, tuple[Topic, ...]()
         renewals = Renewals(machine.topics, group, self._propose)
         while activity_of(machine.reader, self._app).number == self._number:
@@ -176,7 +177,8 @@ def next_command(
 ) -> LeaderCommand | None:
     """Turn the result of `decide` into a command.
 
-    The command is refused if the rollout changes meanwhile, unless it takes the release back.
+    The command is refused if the rollout changes meanwhile, except for a command that rolls the
+    release back.
     """
     app, number, index = rollout.app, rollout.number, rollout.modify_index
     if activity_of(reader, app).began_index < last_indexes(reader).restore_index:
@@ -210,7 +212,7 @@ def next_command(
 def _with_forecast(
     command: AdvanceRollout, rollout: Rollout, trials: list[Trial], fleet: list[Candidate]
 ) -> AdvanceRollout:
-    """Instances come and go, so the steps and the gaps of the plan are brought up to date."""
+    """Update the planned steps and gaps in the command, since instances come and go."""
     steps = forecast(replace(rollout, step=command.step), trials, fleet)
     taken = (Candidate(each.instance) for each in trials if not each.has_left)
     known = {each.instance.place: each for each in (*fleet, *taken)}

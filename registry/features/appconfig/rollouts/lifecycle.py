@@ -57,8 +57,8 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     if earlier is not None and earlier.number != rollout.number:
         reason = f"release {rollout.number} has replaced it"
         if rollout.state is earlier.state is State.RUNNING:
-            # Instances that got the earlier release must get this one, even if their configuration
-            # is then the same as before both.
+            # Instances that got the replaced release must also get the new release. So a set of
+            # profiles is unchanged only if neither release changes it.
             unchanged = tuple(each for each in rollout.unchanged if each in earlier.unchanged)
             rollout = replace(rollout, unchanged=unchanged)
             _put_verdict(tx, earlier, State.REPLACED, reason)
@@ -78,7 +78,7 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
 def end_rollout(
     tx: Transaction, rollout: Rollout, state: State, reason: str, *, withdraws: bool = False
 ) -> None:
-    """End a rollout that is unfinished, or untried and still watched.
+    """End an unfinished rollout, or the watch over a release that no canary could try.
 
     With `withdraws`, releasing the same changes again will need `-retry`.
     """
@@ -110,7 +110,10 @@ def end_activity(tx: Transaction, app: str) -> None:
 
 
 def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: list[Trial]) -> None:
-    """Begin trials for these instances, keeping `is_starting` and `has_served` of earlier ones."""
+    """Begin trials for these instances.
+
+    An instance that already had a trial keeps its `is_starting` and `has_served`.
+    """
     number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
     taken = _taken_over(tx, trials, instances, number, rollout.step)
     served = current_of(tx, rollout.app).number
@@ -130,7 +133,10 @@ def _taken_over(
 
 
 def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: str) -> Rollout:
-    """Store the state, and a summary of the trials, which counts towards the release's size."""
+    """Store a rollout's new state and a summary of its trials.
+
+    The summary counts towards the stored size of the release.
+    """
     if rollout.phase:
         _put_evidence(tx, rollout)
     ended = replace(rollout, state=state, reason=reason, state_ms=tx.now_ms, phase="")
@@ -157,7 +163,7 @@ def _hand_over(
     served: int,
     fallback: Current | None = None,
 ) -> None:
-    """Make this rollout, with these trials, the one that the leader drives for the application."""
+    """Make this rollout and its trials the application's `Activity`, which the leader drives."""
     activity, earlier = activity_of(tx, app), attended_rollout(tx, app)
     if earlier is not None and earlier.number != number and earlier.phase:
         if earlier.phase != RETURNING:
@@ -171,7 +177,7 @@ def _hand_over(
 
 
 def _run(tx: Transaction, rollout: Rollout) -> Rollout:
-    """Start a rollout. It takes no instance until those of an earlier rollout have returned."""
+    """Start a rollout. Its first step waits until any earlier rollout has finished rolling back."""
     app, earlier = rollout.app, attended_rollout(tx, rollout.app)
     current = current_of(tx, app)
     if earlier is None or earlier.phase != RETURNING:
@@ -217,7 +223,10 @@ def _without_rollout(current: Current) -> Current:
 
 
 def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
-    """Withdraw the published releases after `number`, except rollbacks to it or further back."""
+    """Mark the published releases after `number` as withdrawn.
+
+    Rollbacks to `number` or to an older release are skipped.
+    """
     for each in rollouts_of(tx, app):
         is_later = (each.rollback_of or each.number) > number
         if is_later and each.state.is_published and not each.is_withdrawn:
@@ -271,7 +280,8 @@ def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
 def _begin_return(tx: Transaction, rollout: Rollout, trials: list[Trial], number: int) -> Rollout:
     """Begin to return instances to release `number`.
 
-    Instances that serve with their trial's release wait for their turn. The others return at once.
+    Instances that run their trial's release and are healthy switch a few at a time. The others
+    switch at once.
     """
     following = [each for each in trials if each.instance.follows]
     if not following:

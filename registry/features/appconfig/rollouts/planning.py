@@ -103,7 +103,7 @@ def _weakness(candidate: Candidate) -> str:
 
 
 def _unmatched(reader: Reader, rollout: Rollout, fleet: list[Candidate]) -> Iterator[Gap]:
-    """The services and steps without any instance, which may be mistyped."""
+    """Find the services and steps that match no instance, and so may be mistyped."""
     for service in rollout.terms.services:
         if not health_by_place(reader, service):
             yield Gap(0, f"the service {service} has no instance")

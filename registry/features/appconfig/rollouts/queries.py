@@ -58,7 +58,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         trials_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
     )
     trials = (it for it in evidence.trials if may_read_instance(permissions, it.instance))
-    # Show the return as finished once no instance is pinned, although the leader still waits for
+    # Show the rollback as finished once no instance is pinned, although the leader still waits for
     # the last restarts.
     has_returned = rollout.phase == RETURNING and not activity_of(reader, app).pins
     phase = "" if has_returned else rollout.phase
@@ -98,7 +98,7 @@ def is_approvable(
 
 
 def _requester(permissions: Permissions, app: str, release: Release) -> str:
-    """Return the author for an approver, who must know it even without the right to read tokens."""
+    """Return the release's author, or "" if hidden. An approver sees it even without acl read."""
     author = release.author
     if not (author and (may_approve(permissions, app) or shown_author(permissions, author))):
         return ""

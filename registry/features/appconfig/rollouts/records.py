@@ -23,8 +23,8 @@ from registry.values.catalog import PASSING, WARNING, fold
 
 #: The health of an instance that is no longer registered, or whose agent has failed.
 GONE: Final = "gone"
-#: The health values of an instance that serves, and of one that has left. All other values count as
-#: critical.
+#: The health values of an instance that is serving, and of an instance that has left. All other
+#: values count as critical.
 SERVING, LEFT = (PASSING, WARNING), (GONE, MAINTENANCE)
 
 STARTING, BAKING, CONFIRMING, RETURNING = "starting", "baking", "confirming", "returning"
@@ -39,8 +39,9 @@ class State(enum.StrEnum):
     APPLIED = "applied"  # served at once
     PROMOTED = "promoted"  # rolled out
     UNTRIED = "untried"  # served at once, because no instance could try it
-    FAILED = "failed"  # it has harmed an instance, or a judge has failed it
-    UNCONFIRMED = "unconfirmed"  # taken back, because a step gave no evidence in time
+    FAILED = "failed"  # the release has harmed an instance, or a judge has rejected it
+    # Rolled back, because a step timed out without proof that the release works.
+    UNCONFIRMED = "unconfirmed"
     ABORTED = "aborted"  # by a person, a revert or a restore
     REPLACED = "replaced"  # by a later release
 
@@ -50,7 +51,7 @@ class State(enum.StrEnum):
 
     @property
     def is_published(self) -> bool:
-        """Whether it became the current release of its application."""
+        """Whether a release in this state has become its application's current release."""
         return self in (State.APPLIED, State.PROMOTED, State.UNTRIED)
 
 
@@ -61,8 +62,8 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     node: str
     id: str
     service: str
-    profiles: Profiles | None = None  # None if it reports nothing
-    follows: bool = False  # whether it reports, and takes a new configuration while it runs
+    profiles: Profiles | None = None  # None if the instance has sent no report
+    follows: bool = False  # whether the instance sends reports and reloads its configuration
     has_checks: bool = False  # whether it has checks of its own
     is_attested: bool = False  # whether its agent or its lease can confirm that a check has run
     is_new: bool = False  # whether it has registered since the rollout began
@@ -73,7 +74,10 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
 
     @property
     def group(self) -> tuple[str, Profiles | None]:
-        """Return the key of its group. Instances of a group are alike, so one can test for all."""
+        """Return the key of the instance's group.
+
+        A canary stands for all instances of its group.
+        """
         return fold(self.service), self.profiles
 
 
@@ -88,15 +92,18 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     has_applied: bool = False  # whether it has reported "applied", and not only fetched the release
     error: str = ""  # why it has rejected the release
     health: str = PASSING
-    is_starting: bool = False  # it has not served since it has registered, or left maintenance
-    # Whether it has served in this step. Only then does the rollout lose evidence if it leaves.
+    is_starting: bool = False  # not yet healthy since it registered or left maintenance
+    # Whether the instance has been healthy during this step. If not, its departure costs the
+    # rollout no evidence.
     has_served: bool = True
     failures: int = 0  # how often it has turned critical
     problem: str = ""  # its last failure
-    changed_index: int = 0  # the index at which it got the release, or began or ceased to serve
-    #: While not 0, one of its checks has to begin a run after this index, and pass.
+    # The index at which the instance got the release, or became healthy or unhealthy.
+    changed_index: int = 0
+    #: If not 0, the rollout waits for a check of the instance that starts after this index and
+    #: passes.
     asked_index: int = 0
-    baked_index: int = 0  # the `phase_index` in which it has completed a bake
+    baked_index: int = 0  # the `phase_index` of the bake that the instance has completed
 
     @property
     def is_serving(self) -> bool:
@@ -112,9 +119,9 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
 
     @property
     def runs_release(self) -> bool:
-        """Whether it serves with the release.
+        """Whether the instance is healthy and has the release.
 
-        An instance that does not reload counts as having it.
+        An instance that never reloads its configuration counts as having the release.
         """
         has_release = self.has_release or not self.instance.follows
         return self.is_serving and has_release and not self.error
@@ -143,9 +150,10 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     app: str
     number: int = 0  # the number of its release
     state: State = State.APPLIED
-    reason: str = ""  # explains the state; names no instance, since all readers see it
-    state_ms: int = 0  # the time of day at which it got its state
-    #: Rises with each decision and each new failure, which makes earlier decisions void.
+    # Explains the state; names no instance, because tokens that may not read instances see it.
+    reason: str = ""
+    state_ms: int = 0  # the wall-clock time of the last change of state
+    #: Rises with each decision and each new failure. A decision based on an older value is refused.
     modify_index: int = 0
 
     # What the release does to the application
@@ -154,11 +162,11 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     former: int = 0  # the release that was current when this one was made
     is_removal: bool = False
     rollback_of: int = 0  # for a rollback: the release to which it returns
-    #: A sample of the fingerprints of the values that it changes. A rollback has the fingerprints
-    #: of the changes that it undoes.
+    #: A sample of the fingerprints of the values that the release changes. A rollback has the
+    #: fingerprints of the changes that it undoes.
     changes: tuple[int, ...] = ()
-    is_withdrawn: bool = False  # whether it was taken back, in its rollout or later
-    is_immediate: bool = False  # all instances get it together, as with `-now`
+    is_withdrawn: bool = False  # whether the release was rolled back, during the rollout or later
+    is_immediate: bool = False  # all instances get the release at once, as with `-now`
 
     # The plan
     after_approval: State = State.APPLIED  # the state in which it begins once approved
@@ -166,7 +174,8 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The sets of profiles whose configuration does not change. All other sets count as changed.
     unchanged: tuple[Profiles, ...] = ()
     salt: str = ""  # shuffles the order in which instances are taken
-    planned_steps: tuple[Step, ...] = ()  # the leader keeps these and the gaps up to date
+    # The leader updates the steps and gaps as instances come and go.
+    planned_steps: tuple[Step, ...] = ()
     gaps: tuple[Gap, ...] = ()
     judges: tuple[str, ...] = ()  # the judges that the leader had when the release was made
 
@@ -174,14 +183,14 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     began_index: int = 0  # the index at which the first step began
     began_ms: int = 0
     step: int = 0
-    phase: str = ""  # "" while the leader has nothing to do for it
+    phase: str = ""  # "" while the rollout needs no work from the leader
     phase_index: int = 0  # the index at which the phase began
-    phase_ms: int = 0  # the time of day at that index; it is only shown
+    phase_ms: int = 0  # the wall-clock time at `phase_index`, only for display
     open_index: int = 0  # the index since which all readers get the release; 0 until then
-    returns_to: int = 0  # the current release, while instances return to it
+    returns_to: int = 0  # during a rollback: the release to which the instances return
     is_paused: bool = False
-    ready_ms: int = 0  # the time of day at which the step began to bake, for the judges
-    held: str = ""  # why a judge holds it
+    ready_ms: int = 0  # the wall-clock time at which the bake began; passed to the judges
+    held: str = ""  # why a judge is holding the rollout back
 
     @property
     def steps(self) -> int:

@@ -5,7 +5,7 @@
     config-rollout-activity  application                 -> Activity, while a rollout has a phase
     config-trials            node, instance, application -> Trial, likewise
 
-An application has at most one unfinished rollout. `Current.rollout` has its number.
+An application has at most one unfinished rollout. `Current.rollout` has the number of that rollout.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ TOPIC: Final = table_topic("config-rollouts")
 
 
 class Pin(msgspec.Struct, frozen=True):
-    """The instances that are served another release than the current one."""
+    """A group of instances that are served a release other than the current release."""
 
     number: int
-    revision: str  # the revision's id; the pin counts as a use of it
-    #: Two sorted entries per instance: its `place_hash` with its node, and with the node "".
+    revision: str  # the revision's id; the pin holds a reference to the revision
+    #: Sorted. Each instance has two entries: `place_hash(node, id)` and `place_hash("", id)`.
     hashes: tuple[int, ...]
 
 
@@ -56,14 +56,15 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The trials and pins of one application, while the leader drives or watches its rollout."""
 
     app: str
-    # The rollout that the leader drives. A later rollout waits until the instances have returned.
+    # The number of the rollout that the leader drives. If it is being rolled back, a later rollout
+    # waits until that is done.
     number: int = 0
     began_index: int = 0
     places: tuple[Place, ...] = ()  # the instances that have trials
     pins: tuple[Pin, ...] = ()
     modify_index: int = 0  # the index at which the pins last changed
-    #: While an untried release is watched: the row to restore if the release does harm. It counts
-    #: as a use of its revision.
+    #: While an untried release is watched: the row to restore if the release does harm. The row
+    #: holds a reference to its revision.
     fallback: Current | None = None
 
 
@@ -140,7 +141,7 @@ def activity_of(reader: Reader, app: str) -> Activity:
 
 
 def attended_rollout(reader: Reader, app: str) -> Rollout | None:
-    """The rollout that runs, is watched, or whose instances return."""
+    """Return the rollout that is running, being watched, or being rolled back."""
     number = activity_of(reader, app).number
     return get_rollout(reader, app, number) if number else None
 
@@ -173,7 +174,7 @@ def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
 
 
 def put_trials(tx: Transaction, activity: Activity, trials: Sequence[Trial], served: int) -> None:
-    """Store an activity with exactly these trials. If an instance has two, the later counts.
+    """Store an activity and replace its trials. Of two trials for one instance, the later wins.
 
     All other readers get the release `served`. Call this before `Current` discards a revision.
     """

@@ -202,7 +202,8 @@ def _file_response(reading: Reading) -> ApiResponse:
 def _headers(reading: Reading) -> list[tuple[str, str]]:
     served, rendering = reading.result.value, reading.rendering
     headers = index_headers(replace(reading.result, filtered=Filtered.NO))
-    if served.release and rendering.status != 403:  # also on errors, so a client can reject it
+    # Also on errors, so that a client can report which release it rejects.
+    if served.release and rendering.status != 403:
         headers.append((RELEASE_HEADER, str(served.release)))
     if rendering.status == 200:
         headers += ("ETag", rendering.etag), (DIGEST_HEADER, rendering.digest)

@@ -1,7 +1,7 @@
 """Finds service instances by their id alone, and tells when one registers or leaves.
 
 Ids are hashed to a fixed number of buckets, each with a topic. So an agent waits for any number of
-instances with one small read, and most registrations of others do not wake it.
+instances with one small read, and is rarely woken by unrelated instances.
 """
 
 from __future__ import annotations
@@ -63,10 +63,10 @@ def is_loopback(address: str) -> bool:
 
 
 def is_on_other_host(reader: Reader, service: Service, node: str) -> bool:
-    """Whether an agent on another host than that of `node` holds the instance.
+    """Whether the instance belongs to an agent on a different host than `node`.
 
-    If so, a client on the loopback of `node` is a different instance, which may be about to
-    register with the same id.
+    If so, a client that connects to `node` over loopback cannot be that instance. It may be a new
+    instance that is about to register with the same id.
     """
     here, there = get_node(reader, node), get_node(reader, service.node)
     if not there or is_loopback(there.address) or (here and here.address == there.address):
@@ -75,7 +75,7 @@ def is_on_other_host(reader: Reader, service: Service, node: str) -> bool:
 
 
 def with_ids(reader: Reader, ids: Iterable[str], service: str) -> Iterator[Service]:
-    """Yield the instances with these ids, of one service. It decodes no other rows."""
+    """Yield a service's instances that have these ids, without decoding the other rows."""
     if wanted := {encode_part(fold(each)) for each in ids}:
         for key, raw in rows_under(reader, INSTANCES.key(fold(service))):
             if key.partition(SEPARATOR)[2] in wanted:

@@ -7,9 +7,10 @@ Below `_appconfig/APP/PROFILES/INSTANCE/`:
     files/logback.xml    a file, whole
     spring/CONTEXT/…     for Spring Cloud Consul Config
 
-Spring reads one context for each profile, and merges them itself. No such request names all its
-profiles, so the prefix does. The application's own context has the merged result, and only its
-read is a report. The others are empty, and never block, because Spring watches one after another.
+Spring reads one context for each profile, and merges them itself. None of these requests names all
+active profiles, so the prefix has to list them. The application's own context has the merged
+result, and only a read of that context counts as the instance's report. The other contexts are
+empty, and never block, because Spring watches one after another.
 
 Keys that were stored below the prefix before it was reserved can still be listed and deleted.
 """
@@ -161,9 +162,9 @@ def _spring_keys(folder: str, kind: str, rest: str) -> tuple[str, _Keys]:
 async def _validate_same(
     request: ApiRequest, named: Selection, active: Selection, profile: str
 ) -> None:
-    """Raise `HttpError` if Spring has an active profile that the prefix lacks, and that matters."""
+    """Raise `HttpError` if an active profile is missing from the prefix and changes the result."""
     if request.options.min_index:
-        return  # skip watches: each start and refresh also reads without an index
+        return  # skip blocking reads: Spring also makes a plain read at each start and refresh
     form = Form(as_document, Style("properties"), is_masked=True)
     one, other = [
         await read_configuration(request, each, form, reports=False) for each in (named, active)
@@ -194,7 +195,7 @@ async def _computed(request: ApiRequest, selection: Selection, keys: _Keys) -> A
         separator = kv.separator_of(request).decode(errors="surrogateescape")
         await set_list(response, lines, partial(_name, keys, separator), partial(_is_new, set()))
     else:
-        # Spring takes null for a missing value.
+        # Spring treats null as a missing value, so it gets "" for an empty value.
         empty = b'""' if keys.form is _SPRING_KEYS else b"null"
         folder = key_lines.escaped(keys.folder)
         await set_list(response, lines, partial(_entry, folder, empty, meta.index))

@@ -95,7 +95,7 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     file: bytes = b""
     #: The digest of the sources or the file.
     digest: str = ""
-    #: These instances may get another release: `Pin.hashes`, by the number of that release.
+    #: The instances that may be pinned to a different release: release number -> `Pin.hashes`.
     pinned: dict[int, tuple[int, ...]] = {}
     release: int = 0
     repository: str = ""
@@ -128,18 +128,18 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     """Returns the sources of a configuration, or one file.
 
     Most instances get the same answer, so they share one query without `instance`. Its answer lists
-    the instances that are pinned to another release. These send a second query: a shared query with
-    `pin`, or their own if their node is unknown.
+    the instances that are pinned to another release. A pinned instance sends a second query, with
+    `pin` if its node is known and with `instance` if not.
     """
 
     app: str
     profiles: Annotated[tuple[str, ...], Bound(max_length=PROFILES_MAX)] = ()
     file: str = ""
-    pin: int = 0  # answer as for an instance that is pinned to this release, if any is
+    pin: int = 0  # answer as for an instance that is pinned to this release, if the pin exists
     instance: str = ""
     node: str = ""  # the instance's node; without it, the reader is never a canary
     is_node_guessed: bool = False  # if True, the instance may be on another node than `node`
-    is_loopback: bool = False  # whether the client is on the host of that node
+    is_loopback: bool = False  # whether the client is on the same host as `node`
 
     kept = Kept(outlasts_servers=True, is_stored=True)
     authorize = any_token
@@ -200,7 +200,8 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         return meant.pop() if len(meant) == 1 else 0
 
     def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
-        # Spring's server answers each name, if need be with no values.
+        # Like Spring Cloud Config Server, a Spring repository answers for any name, even without
+        # values.
         if not (revision.content.files or revision.content.prefers_first_file):
             return _missing(
                 f"there is no configuration for {self.app}: release its files with `registry "
@@ -224,7 +225,8 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         file = content.find_file(self.file, self.profiles) or next(by_path, None)
         if file is None:
             return _missing(f"{self.app} has no file {self.file!r}: see `registry release plan`")
-        # A file of values may contain any profile, so it needs read on the whole application.
+        # A settings file may contain sections for any profile, so fetching it needs read on the
+        # whole application.
         denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
         return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
 

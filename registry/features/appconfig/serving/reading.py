@@ -2,7 +2,8 @@
 
 Each configuration has a view (`registry/agent/views/DESIGN.md`). Blocking reads wait on it, and it
 answers while the servers are away. A view has no secrets: they are read for each rendering, and
-such a rendering is not kept. Its ETag comes from the masked rendering, so it confirms no guess.
+such a rendering is not kept. Its ETag comes from the masked rendering, so it cannot be used to test
+guesses of a secret.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Rendering(msgspec.Struct, frozen=True):
     body: bytes
     etag: str = ""  # a weak ETag, since the API may indent or compress the body
     digest: str = ""
-    masked: Sequence[str] = ()  # the ids of the secrets that it hides
+    masked: Sequence[str] = ()  # the ids of the secrets that are masked in the body
     has_secrets: bool = False  # whether the body reveals a secret
 
 
@@ -72,12 +73,12 @@ class Reading(msgspec.Struct, frozen=True):
         return self.result.index
 
     def matches(self, etags: Collection[str]) -> bool:
-        """Whether it has one of these ETags, which lack their `W/` (RFC 9110, 13.1.2)."""
+        """Whether the rendering's ETag is in `etags`, given without `W/` (RFC 9110, 13.1.2)."""
         return self.rendering.status == 200 and (self.rendering.etag[2:] in etags or "*" in etags)
 
 
 class Form(NamedTuple):
-    """What a reader gets: `function(sources, argument)` from the sandbox, or else a whole file."""
+    """How to render a response: with `function(sources, argument)` in the sandbox, or as a file."""
 
     function: Callable[[list[Source], Any], Written] = as_document
     argument: Hashable = Style()
@@ -195,8 +196,8 @@ class Renderer:
     """Renders configurations for one agent, and caches the results by their content."""
 
     def __init__(self) -> None:
-        # One rendering may fill the whole cache. The largest are the most costly to make, and each
-        # blocking request needs the present rendering.
+        # Let one rendering fill the whole cache. Large renderings are the most costly to repeat,
+        # and each blocking request needs the current rendering.
         self._kept = Renderings[Hashable, Rendering | None](CACHE_BYTES_MAX, share_max=1)
 
     async def current(
@@ -268,7 +269,7 @@ class Renderer:
         masked: Rendering,
         options: ReadOptions,
     ) -> _Made:
-        """Render with the secrets, or give None if one was removed since the sources were read."""
+        """Render with the real secrets. Return None if a secret has been removed meanwhile."""
         found = (await ask(request, ReadSecrets(ids=tuple(masked.masked)), options)).value
         if len(found) < len(masked.masked):
             return None, None

@@ -1,4 +1,4 @@
-"""The command that stores reports, and the query that tells an agent which of them to write."""
+"""The command that stores reports, and the query with which an agent finds out which are new."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
     error: Annotated[str, Bound(max_length=ERROR_CHARACTERS_MAX)] = ""
     node: str = ""
     is_loopback: bool = False  # whether the client is on the host of its agent
-    #: The age of a notice that an agent sends again. It does not replace a newer report.
+    #: For a resent notice, its age. This keeps an old notice from replacing a newer report.
     age_ms: TimeMs = 0
     #: Whether the instance reloads its configuration. A fetch without this flag is a one-time read,
     #: which never replaces the report of an instance that reloads.
@@ -77,7 +77,8 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
             return None
         profiles = tuple(self.profiles.split(",")) if self.profiles else ()
         digest, is_same_release = self.digest, self.release == old.release
-        if not (digest or profiles or self.is_fetch):  # both are optional in a report
+        # A report may omit the digest and the profiles.
+        if not (digest or profiles or self.is_fetch):
             profiles = old.profiles
         if not digest and is_same_release and profiles == old.profiles:
             digest = old.digest
@@ -106,7 +107,8 @@ class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
 
     app: _Name
     notices: Annotated[tuple[Notice, ...], Bound(max_length=STORED_AT_ONCE)]
-    #: Further instances whose notices equal the first notice, as most do after a release.
+    #: The ids of further instances that report the same as the first notice. This is common after a
+    #: release.
     others: Annotated[tuple[str, ...], Bound(max_length=STORED_AT_ONCE)] = ()
 
     repeatable = True

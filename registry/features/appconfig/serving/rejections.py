@@ -1,7 +1,8 @@
 """Reduces a rejection to what may enter the replicated log: a type of error, and a setting's name.
 
 The text of an error may quote a secret, and a client may send it in either field by accident. So
-each field keeps only what cannot be a value. The rejection still counts if its text is dropped.
+only recognized error types and existing setting names are kept. The rejection still counts if its
+text is dropped.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ async def describe_rejection(
 
 
 def _known_part(setting: str, bodies: list[bytes], throttle: Throttle) -> str:
-    """The longest beginning of `setting` that is a name in one of these flat configurations."""
+    """Return the longest prefix of `setting` that is a name in any of these configurations."""
     wanted = set(_beginnings(setting[:_SETTING_CHARACTERS_MAX]))
     names = (it for body in bodies for it in msgspec.json.decode(body, type=dict[str, msgspec.Raw]))
     known = (each for name in throttle.through(names) for each in _beginnings(name))
@@ -55,5 +56,5 @@ def _known_part(setting: str, bodies: list[bytes], throttle: Throttle) -> str:
 
 
 def _beginnings(name: str) -> Iterator[str]:
-    """`db.hosts[0]` gives `db`, `db.hosts` and itself."""
+    """For `db.hosts[0]`, return `db`, `db.hosts` and `db.hosts[0]`."""
     return (name[: each.start()] for each in re.finditer(r"[.\[]|\Z", name))

@@ -1,6 +1,7 @@
 """Merges and writes a configuration, in the sandbox.
 
-An agent imports this module only to name its functions. So they import the parsers themselves.
+The agent imports this module only to pass its functions to the sandbox. The parsers are imported
+inside the functions, so that the agent does not load them.
 """
 
 from __future__ import annotations

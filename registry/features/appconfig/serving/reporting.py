@@ -44,7 +44,8 @@ logger = logging.getLogger("registry.appconfig")
 
 #: How long a report is delayed, so that several can be sent together.
 LINGER_S: Final = 0.05
-#: How long a report is kept after it was last made. A blocking read repeats it sooner.
+#: How long a report is kept unless it is repeated. Blocking reads repeat their report more often
+#: than this.
 KEPT_S: Final = 900.0
 #: The most reports that an agent keeps. Each takes about 1 kB, and at most 8 kB.
 KEPT_MAX: Final = 32_768
@@ -78,18 +79,19 @@ class _Entry(msgspec.Struct, eq=False):
     bucket: int
     made_s: float = 0
     fetched_index: int = 0
-    #: The result of the last check, if no instance of the bucket has come or gone since.
+    #: The result of the last `CheckReports`. Reset when an instance in the same bucket registers or
+    #: leaves.
     outcome: Outcome | None = None
     found_node: str = ""
     checked_index: int = 0
     is_fresh: bool = True  # whether the notice has not been sent since it was made
     sent_release: int = 0
-    #: The requests that wait for its outcome.
+    #: The requests that wait for the outcome of this report.
     answers: list[_Answer] = msgspec.field(default_factory=list)
 
     @property
     def is_news(self) -> bool:
-        """Whether it can be written without a check: a known instance has applied a new release."""
+        """Whether to skip `CheckReports`, because a known instance has applied a new release."""
         is_known = self.outcome is Outcome.STORED
         return is_known and not self.notice.is_fetch and self.notice.release != self.sent_release
 
@@ -135,7 +137,7 @@ class Outbox:
         index: int,
         follows_meta: str = "",
     ) -> None:
-        """Note that an instance has read a configuration, or without a digest one of its files.
+        """Record that an instance has read its configuration, or a single file if `digest` is "".
 
         The instance counts as reloading if it asks for a change, or if its service has the metadata
         key `follows_meta`.
@@ -180,7 +182,7 @@ class Outbox:
         rejected: int,
         follows: bool,
     ) -> Outcome:
-        """Send "applied", or with an error "rejected". Raises the errors of the servers."""
+        """Report "applied", or "rejected" if there is an `error`. Raises the servers' errors."""
         app, profiles, instance, node = selection
         key = (sender := (request.token, app)), instance, node, False
         if key not in self._entries:
@@ -299,7 +301,10 @@ class Outbox:
                 self._drop(entry.key)
 
     async def _send(self, agent: AgentFacade, app: str, entries: list[_Entry]) -> bool:
-        """Returns False if some of the entries are due again because a write was refused."""
+        """Send the entries.
+
+        Return False if a write was refused, so that some must be sent again.
+        """
         needs_check = not all(each.is_news for each in entries)
         batch = [(each, each.take()) for each in entries]
         if needs_check:
@@ -316,7 +321,8 @@ class Outbox:
         query = CheckReports(app=app, node=agent.node_name, notices=tuple(it for _, it in batch))
         result, news = await read(agent, query, ReadOptions()), []
         for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
-            if notice.node == entry.notice.node:  # otherwise the query was given a node to look at
+            # They differ if `take` filled in a node for this query.
+            if notice.node == entry.notice.node:
                 entry.checked_index = result.index
             entry.outcome, entry.found_node = outcome, node
             # Tie the report to this node, so that an instance elsewhere with the same id does not

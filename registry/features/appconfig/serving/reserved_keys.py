@@ -32,7 +32,7 @@ def guard(state: ReplicatedState) -> WriteStep:
 
 
 def _removes_stored(reader: Reader, write: KeyWrite) -> bool:
-    """Whether it deletes or unlocks keys from the time before the prefix was reserved."""
+    """Whether the write deletes or unlocks keys that were stored before the prefix was reserved."""
     if write.verb == "delete-tree":
         return any(list_entries(reader, write.key))
     removes = write.value is None or write.verb == "unlock"

@@ -95,7 +95,7 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
 
 
 def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[int]:
-    """The release that the instance at each place gets."""
+    """Return the release that is served to each of these instances."""
     activity, floor = activity_of(reader, current.app), last_indexes(reader).restore_index
     trials = trials_of(reader, current.app)
     pins = {each.instance.place: each.number for each in trials if each.instance.follows}

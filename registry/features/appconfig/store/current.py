@@ -46,7 +46,7 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     rollout: int = 0  # the release that waits for approval, or is being rolled out
     rollout_revision: str = ""  # set while that release is being rolled out
     is_open: bool = False  # whether all readers get that revision
-    modify_index: int = 0  # 0 without a row. It also rises when a rollout begins or ends
+    modify_index: int = 0  # 0 if no row is stored; also rises when a rollout begins or ends
     time_ms: int = 0  # the time of `modify_index`
 
     @property
@@ -62,7 +62,7 @@ CURRENT: Final = Table("config-current", Current)
 
 
 def current_of(reader: Reader, app: str) -> Current:
-    """The row of an application, or else what the head of its repository gives it."""
+    """Return an application's row. If none is stored, derive it from its repository's head."""
     if not app.isprintable():  # a name in a request need not be UTF-8
         return Current(app=app)
     if (row := CURRENT.get(reader, app)) is not None:
@@ -75,11 +75,12 @@ def current_of(reader: Reader, app: str) -> Current:
 
 
 def revision_of(reader: Reader, current: Current) -> Revision:
-    """What the readers of an application get, unless they try the release of a rollout."""
+    """Return the revision that an application's instances get, except for canaries."""
     if current.has_row:
         return get_revision(reader, current.revision)
     content = head_of(reader, current.repository).content_of(current.app)
-    return EMPTY if content.approval else Revision(content)  # a head is never approved
+    # Files that need approval are never served straight from the head.
+    return EMPTY if content.approval else Revision(content)
 
 
 def member_services(reader: Reader, current: Current) -> set[str]:
@@ -122,7 +123,8 @@ def put_current(tx: Transaction, new: Current) -> None:
     if old and old.revision != new.revision:
         discard(tx, old.revision)
     if not old and (repository := REPOSITORIES.get(tx, new.repository)):
-        # Void any release of the repository that is in flight: it has not judged this application.
+        # Invalidate any release of this repository that is being prepared, because that release
+        # does not know about this application.
         REPOSITORIES.put(tx, replace(repository, modify_index=tx.index), repository.name)
     CURRENT.put(tx, replace(new, modify_index=tx.index, time_ms=tx.now_ms), new.app)
     tx.touch(_topic(new.app))

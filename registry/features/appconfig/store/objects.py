@@ -34,7 +34,8 @@ _TREES_KEPT: Final = 16
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
     packed: bytes
-    key: bytes = b""  # for a secret: the key name for permissions, also bound into the ciphertext
+    # For a secret: the key that ACL rules apply to; the encryption authenticates it too.
+    key: bytes = b""
 
 
 class Uses(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -92,7 +93,10 @@ def encode_object(value: Revision | Tree) -> tuple[str, bytes]:
 
 
 def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
-    """Count one more use. Returns False if the object or a part is neither stored nor in `new`."""
+    """Add a reference to an object.
+
+    Return False if the object or any of its parts is neither stored nor in `new`.
+    """
     if not object_id:
         return True
     count = (USES.get(tx, object_id) or Uses()).count

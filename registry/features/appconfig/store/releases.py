@@ -21,7 +21,7 @@ from registry.storage.store import Reader, prefix_stop
 
 MESSAGE_CHARACTERS_MAX: Final = 1024
 
-#: Touched by each release, and by each new state of one of its applications.
+#: Touched by each new release, and whenever a rollout changes its state.
 TOPIC: Final = table_topic("config-releases")
 
 
@@ -33,9 +33,9 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     person: str = ""  # the author, who may not approve it (`rights.person_of`)
     message: str = ""
     commit: str = ""  # the git commit
-    commit_author: str = ""  # as the client states it. No approval depends on it
+    commit_author: str = ""  # unverified text from the client, so approvals ignore it
     repository: str = ""
-    tree: str = ""  # the id of its files, if it became the head of the repository
+    tree: str = ""  # the id of the release's `Tree`, if the release became the repository's head
     claims: tuple[str, ...] = ()  # the claims that the repository held with this head
     applications: tuple[str, ...] = ()  # the applications concerned; each has a rollout
     size_bytes: int = 0

@@ -1,4 +1,4 @@
-"""Which configuration each service instance has, by its own report. Reports end with the instance.
+"""Stores which configuration each instance reports, until the instance is deregistered.
 
 config-reports    application, node, instance -> Report
 config-reporters  node, instance              -> Reporter
@@ -23,7 +23,7 @@ from registry.values.catalog import Service
 #: The states of a report. A read implies "fetched"; the client has to report the other two.
 FETCHED, APPLIED, REJECTED = "fetched", "applied", "rejected"
 
-#: The number of hash buckets for instance ids. `apply` depends on it.
+#: The number of hash buckets for instance ids. All servers must agree on it, since `apply` uses it.
 BUCKETS: Final = 1024
 
 
@@ -45,7 +45,7 @@ class Report(msgspec.Struct, frozen=True, gc=False, array_like=True):
     #: does not show that it runs the release.
     confirms: bool = False
     time_ms: int = 0  # when this report last changed
-    follows: bool = False  # whether it takes a new configuration while it runs
+    follows: bool = False  # whether the instance reloads its configuration while it runs
     rejected: int = 0  # the release that `error` is about; 0 if unknown
     since_ms: int = 0  # when the instance got `release`
 
@@ -63,7 +63,7 @@ def reports_topic(app: str) -> Topic:
 
 
 def reported_applications(reader: Reader) -> Iterator[str]:
-    """Yield each name about which an instance reports. It reads one row for each name."""
+    """Yield each application that has reports, reading only one row per application."""
     start, stop = REPORTS.prefix, prefix_stop(REPORTS.prefix)
     while row := next(reader.scan(start, stop, limit=1), None):
         name = row[0][len(REPORTS.prefix) :].partition(SEPARATOR)[0]

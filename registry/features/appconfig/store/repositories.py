@@ -21,7 +21,7 @@ from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 
-#: No claim has a longer prefix, because no application has a longer name.
+#: The longest prefix in a claim, which is also the longest name of an application.
 _PREFIX_MAX: Final = 128
 
 #: Touched when a claim gets another holder.
@@ -30,9 +30,10 @@ CLAIMS_TOPIC: Final = table_topic("config-claims")
 
 class Repository(msgspec.Struct, frozen=True):
     name: str
-    #: What its directory claims. Another repository may have taken some of these claims over.
+    #: The claims in the repository's directory. Another repository may have taken over some of
+    #: them.
     claims: tuple[str, ...] = ()
-    head: int = 0  # the number of its last release of the whole directory
+    head: int = 0  # the number of the last release of the whole directory
     tree: str = ""  # the id of the head's files
     modify_index: int = 0  # also rises when one of its applications becomes known
 

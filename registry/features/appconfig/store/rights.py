@@ -71,7 +71,10 @@ def validate_any(permissions: Permissions) -> None:
 
 
 def may_list(permissions: Permissions, app: str) -> bool:
-    """Whether the token sees the releases of an application: it may read, approve or end them."""
+    """Whether the token may see an application's releases.
+
+    It needs the right to read, approve or roll back the application.
+    """
     return (
         may_read_folder(permissions, app)
         or permissions.enforced.would_allow("key", _rollback_key(app), "write")
@@ -103,13 +106,13 @@ def validate_approver(permissions: Permissions, app: str) -> None:
 
 
 def person_of(reader: Reader, accessor: str) -> str:
-    """Return who holds a token: the subject of its login. Other tokens each count as a person."""
+    """Identify the person behind a token: the subject of its login, or else its accessor."""
     token = find_token(reader, accessor) if accessor else None
     return token.subject if token and token.subject else accessor
 
 
 def shown_revision(permissions: Permissions, revision: Revision) -> Revision:
-    """Return the revision without the authors of overrides that the token may not see."""
+    """Return the revision with those authors blanked whom the token may not see."""
 
     def shown(override: Override) -> Override:
         author = shown_author(permissions, Author(*override.author))

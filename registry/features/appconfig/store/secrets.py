@@ -24,7 +24,8 @@ class ReadSecrets(SecretsQuery, tag="config-secrets", frozen=True, kw_only=True)
     ids: tuple[str, ...]
 
     authorize = any_token
-    visible = unfiltered  # ids are random, so a caller with an id already knows the name
+    # No filter: ids are random, so a caller has learned the id together with the secret's name.
+    visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, _Secrets]:
         wanted = (each for each in self.ids[:SECRETS_MAX] if each.startswith(SECRET))

@@ -91,7 +91,7 @@ async def _age_ms(request: ApiRequest) -> int | None:
 
 
 async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list[PeerObject]:
-    """Describe the servers with these addresses, or with None all that the token sees in gossip."""
+    """Describe the servers at `addresses`; if None, all that the token sees in gossip."""
     members = _by_address(request.agent.membership.members())
     permissions = await _permissions_for_members(request)
     shown = {
@@ -101,7 +101,8 @@ async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list
     }
     if addresses is None:
         return [each for each in shown.values() if each.status != "left"]
-    # Call a server missing only if the token sees all members, so that it cannot just be hidden.
+    # Report a server as "missing" only if the token sees all members. Otherwise ACLs may be hiding
+    # it.
     other: _PeerStatus = "missing" if shown and len(shown) == len(members) else "unknown"
     return [shown.get(address) or PeerObject("", address, other) for address in addresses]
 

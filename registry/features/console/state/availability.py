@@ -4,8 +4,8 @@
     availability.healthy   name, node, service id -> Counted
     availability.removals  number % REMOVALS_MAX  -> Removal     the key "last" has the latest
 
-A history outlasts the instances, because replacing them is how many outages end. A service from
-a snapshot of Consul gets one when an instance changes.
+A service's history is kept after its last instance is gone, because many outages end by replacing
+all instances. A service imported from Consul gets a history when an instance changes.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ from registry.state.tables import Table
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import CRITICAL, PASSING, Check, Service
 
-#: The history of a service without instances is deleted after this many further such removals.
+#: The history of a service without instances is deleted once this many other services have lost
+#: their last instance.
 REMOVALS_MAX: Final = 1000
 
 #: Instances that are older than a service's history are counted gradually: this many with each
@@ -40,7 +41,7 @@ _OLDER_PER_CHANGE: Final = 8
 
 
 class ServiceHistory(msgspec.Struct, frozen=True, array_like=True):
-    history: CheckHistory  # kept like that of a check, critical while no instance is healthy
+    history: CheckHistory  # like a check's history: critical while no instance is healthy
     healthy: int = 0  # the number of its rows in `_COUNTED`
     uncounted: bytes | None = b""  # the key at which counting older instances continues
     removal: int = 0  # the number of its `Removal`, or 0 while it has instances
@@ -113,7 +114,7 @@ def _is_healthy(reader: Reader, instance: Service | None) -> bool:
 
 
 def _recount(tx: Transaction, key: tuple[str, str, str]) -> int:
-    """Update the mark of an instance. Returns the change of the count: 1, 0 or -1."""
+    """Add or remove an instance's `Counted` row. Return the change of the count: 1, 0 or -1."""
     gain = _is_healthy(tx, INSTANCES.get(tx, *key)) - (_COUNTED.get(tx, *key) is not None)
     if gain > 0:
         _COUNTED.put(tx, Counted(), *key)

@@ -76,9 +76,9 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
 
 
 class NodeStates(Listing, tag="node-states", frozen=True, kw_only=True):
-    """The deciding check of each node that does not pass, flaps or has recovered at `now_ms`.
+    """Returns the most relevant check of each node that is failing, flapping or recovered.
 
-    All such nodes if `name` is "".
+    `name` selects one node, and "" all nodes.
     """
 
     now_ms: int

@@ -35,7 +35,7 @@ class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
 
 
 class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
-    """The keys that a session holds and blocking reads wait for, with the number of these reads.
+    """Returns the keys that a session has locked, with the number of blocking reads on each.
 
     Clients wait for a lock with blocking reads, and so do holders to notice its loss. The answering
     server knows only its own blocking reads.

@@ -29,11 +29,11 @@ from registry.storage.store import Reader
 
 GAP_MS: Final = 5_000
 
-#: A row is removed if its neighbours are closer together than its age divided by this.
+#: A row is removed if the time between its two neighbours is less than its age / `_PRECISION`.
 _PRECISION: Final = 50
 
 #: After this number of new rows, unneeded rows are removed. The table has about 1,500 rows after
-#: ten years, and this takes 3 ms.
+#: ten years, and thinning it then takes 3 ms.
 THINNED_EVERY: Final = 128
 
 _TIMES = STATE + encode_parts("times")

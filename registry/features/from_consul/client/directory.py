@@ -5,8 +5,8 @@ the next start does the same again. From then on only files that have changed ar
 service that was deregistered here does not come back.
 
 If Consul has run in the directory again, it has made the catalog equal to its own files. Its
-registrations then replace ours. The keyring and the tokens do so only if Consul has changed them,
-because ours may be newer.
+registrations then replace ours. Its keyring and tokens replace ours only if Consul has changed
+them, because ours may be newer.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class _Pending(NamedTuple):
     """What Consul's directory has that was not imported yet."""
 
     changed: dict[str, bytes]
-    #: Whether Consul has run since. Its registrations then replace ours.
+    #: Whether Consul has run since the last import. Its registrations then replace ours.
     has_run: bool
     #: The files whose registrations are imported.
     files: dict[str, bytes]

@@ -31,10 +31,10 @@ from registry.values.decoding import Kind, ListKind, ObjectKind
 #: Consul's folders. It had managed proxies until 1.5.
 SERVICES, CHECKS, STATES, PROXIES = "services", "checks", "checks/state", "proxies"
 
-#: A callback for the name of each member that has a value, but that the registry does not know.
+#: Called with the name of each non-empty JSON field that the registry does not know.
 Dropped = Callable[[str], None]
 
-#: Members that the catalog sets, or that repeat another member.
+#: JSON fields that the catalog sets, or that duplicate another field.
 _DERIVED = ("CreateIndex", "ModifyIndex", "ProxyDestination", "LocallyRegisteredAsSidecar")
 
 
@@ -124,7 +124,7 @@ def _read(kind: ObjectKind, body: dict[str, Any], dropped: Dropped) -> Any:
 
 
 def _known(kind: Kind, value: Any, dropped: Dropped) -> Any:
-    """Return the value without unknown members, and without the empty ones that Go writes."""
+    """Return the value without unknown fields, and without the zero values that Go writes."""
     if isinstance(kind, ListKind) and isinstance(value, list):
         return [_known(kind.item, each, dropped) for each in value]
     if not isinstance(kind, ObjectKind) or not isinstance(value, dict):
@@ -133,7 +133,8 @@ def _known(kind: Kind, value: Any, dropped: Dropped) -> Any:
     for name, given in value.items():
         if member := kind.members.get(name.casefold()):
             item = _known(member.kind, given, dropped)
-            # Keep False in a record, whose default may be true. Mesh settings have no defaults.
+            # Keep an explicit False, because the field's default may be true. Mesh settings (plain
+            # dicts) have no defaults, so there False is dropped.
             if item or (item is False and kind.build is not dict):
                 found[name] = item
         elif name not in _DERIVED and not is_empty(given):

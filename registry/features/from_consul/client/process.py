@@ -12,14 +12,14 @@ from registry.errors import StorageError
 def validate_consul_stopped(data_dir: str) -> None:
     """Raise `StorageError` if Consul still runs in the directory.
 
-    That is known on Linux, for the processes that this user can see.
+    This can be detected only on Linux, and only for processes that this user can see.
     """
     if own_directory(data_dir) == Path(data_dir):
         return
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            # Look only at the files of agents. Other programs may have so many that the start would
-            # be slow.
+            # Inspect only processes with "agent" in their arguments. Listing the open files of all
+            # processes could make the start slow.
             is_agent = b"agent" in (process / "cmdline").read_bytes().split(b"\0")
             if is_agent and _has_open(process, Path(data_dir, MEMBERS_FILE)):
                 raise StorageError(

@@ -1,7 +1,8 @@
 """Writes Consul's files into the data directory. All functions block, and raise `OSError`.
 
-If Consul never ran there, our files are at the top too. Both programs then share those of the same
-format, and ours move to the subdirectory at our first start after Consul has run.
+If Consul never ran in the directory, our own files are at its top level. Both programs then share
+the files that have the same format. Our files move to a subdirectory at our first start after
+Consul has run.
 """
 
 from __future__ import annotations
@@ -50,7 +51,8 @@ _SHARED = (
     "serf/remote.snapshot",
 )
 
-#: Our other files (compatibility.md, section 10). The directory may also have the user's.
+#: Our other files (compatibility.md, section 10). They are listed because the directory may also
+#: contain the user's files.
 _OWN = (
     "auto_encrypt",
     "check-states",
@@ -70,10 +72,12 @@ _OWN = (
 #: start after `server_rejoin_age_max`.
 _OUTDATED = (SERVICES, CHECKS, "server_metadata.json")
 
-#: In our directory: the former `HANDED_BACK_FILE`, once Consul has run on those files.
+#: Once Consul has run on the files of a hand-back, `HANDED_BACK_FILE` is kept under this name in
+#: our own directory.
 _USED_FILE = "consul-has-run"
 
-#: A dangling link. Consul cannot read it, and so does not start on half of a client's files.
+#: A dangling symlink that exists while a client's files are incomplete. Consul fails to read it,
+#: and so refuses to start.
 _UNFINISHED = f"{SERVICES}/unfinished-start-the-registry-again"
 
 _CANARY = {"Check": {"CheckID": CANARY_ID, "ServiceID": CANARY_ID}, "Source": "remote"}
@@ -98,7 +102,7 @@ def stored_handover(data_dir: Path) -> Handover:
 
 
 def was_used(data_dir: Path, index: int) -> bool:
-    """Whether Consul has run on the files of the freeze with this index."""
+    """Whether Consul has run on the files that were written for the freeze at `index`."""
     try:
         content = (data_dir / SUBDIRECTORY / _USED_FILE).read_bytes()
         return msgspec.json.decode(content, type=Handover).index == index
@@ -124,7 +128,8 @@ def begin(data_dir: Path, handover: Handover) -> None:
         (data_dir / _UNFINISHED).symlink_to("nowhere")
         sync_directory(data_dir / SERVICES)
     write_files(data_dir, {CANARY_FILE: msgspec.json.encode(_CANARY)})
-    # The canary must be durable first: a mark without it means that Consul has run.
+    # Sync the canary file first. `HANDED_BACK_FILE` without the canary file means that Consul has
+    # run.
     sync_directory(data_dir)
     write_files(data_dir, {HANDED_BACK_FILE: msgspec.json.encode(handover)})
 
@@ -135,7 +140,7 @@ def finish(data_dir: Path) -> None:
 
 
 def shared_files(data_dir: Path) -> dict[str, bytes]:
-    """Return our node id, tokens, keyrings and members, unless they are in Consul's place."""
+    """Return our files of `_SHARED`, unless they already are where Consul reads them."""
     own, found = own_directory(data_dir), {}
     for name in _SHARED if own != data_dir else ():
         with suppress(FileNotFoundError):
@@ -156,7 +161,7 @@ def write_registrations(data_dir: Path, files: Mapping[str, bytes]) -> None:
 
 def write_files(data_dir: Path, files: Mapping[str, bytes]) -> None:
     """Replace each file atomically. All but the states of checks are durable on return."""
-    # The temporary file is at the top, because Consul would load it if it were in `checks`.
+    # Put the temporary file directly in `data_dir`, because Consul loads every file in `checks`.
     scratch = data_dir / f"{HANDED_BACK_FILE}.tmp"
     folders = set()
     for name, content in files.items():
@@ -184,7 +189,8 @@ def undo(data_dir: Path) -> None:
 def take_back(data_dir: Path) -> None:
     """After Consul has run, prepare the directory so that Consul's files are imported again.
 
-    The mark goes last, so after a crash the next start does the same again. Raises `StorageError`.
+    `HANDED_BACK_FILE` is removed last, so after a crash the next start does the same again. Raises
+    `StorageError`.
     """
     own = data_dir / SUBDIRECTORY
     try:

@@ -20,7 +20,7 @@ from registry.state.backup.consul.versions import Version, lacking_fields
 #: A path in the data directory, and the content.
 File = tuple[str, bytes]
 
-#: The members of `ChkType`, by the field of `CheckDefinition`.
+#: Field of `CheckDefinition` -> its name in Consul's `ChkType`.
 CHECK_MEMBERS = {
     "id": "CheckID",
     "name": "Name",
@@ -53,7 +53,7 @@ CHECK_MEMBERS = {
     "deregister_critical_service_after_ns": "DeregisterCriticalServiceAfter",
 }
 
-#: The members of `ChkType`, by `plugin_type`. Consul runs `os_service` only on Windows.
+#: `plugin_type` -> its field in Consul's `ChkType`. Consul runs `os_service` only on Windows.
 _TYPE_MEMBERS = {"h2ping": "H2PING", "udp": "UDP"}
 
 _FAMILIES = {"lan_ipv4": 4, "wan_ipv4": 4, "lan_ipv6": 6, "wan_ipv6": 6}
@@ -77,7 +77,7 @@ def can_run(check: LocalCheck, version: Version) -> bool:
 
 
 def lost_members(record: LocalService | LocalCheck, version: Version) -> list[str]:
-    """Return the members with a value that this version of Consul does not have."""
+    """Return the record's non-empty fields that this version of Consul does not support."""
     lost: list[str] = []
     if isinstance(record, LocalService):
         _service(record, version, lost)
@@ -123,7 +123,8 @@ def _service(service: LocalService, version: Version, lost: list[str]) -> dict[s
     shown = msgspec.json.decode(msgspec.json.encode(service_object(catalog_service(service))))
     members = _known("Service", shown, version, lost)
     members["Proxy"] = _known("Proxy", members["Proxy"], version, lost)
-    # Consul would not start with either of these.
+    # Consul refuses to start if a service has both `Port` and `Ports`, or a tagged address of the
+    # wrong IP family.
     if "Ports" in members:
         del members["Port"]
     for tag, each in service.definition.tagged_addresses.items():
@@ -161,6 +162,6 @@ def _known(
 
 
 def _file(folder: str, record_id: str, content: object) -> File:
-    # Consul uses SHA-256 since 1.11, and renames the files of earlier versions.
+    # MD5 names work in all versions: since 1.11, Consul renames such files to SHA-256.
     name = hashlib.md5(record_id.encode(), usedforsecurity=False).hexdigest()
     return f"{folder}/{name}", msgspec.json.encode(content)

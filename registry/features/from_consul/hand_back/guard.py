@@ -1,4 +1,4 @@
-"""Refuses to end the freeze while Consul could start in the leader's directory, or has run."""
+"""Keeps writes frozen while Consul can start in the leader's data directory, or has run there."""
 
 from __future__ import annotations
 

@@ -104,7 +104,7 @@ class HandBack:
             await _on_disk(partial(directory.forget_use, Path(agent.config.data_dir)))
 
     async def run(self, agent: AgentFacade) -> None:
-        """Refresh the files of a hand-back, a last time when the agent stops. Raises nothing."""
+        """Keep the hand-back's files current, with a final refresh at shutdown. Raises nothing."""
         logged = ""
         while await agent.local.is_held.wait():
             try:
@@ -199,7 +199,7 @@ def _ttl_states(checks: list[LocalCheck], now: float) -> Iterator[File]:
 
 
 async def _on_disk(work: Callable[[], T]) -> T:
-    """Run `work` in a thread. It ends before the lock is released, even if the client has gone."""
+    """Run `work` in a thread, and wait for it even if cancelled, so that the lock covers it."""
     try:
         running = asyncio.get_running_loop().run_in_executor(None, work)
         return await wait_despite_cancellation(running)

@@ -80,7 +80,7 @@ class Examiner:
         self._lock = asyncio.Lock()
 
     async def examine(self, agent: AgentFacade) -> tuple[str, list[Finding]]:
-        """Return the version of the installed Consul, or "" and a blocker, and the findings."""
+        """Return the installed Consul's version ("" if it cannot be run) and the findings."""
         async with self._lock:
             loop = asyncio.get_running_loop()
             running = loop.run_in_executor(None, _examine, agent, Records.of(agent))

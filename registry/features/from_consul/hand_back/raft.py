@@ -1,7 +1,7 @@
 """Writes the `raft` directory of a Consul server: one snapshot, and no log.
 
-Consul restores the snapshot before it serves, and takes its peers from there. All servers must have
-the same index, or each would take other entries of the first term for its own.
+Consul restores the snapshot before it serves, and takes its peers from there. The snapshots of all
+servers must have the same index, or their logs would disagree about the entries of the first term.
 
 A barrier keeps Consul from starting. It is removed last and put back first, so Consul never starts
 with a partial or withdrawn state. The functions block, and raise `OSError`.
@@ -38,7 +38,8 @@ OUTDATED = "Consul may have taken writes that this server lacks; see `registry t
 
 _SNAPSHOT = "raft/snapshots/from-registry"
 
-#: Consul keeps its term in the log's database. We write none, so its first leader has term 1.
+#: Consul keeps its term in its log database. We write no such database, so Consul's first leader
+#: has term 1.
 _TERM = 1
 
 
@@ -88,7 +89,8 @@ def write(
 def withdraw(data_dir: Path) -> None:
     """Keep Consul from starting, and remove the snapshot."""
     raft = data_dir / "raft"
-    # After a move in place, Consul's former log is still here. Its fence, `peers.json`, goes last.
+    # After a move in place, Consul's former log is still here. Remove `peers.json` last, because it
+    # keeps Consul from starting on that log.
     is_fenced = fence_text(data_dir).startswith(MOVED)
     if is_fenced:
         log = [path for path in raft.iterdir() if path.stem != "peers"]

@@ -107,11 +107,15 @@ class InstalledConsul:
     def _refusal(
         self, flags: AgentFlags, paths: Sequence[str], fragments: Sequence[str]
     ) -> str | None:
-        """Return None if `consul validate` succeeds. It takes only files, so flags become files."""
+        """Run `consul validate`, and return None if it succeeds.
+
+        It accepts no flags for settings, so these are passed as temporary files.
+        """
         values: dict[str, Any] = {}
         for _, key, value in _given(flags):
             values = merged(values, nested(_FORMER_NAMES.get(key, key), value))
-        if flags.config_format == "json":  # the format applies to all files; HCL includes JSON
+        # The flag applies to all files, and the HCL parser also reads JSON.
+        if flags.config_format == "json":
             fragments = [json.dumps(load_hcl(Path("-hcl"), each)) for each in fragments]
         files = {f"fragment-{number}.hcl": text for number, text in enumerate(fragments)}
         files["flags.json"] = json.dumps(values)

@@ -52,7 +52,7 @@ class ConsulLog(NamedTuple):
 
 
 def installed_program(data_dir: Path) -> str | None:
-    """Return the path of Consul, or None. Raises `StorageError` if a named one cannot be run."""
+    """Return the path of Consul, or None. Raises `StorageError` if a configured path cannot run."""
     kept = data_dir.absolute() / PROGRAM_FILE
     if named := os.environ.get(PROGRAM_VARIABLE) or (str(kept) if kept.exists() else ""):
         if found := shutil.which(named):
@@ -130,7 +130,7 @@ def servers_in(output: str) -> tuple[Peer, ...] | None:
 
 def _run(program: str, scratch: Path) -> str:
     # A bound socket keeps the kernel from handing out the port. Consul can still listen on it,
-    # because both allow reuse and this one does not listen.
+    # because both sockets set SO_REUSEADDR and ours does not listen.
     with socket.socket() as reserved:
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind(("127.0.0.1", 0))
@@ -147,7 +147,7 @@ def _run_on_port(program: str, scratch: Path, port: int) -> str:
         "disable_update_check": True,
     }
     if not (scratch / "raft/raft.db").exists():
-        # A version that does not know this store must fail, and not begin an empty log.
+        # Name the backend, so that a Consul too old for it fails instead of starting an empty log.
         config["raft_logstore"] = {"backend": "wal"}
     (file := scratch / "config.json").write_text(json.dumps(config))
     inherited = {name: it for name, it in os.environ.items() if not name.startswith("CONSUL_")}

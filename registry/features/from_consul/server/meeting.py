@@ -41,7 +41,11 @@ _METHOD = "from-consul.offer"
 
 class _Listener(RpcServer):
     def log_refusal(self, host: str, reason: str) -> None:
-        """Log at DEBUG: Consul's agents keep calling, and our servers log their own refusal."""
+        """Log a refused connection only at DEBUG.
+
+        Consul's agents keep connecting during a move, and a refused server of ours logs the error
+        itself.
+        """
         logger.debug("%s: peer=%s", reason, host)
 
 

@@ -61,10 +61,11 @@ _ACCEPT = "move-despite-losses"
 _NO_BRIDGE = "move-without-bridge"
 _SCRATCH = "consul-copy-"
 
-#: No event tells that another server has opened its port, or that an operator has created a file.
-#: The pause between rounds of questions is a tenth of the time without news, within these bounds.
+#: The move polls for other servers and for the operator's files. The pause between polls is a tenth
+#: of the time since anything last changed, within these bounds.
 _PAUSE_MIN_S, _PAUSE_MAX_S = 0.05, 1.0
-#: After this time without news, servers are also sought at other addresses than those in the log.
+#: If nothing changes for this long, also look for servers at addresses that are not in Consul's
+#: log.
 _SEARCH_AFTER_S = 1.0
 
 
@@ -165,7 +166,7 @@ def _losses(config: AgentConfig, report: ConsulReport) -> list[str]:
 
 
 def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: ConsulLog | None) -> str:
-    """Return the cluster of the store that this server had before it went back to Consul, or "".
+    """Return the id of this server's cluster before it went back to Consul, or "".
 
     Raises `StorageError` if Consul was started without a hand-back, on a blank or outdated log.
     """
@@ -207,7 +208,7 @@ def _live_clients(dump: IO[bytes]) -> dict[str, str]:
 
 
 def _remember_members(file: Path, addresses: Mapping[str, str], gossip_port: int) -> None:
-    """Add the members that the file lacks. The catalog has no gossip ports, so they get ours.
+    """Add missing members to the file, assuming that they use our gossip port.
 
     Consul buffers its file, so after a kill it may lack the clients that have joined last. A
     server that finds no client would take them all for gone, and end their sessions.

@@ -1,7 +1,8 @@
-"""Which of the stopped servers brings the state, and when. Each server decides for itself.
+"""Decides which server's copy of Consul's log starts the new cluster, and when.
 
-It is an election by Raft's rule: a log that is at least as new as those of a majority of its voters
-has every acknowledged write. That holds only while no log grows, so all first fence Consul:
+Each server decides for itself, by Raft's election rule: a log that is at least as new as those of a
+majority of its voters has every acknowledged write. That holds only while no log grows, so all
+servers first *fence* Consul, which keeps it from starting:
 
     all servers of the newest log are here    its server, the *founder*, converts it and fences
     the founder has fenced                    the others fence
@@ -39,7 +40,8 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True):
         return {each.id for each in self.servers if each.role is VotingRole.VOTER}
 
 
-#: The answer of a server that is moving, of a server that already runs, or why none came.
+#: What an address answers: an `Offer` from a moving server, a `PeersAnswer` from a running server,
+#: or the text of an error.
 Answer = Offer | PeersAnswer | str
 
 
@@ -120,7 +122,7 @@ def next_step(
 
 
 def _absence(answer: Answer) -> str | None:
-    """Return why a server is missing. None for an empty server, which replaces a lost disk."""
+    """Return why a server counts as missing, or None if an empty server has replaced it."""
     if isinstance(answer, str):
         return answer
     if isinstance(answer, Offer):

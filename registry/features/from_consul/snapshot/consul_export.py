@@ -1,7 +1,7 @@
 """Writes the keys, sessions, catalog, coordinates and autopilot settings for Consul.
 
-Records keep their indexes. Each list gets the index of the snapshot, which is at least the one that
-any client has seen here. So a client that has missed a change is answered at once.
+Records keep their indexes. Each list gets the index of the snapshot, which is not lower than any
+index that a client has seen. So a client that has missed a change is answered at once.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Converts Consul's keys, sessions, catalog, coordinates and autopilot settings.
 
-Consul has accepted these records, so they are stored without the checks of new ones. For example,
-a session stays even if its node is missing: its holder relies on its locks.
+Consul has accepted these records, so they are stored without the validation that new records get.
+For example, a session stays even if its node is missing: its holder relies on its locks.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ def _node(importer: Importer, name: str, fields: Fields) -> None:
         )
         refuse_on(node_refusal(name, node.id))
         refuse_on(get_node(importer.tx, name) and _DUPLICATE)
-        # `set_node` would rename the other node.
+        # Two nodes must not share an id: `set_node` would rename the node that already has it.
         if node.id and get_node_by_id(importer.tx, node.id):
             importer.warn("nodes", name, "taken without the id, which another node has")
             node = msgspec.structs.replace(node, id="")
@@ -158,7 +158,7 @@ def _check(importer: Importer, node: str, fields: Fields) -> None:
 
 def _warn_of_sizes(importer: Importer, kind: str, name: str, record: msgspec.Struct) -> None:
     if len(msgspec.msgpack.encode(record)) <= min(NAME.maximum, LIST.maximum):
-        return  # a small record has no oversized part, and this test is ten times faster
+        return  # a shortcut, ten times faster: no field of a small record can be too large
     try:
         validate_sizes(record)
     except TooLarge as error:

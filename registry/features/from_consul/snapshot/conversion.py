@@ -21,13 +21,14 @@ from registry.state.schema import declared_in
 from registry.state.tables import INDEX_MAX
 from registry.values.consul_report import ConsulReport, add_finding
 
-#: Changes are written after this many bytes of records, since they take many times that in memory.
+#: Flush after this many bytes of records, because pending changes take many times that much memory.
 _BATCH_BYTES: Final = 128 << 10
 
 #: The clock is read once per this many records, since reading it costs a tenth of importing a key.
 _RECORDS_PER_LOOK: Final = 4
 
-#: After a restore no answer has a lower index than the restore, so tombstones have no effect.
+#: Record types that are not imported. Tombstones are not needed, because after a restore every
+#: answer has at least the restore's index.
 _NOT_NEEDED: Final = {
     5: "tombstones",
     29: "lists of unfinished writes",
@@ -59,7 +60,7 @@ def convert_state(
     now_ms: int,
     throttle: Throttle,
 ) -> ConsulReport:
-    """Write the records of `state` into the empty `store`. Use it only if nothing was refused.
+    """Write the records of `state` into the empty `store`. Discard it if a record is refused.
 
     `modules` are those of the schema, and `index` is that of the snapshot. Raises `Corrupt` if the
     data is damaged.
@@ -71,7 +72,7 @@ def convert_state(
     if index >= INDEX_MAX:
         raise Corrupt(f"the index {index} is too high")
     importer = Importer(ImportTransaction(store, index, now_ms), destination, ConsulReport())
-    # The index of a restore rises above that of each row.
+    # Record the snapshot's index in a row, so that the restore gets a higher index.
     importer.tx.mark_changed("consul-snapshot")
     written = 0
     kinds = throttle.through(iter(stream.next_type, None), items_per_look=_RECORDS_PER_LOOK)

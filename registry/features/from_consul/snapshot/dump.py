@@ -32,9 +32,10 @@ def convert(
     throttle: Throttle,
     kept: Iterable[Pair] = (),
 ) -> tuple[IO[bytes], ConsulReport]:
-    """Return the rewound dump, which also has the rows `kept`, and the report.
+    """Convert a Consul state to a dump, adding the rows in `kept`.
 
-    Restore it only if the report refuses nothing. Raises `Corrupt` and `StorageError`.
+    Returns the rewound dump and a report. Restore the dump only if the report refuses nothing.
+    Raises `Corrupt` and `StorageError`.
     """
     # Imported here, because few agents ever need SQLite.
     from registry.features.from_consul.snapshot.conversion import convert_state
@@ -67,7 +68,7 @@ def convert(
 
 
 def converter_of(agent: AgentFacade) -> ConvertState:
-    """Return the conversion for the agent's cluster. It runs in a thread beside this event loop.
+    """Return a function that converts snapshots for the agent's cluster. Call it in a thread.
 
     The cluster keeps the authority of `auto_encrypt`, so that the certificates of its agents stay
     valid. The function raises `SnapshotRefused`, and the errors of `convert` and of calls.

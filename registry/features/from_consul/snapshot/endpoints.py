@@ -34,7 +34,7 @@ async def save_for_consul(request: ApiRequest) -> ApiResponse:
         target = Target(parse_version(_VERSION.of(request)), _OMIT.of(request))
     except ValueError as error:
         raise _BAD_VERSION.error(error) from error
-    # Urgent, because writes are paused for it in a switch.
+    # Urgent, because during a switch to Consul all writes are paused until this is done.
     saved = await save_archive(request.agent.backend, partial(_write, target), is_urgent=True)
     return file_response(*saved)
 

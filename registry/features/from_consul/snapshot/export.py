@@ -47,7 +47,7 @@ def write_state(
 
 
 def _load(dump: StateDump, store: ScratchStore, exporter: Exporter) -> None:
-    """Store the rows that the writers read, and report the others."""
+    """Load the tables that the export needs into `store`, and report the rows of other tables."""
     batch, size, history = Batch(), 0, Counter[str]()
     for key, value in exporter.throttle.through(read_dump(dump.chunks)):
         prefix, _, row = key.partition(SEPARATOR)

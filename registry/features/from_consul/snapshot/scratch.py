@@ -43,7 +43,7 @@ class ScratchStore:
         )
 
     def write(self, batch: Batch) -> None:
-        """Write a batch that has each key once, and no ranges."""
+        """Write a batch. It must not repeat a key, or delete a range."""
         changes, run = batch.operations, self._database.executemany
         assert all(kind != Batch.DELETE_RANGE for kind, _, _ in changes)
         run("REPLACE INTO rows VALUES (?, ?)", (row[1:] for row in changes if row[0] == Batch.PUT))
@@ -52,7 +52,7 @@ class ScratchStore:
 
 @contextmanager
 def scratch_store(size_bytes_max: int) -> Iterator[ScratchStore]:
-    """An empty store. The block raises `StorageError` if it or the disk is full."""
+    """Yield an empty store. Raises `StorageError` if the store or the disk gets full."""
     database = sqlite3.connect("")
     try:
         database.executescript(

@@ -39,7 +39,8 @@ HISTORY: Final = {
     "timeline": "events of the timeline",
 }
 
-#: Copies, lookups and parts of the tables above, and what only our own servers need.
+#: Tables that are not exported: data derived from the tables above, and our servers' internal
+#: state.
 BOOKKEEPING: Final = _names(
     """feature-level freeze restore-pieces restore-progress restored-loss
     catalog.node-ids catalog.instances catalog.connect catalog.node-checks catalog.instance-checks

@@ -273,7 +273,7 @@ async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     """
     keys, to = _keys(request), _TARGET.of(request) or PRESENT
     permissions = await request.agent.permissions()
-    # A token that may write the tree may read it, so the plan lacks no key.
+    # Write on a tree implies read, so ACLs hide no key from the plan.
     permissions.validate("key", keys["key"], "write-tree" if keys["is_prefix"] else "write")
     reason = ": ".join(filter(None, (f"rollback to {_point_text(to)}", REASON.of(request))))
     origin = origin_of(request, reason[:REASON_CHARACTERS_MAX])

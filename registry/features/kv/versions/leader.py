@@ -45,7 +45,8 @@ class WorkTimer:
         """Return the seconds until work is due: 0 if it is due now, None if none is scheduled."""
         before_ms = self._age_ms_max
         self._age_ms_max = status_of(reader).limits.age_ms_max
-        if self._age_ms_max < before_ms:  # overdue through a lower limit, not a wrong clock
+        # Versions are overdue because the limit was lowered, not because the clock jumped.
+        if self._age_ms_max < before_ms:
             self._doubt_ends_s = monotonic_s
         if (due_ms := next_work_ms(reader)) == 0:
             return 0.0  # pending work that does not depend on the time
@@ -83,7 +84,7 @@ async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
 
 
 def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
-    """Log what the setting is about to delete, because it may be mistyped."""
+    """Warn about the versions that a new setting will delete, in case the setting has a typo."""
     status = status_of(reader)
     if status.removed:  # the command only continues an earlier deletion
         return

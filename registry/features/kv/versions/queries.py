@@ -55,7 +55,7 @@ class VersionPage(msgspec.Struct, frozen=True):
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """A key that has changed since a point. `is_unknown` means that its old version is gone."""
+    """A key that has changed since a point in time. `is_unknown`: its old version is gone."""
 
     key: bytes
     before: Revision | None  # None if it did not exist
@@ -87,8 +87,8 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
         return self.is_prefix and permissions.hides_some("key", self.key)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        # Do not depend on what was found, or the "filtered" header would reveal whether a guessed
-        # prefix has had keys.
+        # Ignore what the query found. Otherwise the "filtered" header would reveal whether a
+        # guessed prefix ever had keys.
         return self.may_hide(permissions)
 
     def _readable(self, permissions: Permissions, histories: Histories) -> Iterator[KeyHistory]:
@@ -157,7 +157,8 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, Revision | Refused | None]:
-        permissions.validate("key", self.key, "read")  # also if another agent sets `is_prefix`
+        # Always check, even if the sending agent has set `is_prefix`.
+        permissions.validate("key", self.key, "read")
         histories = Histories(reader)
         if refused := self._refusal(reader, histories, self.at):
             return 0, refused
@@ -193,7 +194,7 @@ class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=T
 
 
 class _Page(Generic[T]):
-    """Collects items up to a number, and up to `PAGE_BYTES_MAX`."""
+    """Collects the items of one page, limited in number and to `PAGE_BYTES_MAX`."""
 
     def __init__(self, limit: int) -> None:
         self.items: list[T] = []

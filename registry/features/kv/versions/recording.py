@@ -55,7 +55,7 @@ from registry.values.kv_versions import PREFIXES_MAX
 PIECE: Final = 64
 #: The most bytes of values that one piece of work copies.
 _PIECE_BYTES: Final = 1 << 20
-#: Rows that one `PurgeVersions` visits, apart from those of its last key.
+#: The most rows that one `PurgeVersions` visits, except that it always finishes a key.
 _PURGED_MAX: Final = 256
 #: After `versions_max` is lowered, each write of a key drops up to this many of its old versions.
 _DROPPED_PER_WRITE: Final = 4
@@ -81,7 +81,8 @@ class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
     """Replace the prefixes and limits by the leader's setting, and do a piece of the work.
 
     The versions of the keys that no prefix covers any more are dropped. Until they are gone, the
-    command only continues that work: a prefix that returned would have gaps in its history.
+    command does not change the settings, because a prefix that is added again would have gaps in
+    its history.
     """
 
     prefixes: Annotated[tuple[bytes, ...], Bound(max_length=PREFIXES_MAX)] = (DEFAULT_PREFIX,)
@@ -161,14 +162,14 @@ def next_work_ms(reader: Reader) -> int | None:
 
 
 def _due_ms(status: Status, row: bytes, head: Head | None) -> int:
-    """When the version of the first row of the queue has to be dropped."""
+    """Return when the version at the front of the queue must be dropped."""
     if head is None or not _is_oldest(row, head) or status.replaced_bytes > status.limits.bytes_max:
         return 0
     return head.moments[1].time_ms + status.limits.age_ms_max
 
 
 def _is_oldest(row: bytes, head: Head) -> bool:
-    """Whether a row of the queue is for the key's oldest version. A restored row may not be."""
+    """Whether a queue row refers to its key's oldest version. After a restore, it may not."""
     return len(head.moments) > 1 and row[:8] == encode_u64(head.moments[1].index)
 
 
@@ -244,7 +245,8 @@ class _Writer:
             row = encode_u64(tx.index) + encode_u64(number)
             self.trees[row] = TreeDeletion(prefix, stamp)
             tx.put(TREES + row, encode(self.trees[row]))
-        # Each command does more work than it adds, so the limits hold without the leader's task.
+        # Each command cleans up more than it adds, so the limits hold even without the leader's
+        # task.
         if trees:
             self._delete_trees(tx, PIECE + 2 * len(trees))
         if self._is_too_large():
@@ -267,7 +269,10 @@ class _Writer:
             tx.put(HEADS + key, encode(head))
 
     def current_head(self, tx: Transaction, key: bytes) -> Head | None:
-        """Return a key's head, with any pending deletion of its tree. The caller stores it."""
+        """Return a key's head, with any pending tree deletion applied.
+
+        The caller stores the head.
+        """
         head = get_head(tx, key)
         if head is not None and (deletion := missing_deletion(self.trees, key, head)):
             self._append(tx, key, head, deletion, None)
@@ -330,7 +335,7 @@ class _Writer:
     # Work in pieces
 
     def tidy(self, tx: Transaction) -> None:
-        """Do one piece of work. Deleted trees come first, since other work may drop their keys."""
+        """Do one piece of work. Tree deletions come first, since other work may drop their keys."""
         copied = next((each for each in self.status.prefixes if each.since is None), None)
         if self.trees:
             self._delete_trees(tx, PIECE)
@@ -385,7 +390,7 @@ class _Writer:
         self.status.removed.remove(prefix)
 
     def _trim(self, tx: Transaction, room: int) -> None:
-        """Drop the versions that were replaced first, while they are too old or too large."""
+        """Drop replaced versions, oldest first, until the limits of age and total size are met."""
         status = self.status
         for row, _ in rows_from(tx, QUEUE, b"", encode_u64(status.queue_start), room):
             key, status.queue_start = row[8:], decode_u64(row[:8])

@@ -1,8 +1,7 @@
 """Writes the values that keys had at an earlier point back, with one transaction.
 
 So permissions and validators judge a rollback like any other write. Each operation names the write
-that it replaces (`cas`, `delete-cas`): the transaction changes the state that it was planned for,
-or nothing.
+that it replaces (`cas`, `delete-cas`): if a key has changed since the plan, nothing is written.
 """
 
 from __future__ import annotations

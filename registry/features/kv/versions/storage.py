@@ -30,7 +30,8 @@ from registry.storage.store import Reader, prefix_stop
 
 DAY_MS: Final = 24 * 3_600_000
 
-#: The prefix whose keys have versions in a new cluster. `apply` depends on it.
+#: The prefix whose keys have versions in a new cluster. All servers must agree on it, since `apply`
+#: uses it.
 DEFAULT_PREFIX: Final = b"config/"
 
 #: An index that is encoded into storage keys, so a restore must reject a negative value.
@@ -51,7 +52,7 @@ class Point(msgspec.Struct, frozen=True, omit_defaults=True):
     time_ms: int | None = None
 
     def includes(self, moment: Moment) -> bool:
-        """Whether a change at this moment had happened by then."""
+        """Whether a change at `moment` happened at or before this point."""
         if self.index is not None:
             return moment.index <= self.index
         return self.time_ms is None or moment.time_ms <= self.time_ms
@@ -77,7 +78,7 @@ class Version(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Head(msgspec.Struct, array_like=True):
-    """The versions of one key. `moments` has one for each, oldest first, and is never empty."""
+    """Lists the versions of one key: a `Moment` per version, oldest first, and at least one."""
 
     moments: list[Moment]
     first: Moment  # the moment of the key's first version, even if that was dropped
@@ -87,7 +88,7 @@ class Head(msgspec.Struct, array_like=True):
 
 
 class TreeDeletion(msgspec.Struct, array_like=True):
-    """A deleted tree. Its keys from `next_key` on have no version for the deletion yet."""
+    """A tree deletion in progress. It is not yet recorded for the keys from `next_key` on."""
 
     prefix: bytes
     version: Version
@@ -207,7 +208,7 @@ def tree_deletions(reader: Reader) -> dict[bytes, TreeDeletion]:
 
 
 def missing_deletion(trees: dict[bytes, TreeDeletion], key: bytes, head: Head) -> Version | None:
-    """The deletion of a tree that follows the key's last stored version, or None."""
+    """Return a tree deletion that covers the key but is not yet in its versions, or None."""
     if not head.is_deleted:
         for each in trees.values():
             if key.startswith(each.prefix) and head.moments[-1].index < each.version.index:

@@ -33,7 +33,7 @@ class Listing:
     """The instances of one response, as encoded events. A new listing is empty."""
 
     def __init__(self) -> None:
-        #: By node and service id, with their case, which is how a client tells instances apart.
+        #: Keyed by node and service id. Keys are case-sensitive, as they are in Consul's client.
         self._rows: dict[tuple[str, str], _Row] = {}
         self._changes: WeakKeyDictionary[Listing, list[bytes]] = WeakKeyDictionary()
         self._lock = asyncio.Lock()
@@ -44,7 +44,7 @@ class Listing:
         async for part in paced(response.parts):
             digest.update(part)
         new = _in_use.setdefault((asyncio.get_running_loop(), digest.digest()), Listing())
-        async with new._lock:  # if the converting call is cancelled, the next one starts again
+        async with new._lock:  # if the call that converts is cancelled, the next call starts over
             new._rows = new._rows or await self._rows_of(response)
             if self not in new._changes:
                 new._changes[self] = await self._changes_to(new._rows)

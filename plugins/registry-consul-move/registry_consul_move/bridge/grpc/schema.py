@@ -10,7 +10,8 @@ from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, struct_pb2
 
-#: A field is NUMBER:NAME:TYPE, and a string without a type. `*` marks a list, and `%` a map.
+#: A field is written NUMBER:NAME:TYPE, and TYPE defaults to string. `*` marks a list, and `%` a
+#: map.
 _MESSAGES: Final = {
     "Transfer": "1:id",
     "Transferred": "1:success:bool",

@@ -27,14 +27,15 @@ _PATHS: Final = {1: "/v1/health/service/", 2: "/v1/health/connect/"}
 
 _FILTERED: Final = {"x-consul-results-filtered-by-acls", "x-registry-results-may-be-filtered"}
 
-#: The wait of one query. Changed rules and a lost leader do not wake it, so they show at its end.
+#: The wait of one blocking query. Changed ACL rules and a lost leader are noticed only when the
+#: wait ends.
 WAIT_S = 30.0
 
-#: After this time without contact to a leader, the server's own state no longer answers.
+#: A server that has had no contact with a leader for this long stops answering from its own state.
 _STALE_S_MAX: Final = 5
 
-#: A stream that has sent an event lasts at least this long, because the client then reconnects
-#: without a pause.
+#: The minimum lifetime of a stream that has sent an event. A client reconnects at once after such a
+#: stream, so shorter streams would make it spin.
 RETRY_S = 1.0
 
 #: Clients refuse a message of more than 4 MiB.

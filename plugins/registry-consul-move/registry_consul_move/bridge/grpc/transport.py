@@ -29,10 +29,11 @@ from ..memory import Memory
 from ..methods import CallError
 from ..streams import ENDING, PING_INTERVAL_S, UNANSWERED_PINGS_MAX
 
-#: Lower than the limit for yamux, because h2 scans all streams whenever one opens.
+#: The most streams per connection. It is lower than for yamux, because h2 scans all streams
+#: whenever one opens.
 STREAMS_MAX = 4096
 
-#: The time in which a request must arrive, and in which the client must make room for a frame.
+#: The time limit for receiving a request, and for a client to open its flow-control window.
 STALL_S_MAX = 30.0
 
 #: The size limit for a request's headers, and for its message, which has a token and some names.
@@ -52,8 +53,9 @@ _WRITE_BYTES_MAX: Final = 256 << 10
 #: Before each message: whether it is compressed, and its length.
 _PREFIX: Final = struct.Struct(">?I")
 
-#: The status of a `CallError` -> INVALID_ARGUMENT, PERMISSION_DENIED, RESOURCE_EXHAUSTED and
-#: UNIMPLEMENTED. After all but the first two, a client prefers another server.
+#: The HTTP status of a `CallError` -> the gRPC status: INVALID_ARGUMENT, PERMISSION_DENIED,
+#: RESOURCE_EXHAUSTED or UNIMPLEMENTED. Any status but the first two makes a client try another
+#: server.
 _STATUSES: Final = {400: 3, 403: 7, 429: 8, 501: 12}
 _OK, _UNAVAILABLE = 0, 14
 
@@ -107,7 +109,8 @@ class Transport:
         self._http2 = _Http2()
         self._streams: dict[int, _Stream] = {}
         self._held_bytes = self._unsent_bytes = self._unanswered_pings = 0
-        #: One stream sends at a time: a client has an empty list until its snapshot is complete.
+        #: Only one stream sends at a time, so that each snapshot completes quickly. Until then, the
+        #: client's list is empty.
         self._turn, self._has_room = asyncio.Lock(), asyncio.Event()
         self._has_output, self._is_flushed = asyncio.Event(), asyncio.Event()
         self._tasks = asyncio.TaskGroup()
@@ -217,7 +220,7 @@ class Transport:
         body = bytes(stream.body[_PREFIX.size :])
         if not stream.body.startswith(_PREFIX.pack(False, len(body))):
             raise CallError("the request is not one uncompressed message", 400)
-        # From here on, the memory is counted as that of a call.
+        # Stop counting the stream's memory here. From now on it is counted with the call.
         self._hold(stream, -_STREAM_BYTES - len(stream.body))
         return Request(stream.path, stream.token, body)
 

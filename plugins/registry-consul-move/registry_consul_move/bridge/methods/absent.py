@@ -15,7 +15,7 @@ methods = Methods()
 
 NO_MESH: Final = "the service mesh is not part of this registry"
 
-#: A watch is refused after this time. The watches of one sidecar would otherwise repeat their calls
+#: Delay the refusal of a blocking query by this time. Otherwise one sidecar's watches would retry
 #: three times a second, and the client agent logs each failure.
 WATCH_DELAY_S: Final = 10.0
 

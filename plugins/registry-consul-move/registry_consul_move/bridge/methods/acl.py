@@ -13,7 +13,7 @@ methods = Methods()
 #: Arguments that narrow a list.
 _FILTERS: Final = ("Policy", "Role", "AuthMethod", "ServiceName")
 
-#: Fields of an expanded token that the reply has beside the token.
+#: Fields of an expanded token that go into the reply itself, not into its `Token`.
 _EXPANSION: Final = (
     *("ExpandedPolicies", "ExpandedRoles", "ResolvedByAgent"),
     *("AgentACLDefaultPolicy", "AgentACLDownPolicy"),
@@ -28,7 +28,7 @@ class _Kind:
     plural: str
     path: str
     list_path: str
-    deleted: str | bool  # the reply to a deletion, which Go could not decode from nil
+    deleted: str | bool  # the reply to a deletion; Go would fail to decode nil
     key: str = "ID"  # the field that identifies an object
 
     async def read(self, call: Call) -> Any:

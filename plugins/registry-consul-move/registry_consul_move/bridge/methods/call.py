@@ -38,8 +38,8 @@ _SCOPES: Final = {
     "SamenessGroup": "sameness-group",
 }
 
-#: A client agent finds its HTTP status by searching the error for one of these texts. If the
-#: response has none of them, the first one is added.
+#: A client agent derives its HTTP status from these phrases in an error. If our error has none of
+#: the phrases for its status, the first phrase is added.
 _ERROR_MARKS: Final = {
     403: ("Permission denied", "ACL not found"),
     429: (RATE_LIMITED,),

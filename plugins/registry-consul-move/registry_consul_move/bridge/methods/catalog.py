@@ -90,6 +90,7 @@ async def node_services(call: Call) -> Any:
 @methods.add("Catalog.NodeServiceList")
 async def node_service_list(call: Call) -> Any:
     reply = await call.get("/v1/catalog/node-services/", call.text("Node"), AS_REGISTERED)
-    # An agent's own service always has this map. JSON leaves it out if it is empty.
+    # Always send `TaggedAddresses`. The agent's own copy of a service has this map, but our JSON
+    # omits it when empty.
     found = await reply.struct("Services", lambda service: {"TaggedAddresses": {}, **service})
     return {"NodeServices": found, **reply.meta}

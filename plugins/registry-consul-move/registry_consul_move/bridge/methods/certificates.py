@@ -51,7 +51,8 @@ async def first_certificate(call: Call) -> dict[str, Any]:
         "IssuedCert": _leaf(node, issued),
         "ConnectCARoots": _roots(issued.authority),
         "ManualCARoots": issued.server_authorities,
-        # The client also trusts the root that signs clients, so only the name identifies a server.
+        # Clients also trust the CA that signs client certificates, so only the host name tells a
+        # server from a client.
         "VerifyServerHostname": issued.verify_server_hostname,
     }
 

@@ -16,10 +16,10 @@ from .rows import encoded
 
 methods = Methods()
 
-#: Entries of this kind are bytes themselves, with the encoded struct in them.
+#: An entry of this kind is encoded twice: as a struct, which is then wrapped in bytes.
 _WRAPPED_KIND: Final = "proxy-defaults"
 
-#: What the defaults of all proxies give to a service, unless its own defaults have the field.
+#: The fields that a service inherits from `proxy-defaults`, unless its `service-defaults` set them.
 _INHERITED: Final = ("MeshGateway", "Expose", "Mode", "TransparentProxy", "MutualTLSMode")
 
 

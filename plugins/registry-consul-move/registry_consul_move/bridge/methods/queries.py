@@ -29,7 +29,7 @@ async def list_queries(call: Call) -> Any:
     return await (await call.get("/v1/query")).listing("Queries")
 
 
-# A missing query is an error here, which the client agent knows by its text.
+# These methods report a missing query as an error, which the client agent recognizes by its text.
 
 
 @methods.add("PreparedQuery.Get")

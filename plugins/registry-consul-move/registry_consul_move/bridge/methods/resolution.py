@@ -35,7 +35,8 @@ _TOKEN_FIELDS: Final = (
     *("ExpirationTime", "CreateTime", "Hash", "CreateIndex", "ModifyIndex"),
 )
 
-#: Each resource with names -> the list of its rules in a legacy policy, and the field of the name.
+#: Resource -> the name of its rule list in a legacy policy, and the rule's field for the resource
+#: name.
 _NAMED: Final = {
     "agent": ("Agents", "Node"),
     "event": ("Events", "Event"),
@@ -48,7 +49,8 @@ _NAMED: Final = {
 #: The resources without names. An agent ignores any that it does not know.
 _UNNAMED: Final = ("acl", "keyring", "operator", "mesh", "peering")
 
-#: Each exact rule becomes 257 legacy rules. A token with more gets no permissions in legacy mode.
+#: Each exact rule expands to 257 legacy rules. In legacy mode, a token with more exact rules than
+#: this gets no permissions.
 _LEGACY_EXACT_MAX: Final = 32
 _LEGACY_TTL_NS: Final = 30 * 10**9
 
@@ -136,7 +138,8 @@ def _lines(rules: list[_Rule]) -> Iterator[str]:
 @methods.add("ACL.GetPolicy")
 async def legacy_policy(call: Call) -> Any:
     """Return a token's legacy policy. Agents up to 1.10 ask until they see the servers' tags."""
-    # The agent names the primary datacenter, but needs the rules for its own.
+    # The agent's call names the primary datacenter, but the agent needs the rules for its own
+    # datacenter.
     found = await _explanation(call.having(Token=call.text("ACL"), Datacenter="", AllowStale=True))
     if sum(not r.prefix and r.resource in _NAMED for r in found.rules) > _LEGACY_EXACT_MAX:
         return {"Parent": "deny", "TTL": _LEGACY_TTL_NS}

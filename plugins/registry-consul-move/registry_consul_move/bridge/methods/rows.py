@@ -20,7 +20,8 @@ Change = Callable[[Any], Any]
 #: The conversion of a list pauses after this time, so that the agent's thread can run.
 _SLICE_S: Final = 0.001
 
-#: A longer body is not compared with others: that would take more than a few milliseconds.
+#: Larger bodies do not share a conversion, because comparing them would take more than a few
+#: milliseconds.
 _SHARED_BYTES_MAX: Final = 4 << 20
 
 
@@ -58,7 +59,7 @@ def unchanged(row: Any) -> Any:
 
 
 async def paced(items: Iterable[T]) -> AsyncIterator[T]:
-    """Yield the items, with a pause after each slice of time that the caller works on them."""
+    """Yield the items, and pause whenever the caller has worked on them for `_SLICE_S`."""
     began_s = time.perf_counter()
     for item in items:
         yield item
@@ -88,12 +89,15 @@ _conversions: WeakValueDictionary[Hashable, _Conversion] = WeakValueDictionary()
 
 
 async def rows_of(response: RelayedResponse, change: Change) -> Rows:
-    """Convert a response's list. Equal lists share the work: a write wakes all their watchers."""
+    """Convert a response's list.
+
+    Equal responses share one conversion, since a write wakes many watchers at once.
+    """
     if sum(map(len, response.parts)) > _SHARED_BYTES_MAX:
         return await encode_rows(response.items(), change)
     key = asyncio.get_running_loop(), change, *response.parts
     conversion = _conversions.setdefault(key, _Conversion())
-    async with conversion.lock:  # if the converting call is cancelled, the next one starts again
+    async with conversion.lock:  # if the call that converts is cancelled, the next call starts over
         if conversion.rows is None:
             conversion.rows = await encode_rows(response.items(), change)
         return conversion.rows
