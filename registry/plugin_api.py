@@ -224,8 +224,8 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
     """The whole directory of a repository, with the options of `registry release apply`."""
 
     repository: str
-    files: Mapping[str, bytes]  # by their relative paths, with "/"
-    #: The files that cannot be read: the reason, by path. Only a needed file causes an error.
+    files: Mapping[str, bytes]  # the content for each relative path, such as "web/prod.yaml"
+    #: Maps each unreadable file's path to its error. It matters only if the release needs the file.
     unreadable: Mapping[str, str] = {}
     message: str = ""
     commit: str = ""

@@ -116,7 +116,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: What the request touches (`registry.http.subjects`). None if neither `block_endpoints` nor
     #: the audit log needs it.
     subjects: Subjects | None = None
-    #: The local datacenter's agent. Set only if `agent` points to another datacenter.
+    #: The original agent, if `agent` was replaced for another datacenter or a plugin's cached read.
     home: AgentFacade | None = None
 
     def shows_key(self, name: str | bytes) -> bool:

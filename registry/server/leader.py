@@ -182,7 +182,7 @@ class Housekeeping:
                 return
 
     async def reap(self) -> None:
-        """Delete tombstones and lock delays when they expire. Sleeps while there are none."""
+        """Periodically delete expired tombstones and lock delays, and raise the feature level."""
         while True:
             await self._raise_level()
             due_ms = next_reap_ms(self._machine.reader)

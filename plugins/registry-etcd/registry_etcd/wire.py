@@ -78,12 +78,12 @@ def _read_varint(message: bytes, at: int) -> tuple[int, int]:
 
 
 def has_value(key: bytes, value: bytes) -> bytes:
-    """A condition that is false for a missing key."""
+    """A transaction's condition that `key` exists and has this value."""
     return encode((2, _COMPARE_VALUE), (3, key), (7, value))
 
 
 def has_revision(key: bytes, revision: int) -> bytes:
-    """A condition. A missing key has the revision 0."""
+    """A transaction's condition that `key` has this revision. A missing key has the revision 0."""
     return encode((2, _COMPARE_REVISION), (3, key), (6, revision))
 
 

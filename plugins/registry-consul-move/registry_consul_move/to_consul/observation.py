@@ -27,7 +27,7 @@ def next_step(programs: Mapping[str, str], *, are_files_written: bool) -> str:
     if silent and not are_files_written:
         return f"Start the registry on {silent}, and repeat this command."
     steps = []
-    # The registry may have lost its quorum, so repeating the command could fail.
+    # The registry may have lost its quorum, so the user must first switch the servers by hand.
     if ours and are_files_written:
         steps.append(f"Kill the registry on {ours}, and start Consul there.")
     if silent:

@@ -67,7 +67,7 @@ class Parser:
 
     def _parse(self, place: Place) -> Iterator[Part]:
         data = self._as_utf8(place)
-        # A quick test that lets most files skip listing all names, which is slower than parsing.
+        # `properties()` is slow. Skip it if there is no secret, Spring setting or placeholder.
         is_plain = place.dialect != "spring" and not re.search(rb"ENC|spring|\$\{", data)
         documents = parse(data, place.format, place.dialect)
         self.warnings += (f"{place.path}: {each}" for each in _unevaluated(place, data))

@@ -43,7 +43,7 @@ class Stopwatch:
         self.begin(0, ())
 
     def begin(self, now_ms: int, indexes: Sequence[int]) -> None:
-        """Start a decision, during which `has_passed` may be called with any of `indexes`."""
+        """Set the current time. Start timing each new index in `indexes`; forget unlisted ones."""
         self._now_ms = now_ms
         self._seen = {index: self._seen.get(index, now_ms) for index in indexes}
         #: The next time at which `has_passed` will give a different answer.
