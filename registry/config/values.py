@@ -1,6 +1,6 @@
 """The configuration of an agent as typed values: every key with its type and its default.
 
-A field here is all that a new key needs; `registry.config.key_table` derives the rest. Structs and
+A new key is declared by one field here; `registry.config.key_table` derives the rest. Structs and
 fields are spelled like the keys of a configuration file (`ports.http`, `dns_config.soa.min_ttl`). A
 duration is an integer of nanoseconds here, and its name ends in `_ns`.
 

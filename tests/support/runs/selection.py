@@ -83,8 +83,9 @@ def _is_wanted(item: pytest.Item) -> bool:
 
 
 def _has_word(config: pytest.Config, *names: str) -> bool:
-    word = config.getoption("--for").lower()
-    return any(word in name.lower() for name in names)
+    """Whether a word in one of the names starts with `--for`: "lease" is not in "release"."""
+    pattern = "(?<![a-z])" + re.escape(config.getoption("--for").lower())
+    return any(re.search(pattern, name.lower()) for name in names)
 
 
 @pytest.hookimpl(wrapper=True)
