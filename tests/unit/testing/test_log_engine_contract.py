@@ -43,7 +43,10 @@ DEFECTS = {
     "miss_no_append": ("await self._appended", f"{PAUSE}(0.001); await self._appended"),
     "whole_or_absent": (ADD, f"{ADD}[:128]; {PAUSE}(0.001); {ADD}[128:]"),
     "after_cancelled": ("self.trimmed = to", f"{PAUSE}(0.001); self.trimmed = to"),
-    "close_ends": ('"""There is no connection."""', "self.expires_s = 0"),
+    "close_ends": (
+        "def close(self) -> None:",
+        "def close(self) -> None:\n        self.expires_s = 0",
+    ),
     "are_separate": ("setdefault(name,", "setdefault(name[:40],"),
     "any_value": ("Item(value, self", "Item(value[:-1], self"),
     "compares_the_version": ("version not in (None, present)", "version and version != present"),
