@@ -203,6 +203,7 @@ def json_response(
 
 
 def text_response(text: str, status: int = 200) -> ApiResponse:
+    """Return a response with this plain text and status."""
     return ApiResponse(status, text.encode("utf-8", "surrogateescape"), TEXT_TYPE)
 
 
