@@ -35,7 +35,7 @@ GET = b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
 VALUE_BYTES_MAX = 512 * 1024
 
-pytestmark = pytest.mark.agent(arguments=("-dev", "-enable-script-checks"))
+pytestmark = pytest.mark.agent(arguments=("-dev", "-log-level=debug", "-enable-script-checks"))
 
 
 @pytest.fixture(autouse=True)

@@ -190,7 +190,8 @@ def test_an_unreadable_data_directory_is_rejected(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
-    with AgentProcess(tmp_path_factory.mktemp("serving"), arguments=("-dev",)) as running:
+    arguments = ("-dev", "-log-level=debug")
+    with AgentProcess(tmp_path_factory.mktemp("serving"), arguments=arguments) as running:
         yield running
         assert "Traceback" not in running.log_path.read_text(errors="replace")
 

@@ -127,7 +127,7 @@ def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
 )
 def test_discovery_is_right_during_a_fault(fault: str, servers: int, seed: int) -> None:
     options = f"--fleet discovery --clients 8 --servers {servers} --engine raft"
-    simulate(f"{options} --faults {fault} --seeds {seed}")
+    simulate(f"{options} --faults {fault} --seeds {seed}", "--until", f"fault {fault}")
 
 
 @pytest.mark.slow
@@ -160,4 +160,5 @@ def test_procedures_combine() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_status_of_a_broken_cluster_is_not_green() -> None:
-    simulate("--fleet procedures --seeds 0 --steps lost_token back_up other_acl_policy")
+    options = "--fleet procedures --seeds 0 --steps lost_token back_up other_acl_policy"
+    simulate(options, "--until", "failures named")

@@ -150,6 +150,14 @@ def test_truncation_reaches_into_the_store(index: int) -> None:
     assert store.last_index() == log.durable_index == index
 
 
+@pytest.mark.parametrize(("term", "index"), [(2, 4), (1, 3)], ids=["gap", "falling term"])
+def test_entries_that_do_not_continue_the_log_are_refused(term: int, index: int) -> None:
+    log = log_with([1, 2], [])
+    with pytest.raises(InvariantViolated, match=f"index={index} term={term}"):
+        log.append(log_of(term, first=index))
+    assert terms(log) == [1, 2]
+
+
 def test_a_committed_entry_is_never_overwritten() -> None:
     log = log_with([1, 1], [])
     log.commit_to(2)
