@@ -118,11 +118,10 @@ class Resources:
                     configured, self.data_dir, startup.loaded, self.plugins.check_types()
                 )
         self.tokens = AgentTokens(config.acl, self.data_dir)
-        #: A restart can lose the states of checks. This is set once the catalog no longer shows
-        #: such a check as healthy.
+        #: Set once the catalog can be trusted about this node's checks. Right after a restart, it
+        #: may still show checks as passing whose state the agent has lost.
         self.has_caught_up = asyncio.Event()
-        #: Records the use of permissions in the agent and its server, if the configuration asks for
-        #: it.
+        #: Records which permissions tokens use. None unless `acl.is_recording`.
         self.observer: PermissionsObserver | None = None
         if config.acl.is_recording:
             self.observer = PermissionsObserver(
@@ -380,12 +379,14 @@ class AgentParts:
     def _tell_fingerprints(self, query: QueryEvent) -> None:
         encrypt = self.reloader.loaded.config.encrypt
         answer = self._files.answer(encrypt, was_federated=self._role.pools.was_federated)
-        # If the answer is too late or too long, the sender of the query reports it as missing.
+        # Responding fails if it is too late or the answer is too long. The agent that asked then
+        # reports this node's answer as missing.
         with suppress(RegistryError):
             self._role.pools.lan.respond(query, answer)
 
     def _config_changed(self) -> None:
-        # Read the files first, so that no fingerprint is reported before TLS uses its certificate.
+        # Read the certificate files before TLS reloads them, so that we never report the
+        # fingerprint of a newer certificate than TLS uses.
         files = LoadedFiles(self.facade.config)
         self._role.configure(self.facade)
         self._files = files

@@ -72,9 +72,9 @@ T = TypeVar("T")
 #: An agent changes its server after a random time in this range, in seconds.
 REBALANCE_S = (120.0, 180.0)
 
-#: An agent connects to the leader directly if, within `BUSY_WITHIN_S`, its requests for the leader
-#: outnumber its other reads by `BUSY_REQUESTS`. A leader can serve only a few hundred such agents,
-#: so it does not get too many connections.
+#: An agent is busy if, within `BUSY_WITHIN_S`, it sends `BUSY_REQUESTS` more requests that need the
+#: leader than stale or blocking reads. A busy agent connects to the leader directly. At that rate a
+#: leader can serve only a few hundred agents, which bounds its connections.
 BUSY_REQUESTS, BUSY_WITHIN_S = 200, 10.0
 
 #: Pause before a new round after all servers have failed. News from gossip ends the pause early.
@@ -86,7 +86,8 @@ AFTER_RATE_LIMIT = Backoff(0.2, 1.0)
 #: Allowance for the network, on top of the hold time.
 _NETWORK_S = 1.0
 
-#: After a change of servers, blocking reads move at this rate, so as not to flood the new server.
+#: How many blocking reads per second are resent after a switch of servers, so as not to flood the
+#: new server.
 _MOVES_PER_S = 1000
 
 
@@ -127,7 +128,8 @@ class ClientBackend:
         self._failed: Sequence[str] = ()
         #: The blocking stale reads, by server.
         self._stale_waits: dict[str, dict[asyncio.Timeout, None]] = {}
-        #: Publishes when a stale read begins to wait, or a server without a leader has answered.
+        #: Asks the views to check that the current server has a leader. Published when a blocking
+        #: stale read starts, and when a server answers without a leader.
         self.needs_leader_status = Publisher[None]()
         #: The highest index that any read of this datacenter has returned.
         self.highest_index = 0
@@ -261,7 +263,7 @@ class ClientBackend:
     # Asking servers
 
     async def ask(self, call: Call[T], token: str = "") -> T:
-        """Return the answer of one server."""
+        """Send a call to a server, with retries, and return the answer."""
         self._count("client.rpc")
         try:
             self.limit.take()
@@ -319,7 +321,7 @@ class ClientBackend:
                     reason = str(error) or f"no answer from {server} in {limit_s:g} s"
                     raise OutcomeUnknown(f"outcome unknown: {reason}") from error
                 if isinstance(error, TimeoutError):
-                    raise NoLeader from error  # the timeout covered the whole hold time
+                    raise NoLeader from error  # no time is left for a retry
             self.server_failed(server)
             failed += 1
 
@@ -344,7 +346,7 @@ class ClientBackend:
         return bool(self._stale_waits)
 
     def move_stale_waits(self) -> None:
-        """Continue the blocking stale reads at the current server, which has a leader."""
+        """Resend to the current server the blocking stale reads that wait at other servers."""
         now_s = asyncio.get_running_loop().time()
         for server, waits in self._stale_waits.items():
             if server != self.servers.current:
@@ -353,7 +355,11 @@ class ClientBackend:
                         wait.reschedule(now_s + count / _MOVES_PER_S)
 
     async def _back_off(self, server: str, refusal: Overloaded, refusals: int, hold: Hold) -> None:
-        """After a refusal, switch to the next server. Pause if all refused or no other can help."""
+        """Prepare the retry of a call that an overloaded server has refused.
+
+        Switches to the next server, and pauses once all servers have refused. If switching cannot
+        help, as with the leader's rate limit, it only pauses.
+        """
         rounds, rest = refusals, 0
         if not isinstance(refusal, LeaderRateLimited | WaitedTooLong):
             self.servers.failed(server)

@@ -63,13 +63,14 @@ class ConsulImport:
         """Raise `StorageError` if Consul still runs in the directory."""
 
     def move_server(self, loaded: LoadedConfig, plugins: Plugins) -> None:
-        """Create the store in a directory that `awaits_move`. Blocks until the other servers agree.
+        """Convert a Consul server's data directory (see `awaits_move`) into this server's store.
 
-        The process may end at any moment. Raises `RegistryError`.
+        Blocks until the other servers agree, and must tolerate a crash at any point. Raises
+        `RegistryError`.
         """
 
     def take_back(self, data_dir: Path) -> None:
-        """Prepare a new import after a return to Consul. Raises `StorageError`."""
+        """Prepare a new import if Consul has run in `data_dir` again. Raises `StorageError`."""
 
     def import_directory(
         self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]

@@ -27,7 +27,8 @@ def validate_data_directory(data_dir: Path) -> None:
         for marker in directory.glob(f"{LAYOUT_PREFIX}[0-9]"):
             found = int(marker.name.removeprefix(LAYOUT_PREFIX))
             raise OtherFormat(f"data directory {data_dir} {format_error(found)}")
-        # Without its marker, the directory of a client would be taken for Consul's.
+        # Our files are here, but the layout marker is missing. Going on would mistake a client
+        # agent's directory for Consul's.
         if any(os.path.exists(directory / name) for name in _OWN_FILES):
             raise OtherFormat(
                 f"data directory {data_dir} has an unknown format. If this version wrote it, the "

@@ -43,7 +43,7 @@ class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     drains: Callable[[Actor], Drains] | None = None
     timeline: Callable[[Actor], Timeline] | None = None
     leases: Callable[[Actor], Leases] | None = None
-    #: Functions that return warnings for a client about the check definitions that it has written.
+    #: Functions that inspect the checks that an API client has written, and return warnings for it.
     check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()

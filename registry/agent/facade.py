@@ -34,8 +34,8 @@ from registry.values.bounded_dict import BoundedDict
 
 T = TypeVar("T")
 
-#: Limits of the cache in `acting_as`. They are needed because a client can send any text as a
-#: token.
+#: `acting_as` caches a facade for each token. The number and length of these tokens are limited,
+#: because a client can send any text as a token.
 _BOUND_MAX, _TOKEN_LENGTH_MAX = 4096, 256
 
 
@@ -60,10 +60,10 @@ class AgentFacade:
     reload: Callable[[], Awaitable[ReloadReport]]
     #: Leaves the cluster and ends the process. The argument is `?restart` of PUT /v1/agent/leave.
     leave: Callable[[bool], Awaitable[None]]
-    #: For PUT /v1/agent/take-over; the argument is `?force`. Raises `Rejected`,
-    #: `EngineUnavailable`.
+    #: Lets this server take over its log in the storage engine (PUT /v1/agent/take-over). The
+    #: argument is `?force`. Raises `Rejected`, `EngineUnavailable`.
     take_over_log: Callable[[bool], Awaitable[None]]
-    #: This server's own view of the log; None on a client agent.
+    #: Returns the status of the Raft log as this server sees it, or None on a client agent.
     own_log_status: Callable[[], LogStatus | None] = lambda: None
     has_failed_reload: bool = False
     #: Checks the configuration files without applying them. It blocks.
@@ -74,17 +74,17 @@ class AgentFacade:
     #: program can continue as this node.
     stop_for_successor: Callable[[], None] = lambda: None
     metrics: Metrics = field(default_factory=Metrics)
-    #: Cache for queries that cannot have a view (`registry.agent.reading.fetch_or_kept`).
+    #: Caches the results of the queries that `views` cannot keep current.
     results: ResultCache = field(default_factory=ResultCache)
     events: Events = field(default_factory=LocalEvents)
     #: Live view of the agent's log, for `/v1/agent/monitor`.
     log_tap: LogTap = field(default_factory=LogTap)
-    #: Changes in the files that need a restart: names of keys, and `plugin NAME`.
+    #: The changed settings that take effect only after a restart. A plugin is `plugin NAME`.
     pending_restart: tuple[str, ...] = ()
     tokens: AgentTokens = field(default_factory=AgentTokens)
-    #: None while access control is off.
+    #: Finds the permissions of tokens. None while access control is off.
     resolver: PermissionsSource | None = None
-    #: None unless this agent records the use of permissions.
+    #: Collects the permissions that tokens use. None unless recording is configured.
     used_permissions: UsedPermissions | None = None
     #: Tells whether a cached response is still valid. None on a client agent, which has no state.
     cache_validator: CacheValidator | None = None

@@ -87,10 +87,10 @@ class AgentNode:
             self._stopping.set()
 
     def stop_for_restart(self) -> None:
-        """Announce a restart and stop, as on SIGUSR2. A server always keeps its vote.
+        """Announce a restart and stop, as on SIGUSR2.
 
-        A client agent leaves the gossip pool as on SIGTERM. So it may return at another address,
-        and its node is removed if it does not return.
+        A server stays a Raft voter. A client agent leaves the gossip pool as on SIGTERM, so that it
+        can return at another address, and its node is removed if it does not return.
         """
         leave = self.config.leave_on_terminate and not self.config.server
         self.stop("restart", leave=leave, is_restart=True)
@@ -120,7 +120,7 @@ class AgentNode:
                     task.cancel()
         except Exception as cause:
             if self.failure is None and (found := role.diagnose(cause)) is not cause:
-                self._fail(found)  # code outside the server has read a damaged row
+                self._fail(found)  # the real cause is a damaged row, read outside the server's task
             raise
         finally:
             role.close()
@@ -174,8 +174,8 @@ class AgentNode:
         role.pools_started()
         try:
             async with asyncio.TaskGroup() as group:
-                # Start the core tasks before the front ends. As soon as a client gets an answer
-                # from this agent, it may ask another agent to join this agent.
+                # Start gossip and the other core tasks before the front ends. Once HTTP answers, a
+                # client may tell another agent to join this one, so gossip must be running.
                 tasks = [group.create_task(work) for work in parts.core_tasks()]
                 warning = group.create_task(parts.expiries.run())
                 await is_set_within(resources.has_caught_up, OWN_CHECKS_WAIT_S)
@@ -233,7 +233,10 @@ class AgentNode:
             logger.warning("could not leave gracefully: error=%s", why)
 
     async def _announce_restart(self, role: AgentRole, parts: AgentParts) -> bool:
-        """Ask the servers to keep this node during a restart. Returns whether a grace applies."""
+        """Ask the servers to keep this node in the catalog for `restart_grace`.
+
+        Returns False without asking if this stop is no restart, or no grace period applies.
+        """
         grace_s = math.ceil(self.config.restart_grace_ns / SECOND)
         if not self._is_restart or grace_s <= 0 or self.resources.data_dir is None:
             return False
@@ -258,7 +261,7 @@ class AgentNode:
         return plans if self._stopping.is_set() else [task.result() for task in joining]
 
     async def _leave(self, is_restart: bool) -> None:
-        """Leave, or announce a restart. Returns when the others know; then the process ends."""
+        """Leave the cluster or announce a restart, and wait until the other members were told."""
         if is_restart:
             self.stop_for_restart()
         else:

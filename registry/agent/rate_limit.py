@@ -37,7 +37,7 @@ class RateLimit:
         self._counted_at = self._clock()
 
     def admits(self) -> bool:
-        """Count one request, unless the limit is exceeded."""
+        """Return whether the limit allows one more request, and if so, count that request."""
         if not self.is_on:
             return True
         now = self._clock()

@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 #: How long a default read waits for the leader if its view has lost contact with the leader.
 _LEADER_WAIT_S: Final = AGE_S_MIN
-#: The shorter wait after such a read has timed out. A leader that is back answers in this time.
+#: Replaces `_LEADER_WAIT_S` once a read has timed out. A working leader still answers in this time.
 _OUTAGE_WAIT_S: Final = 0.05
 
 
@@ -53,9 +53,9 @@ async def read(
 ) -> ReadResult:
     """Return the result of a query, which blocks if `options.min_index` is set.
 
-    With `is_cached`, a query that is `Kept` is answered from a view, also while the servers are
-    away. The result then has its age in `last_contact_ms`, and `options.max_stale_ms` limits that
-    age. Beyond it, a server has to answer. Raises the errors of the backend.
+    With `is_cached`, a query that supports views (`query.kept`) is answered from its view, even
+    while the servers are down. `last_contact_ms` then has the result's age. If that age exceeds
+    `options.max_stale_ms`, a server has to answer instead. Raises the errors of the backend.
     """
     result, source = await read_shared(agent, query, options, is_cached=is_cached)
     if (source is None and not _shares_calls(query, options)) or type(result.value) is Refused:
@@ -124,7 +124,8 @@ async def answer(
         with suppress(Unavailable, TimeoutError):
             return await _ask_leader(views, view, from_server(replace(options, min_index=0)))
         view = await views.open(query, token)  # the token may have been revoked meanwhile
-        # Report an age, or the client would think that this answer came from the leader.
+        # The view answers in place of the leader. Give it a nonzero age, so that the client can
+        # tell.
         if not view.age_s:
             aged = replace(view.result, last_contact_ms=int(AGE_S_MIN * 1000))
             view = View(views, query, token, aged)
@@ -151,7 +152,7 @@ async def _from_elsewhere(
             return await from_server(options)
         except Unavailable:
             if last.index < options.min_index:
-                raise  # the caller has a newer result
+                raise  # our cached result is older than what the caller has seen
         # Pause, so that a watching client does not retry in a tight loop.
         await asyncio.sleep(min(RECENT_S, options.wait_ms / 1000))
         last = (await read_kept(agent, query, at_once)).result
@@ -173,11 +174,11 @@ def _prefers_leader(view: View, options: ReadOptions) -> bool:
 
 
 async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
-    """Return the leader's answer. Raises its error, or `TimeoutError` if the view should answer.
+    """Await `asked`, a read from the leader. Raises `TimeoutError` if `view` should answer instead.
 
-    A delay alone proves no outage, since the leader may be busy. Nor does the age of a view, since
-    this agent may have been frozen. The proof is a read that has failed since the view's last
-    contact with a leader.
+    There is no time limit while the view is current. Once the view has lost contact with the
+    leader, the limit is `_LEADER_WAIT_S`. It drops to `_OUTAGE_WAIT_S` only after a read has failed
+    too, because the lost contact alone may just mean that this agent was frozen.
     """
     if not view.age_s:
         return await asked
@@ -188,7 +189,8 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
         async with asyncio.timeout(limit_s):
             found = await asked
     except (Unavailable, TimeoutError):
-        # A much longer wait means that this agent was frozen, which says nothing about the leader.
+        # Remember that the leader did not answer, unless the timeout fired far too late: then this
+        # agent was frozen, and the leader may be fine.
         if time.monotonic() - began_s < limit_s + AGE_S_MIN:
             views.unanswered_at_s = began_s
         raise
@@ -197,7 +199,7 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
 
 
 def _shares_calls(query: Query, options: ReadOptions) -> bool:
-    """Whether equal reads in one loop iteration share a call, as when a fleet starts at once."""
+    """Whether identical concurrent reads may share one RPC, which helps when many clients start."""
     is_alone = options.takes_pages or (options.min_index and options.wait_ms)
     return query.kept is not None and query.kept.outlasts_servers and not is_alone
 
@@ -208,10 +210,10 @@ def has_view(agent: AgentFacade, query: Query) -> bool:
 
 
 async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
-    """Like a cached `read_shared`, but falls back on `ResultCache` if the query can have no view.
+    """Like a cached `read_shared`, but uses `ResultCache` for a query that can have no view.
 
-    So the last result survives an outage also for another datacenter, or with servers that do not
-    support views of this query.
+    That is a query for another datacenter, or one whose view was refused. Its last result is then
+    still available in an outage.
     """
     views = agent.views
     is_refused = views.covers(query) and not views.is_cacheable(query, agent.token)
@@ -225,10 +227,13 @@ async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> F
 async def fetch_or_kept(
     agent: AgentFacade, key: object, fetch: Callable[[], Awaitable[T]], options: ReadOptions
 ) -> tuple[T, float | None]:
-    """Call `ResultCache.recent`, reusing a result only for the same token and permissions."""
+    """Return the result of `fetch` and None, or a cached result and its age in seconds.
+
+    See `ResultCache.recent`. A result is reused only for the same token and permissions.
+    """
     permissions = None
     if agent.resolver is not None:
-        permissions = NO_PERMISSIONS  # what an unknown token gets in an outage
+        permissions = NO_PERMISSIONS  # bypasses the cache below
         with suppress(TokenNotFound):  # the read may not need the token
             permissions = await agent.resolver.permissions(agent.token, for_cache_hit=True)
     if permissions is NO_PERMISSIONS:

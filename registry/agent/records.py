@@ -13,7 +13,7 @@ from registry.hooks import CheckRunner, SourcedService
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL
 
-#: The source of a record.
+#: Where a service or check was defined.
 FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"
 
 #: If a stored check cannot run, it is replaced by an always critical check of this type.
@@ -35,7 +35,7 @@ def listing_check_id(service_id: str) -> str:
 class LocalService(msgspec.Struct):
     """One service instance. Read-only for callers; only `LocalState` changes it."""
 
-    # With defaults filled in. With EnableTagOverride, the tags may come from the catalog.
+    # The definition in effect. It equals `given`, unless EnableTagOverride has replaced the tags.
     definition: ServiceDefinition
     given: ServiceDefinition  # as registered, with defaults filled in
     source: str
@@ -73,7 +73,8 @@ class LocalCheck:
     critical_since: float | None = None  # on the clock's monotonic time
     #: Set while a change of only the output, not the status, is held back from the catalog.
     output_timer: ScheduledCall | None = None
-    #: Rate limit for output changes: each change moves this time on by about one update interval.
+    #: State of the rate limit on writing output changes to the catalog. Each change advances this
+    #: time by about `check_update_interval`. If it gets too far ahead of now, writes are delayed.
     outputs_written_by: float = 0.0
     progress: CheckProgress = field(default_factory=CheckProgress)
     #: The check was taken over from Consul, and has neither a result nor the catalog's state yet.

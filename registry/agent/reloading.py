@@ -73,7 +73,7 @@ class Reloader:
         self._reloading = asyncio.Lock()
         self._watching = TaskSupervisor(self._follow_edits)
         self._edited = asyncio.Event()
-        #: Hooks that wait for a restart, by plugin, as last reported.
+        #: The hooks of each plugin that need a restart, as reported by the last reload.
         self._reported: dict[str, list[str]] = {}
 
     async def run(self, wanted: asyncio.Event) -> None:
@@ -94,8 +94,8 @@ class Reloader:
 
     async def _follow_edits(self, files: tuple[Sequence[str], Sequence[str]]) -> None:
         paths, any_suffix = files
-        # Reload once, to catch edits made before the watcher starts. The reload runs only after the
-        # loop below has begun to watch.
+        # Request one reload, to catch edits made before the watcher starts. That reload runs only
+        # once `edits` below is watching, so no edit is missed.
         self._edited.set()
         async for names in edits(paths, lambda: file_formats(self._plugins).keys(), any_suffix):
             logger.info("configuration was edited: files=[%s]", " ".join(sorted(names)))
@@ -185,8 +185,8 @@ class Reloader:
         """
         if after_edit and (same := reload_definitions(self.loaded, self._flags, self._plugins)):
             return same
-        # Plugins that now have their required settings are enabled first, because the same files
-        # may contain keys that only these plugins know.
+        # First enable the plugins whose required settings have just been added. The files may
+        # contain keys that only these plugins know.
         selection = plugin_selection(self._flags, file_formats(self._plugins))
         in_force = self._plugins.settings
         with suppress(ConfigError):  # reported in full by load_flags

@@ -36,8 +36,8 @@ RECENT_S: Final = 1.0
 #: Most refreshes that may run in the background at once.
 _REFRESHES_MAX: Final = 256
 
-#: How long a result is still used after its datacenter is reported as unknown. A server that has
-#: just started does not know the other datacenters yet.
+#: How long a cached result is still served after a server has said that it does not know the
+#: result's datacenter. That server may have just started.
 NO_PATH_S: Final = 60.0
 
 
@@ -86,9 +86,10 @@ class ResultCache:
         *,
         is_reserved: bool = False,
     ) -> tuple[T, float | None]:
-        """Like `get`, but accepts only a very recent result, unless `fetch` is slow or fails.
+        """Return a result at most `RECENT_S` old, and its age (None if it was just fetched).
 
-        A slow fetch continues in the background. `NoPath` is cached like a result.
+        If `fetch` is slow or no server answers, a cached result up to `age_max_s` old is returned,
+        and a slow fetch continues in the background. A `NoPath` error is cached like a result.
         """
         digest = _digest(key)
         limits = AgeLimits(min(RECENT_S, age_max_s), age_max_s)
@@ -110,7 +111,7 @@ class ResultCache:
         """Start a refresh in the background. Return the time until which readers wait for it."""
 
         async def finish() -> None:
-            # `get` has dropped the cached result, so the next reader fetches and sees the error.
+            # Errors can be ignored here: a later reader fetches again and gets the error itself.
             with suppress(Exception):
                 await refresh()
             del self._deadlines_s[digest]

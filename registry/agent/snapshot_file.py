@@ -65,14 +65,14 @@ WriteArchive = Callable[[StateDump, list[dict[str, Any]], Throttle], IO[bytes]]
 
 
 class Content(msgspec.Struct):
-    """What the validation of a snapshot has found in its rows."""
+    """What validating a snapshot has found: the encryption keys that it needs, and its cluster."""
 
     keys: KeyCensus = msgspec.field(default_factory=KeyCensus)
     identity: ClusterIdentity = msgspec.field(default_factory=ClusterIdentity)
 
 
 async def keys_error(backend: Backend, needed: list[NeededKey]) -> str:
-    """Why a voter could not decrypt a snapshot's secrets, or ""."""
+    """Return why a voting server could not decrypt a snapshot's secrets, or "" if all can."""
     if not needed:
         return ""
     report = await backend.ask(KeyReportCall(of_snapshot=needed))
@@ -115,7 +115,7 @@ def _parts_of(file: IO[bytes]) -> AsyncGenerator[bytes, None]:
         finally:
             await close_in_thread(file)
 
-    # A generator that is never started does not run its `finally`.
+    # Close the file even if the generator is never started, in which case its `finally` never runs.
     if_unread = weakref.finalize(parts := read(), file.close)
     return parts
 
@@ -123,7 +123,10 @@ def _parts_of(file: IO[bytes]) -> AsyncGenerator[bytes, None]:
 def write_archive(
     dump: StateDump, servers: list[dict[str, Any]], throttle: Throttle, **more: Any
 ) -> IO[bytes]:
-    """Return the complete, rewound snapshot file, with `more` in `meta.json`. Close the dump."""
+    """Write `dump` to a temporary snapshot file, and return that file at offset 0.
+
+    `more` are extra fields for `meta.json`. The dump is closed.
+    """
     archive = spool()
     try:
         with dump, spool() as state:
@@ -136,8 +139,8 @@ def write_archive(
                 _add(tar, _META, io.BytesIO(meta), len(meta))
                 _add(tar, _STATE, state, size)
                 _add(tar, _SUMS, io.BytesIO(sums.encode()), len(sums))
-                # `tar.close()` would add padding after these two blocks. But some command-line
-                # tools reject a file that continues after the end of the archive.
+                # End the archive by hand with two zero blocks. `tar.close()` would add padding
+                # after them, which some command-line tools reject.
                 packed.write(bytes(2 * tarfile.BLOCKSIZE))
     except BaseException:
         archive.close()
@@ -279,7 +282,10 @@ def pieces(file: IO[bytes]) -> Iterator[bytes]:
 def _members(
     archive: IO[bytes], state: IO[bytes], throttle: Throttle
 ) -> tuple[dict[str, bytes], dict[str, str]]:
-    """Return the small members, and the SHA-256 of each member. Write `state.bin` to `state`."""
+    """Read the tar archive, writing `state.bin` to `state`.
+
+    Returns the content of the other files and the SHA-256 of every file, both by file name.
+    """
     texts: dict[str, bytes] = {}
     sums: dict[str, str] = {}
     try:

@@ -33,7 +33,7 @@ def discard_zeroed_files(data_dir: Path, *, has_gossip_key: bool) -> None:
     """Delete empty or zeroed files together with their checksums. Raises `StorageError`."""
     for name, effect in _EFFECTS.items():
         if name == _KEYRING and not has_gossip_key:
-            continue  # deleting the keyring would turn encryption off
+            continue  # without `encrypt`, deleting the keyring would turn encryption off
         path = data_dir / name
         try:
             if not path.is_file() or any(content := path.read_bytes()):

@@ -68,7 +68,8 @@ def received_settings(
     except (OSError, ValueError) as error:
         errors.add(Unreadable(f"cannot read Consul's settings: {error}", file=str(path)))
         return None
-    # Consul's stored certificate comes from its mesh authority, so fetch our own instead.
+    # If Consul had fetched a certificate, turn on `auto_encrypt` to fetch a new one. The stored
+    # certificate is of no use, because Consul's service mesh CA has signed it.
     keys: dict[str, Any] = {"auto_encrypt": {"tls": bool(stored.get("Certificate"))}}
     for key, place in _KEYS.items():
         if (value := _member(stored["Config"], place)) not in (None, ""):

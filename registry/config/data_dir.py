@@ -16,17 +16,17 @@ SUBDIRECTORY = "registry"
 IMPORTED_FILE = "taken-over"
 #: Marks that the agent has written its data in Consul's format, for a return to Consul.
 HANDED_BACK_FILE = "handed-back"
-#: A check for a missing service, written along with the files for Consul. Consul deletes such a
-#: check at its start, so its absence shows that Consul has run.
+#: The id and file of a dummy check that we write when handing the directory back to Consul. Its
+#: service does not exist, so Consul deletes it at startup. If it is gone, Consul has run.
 CANARY_ID, CANARY_FILE = "handed-back", "checks/8ac50926e699c7cbf9d3d327deddc4c9"
 #: Consul's file of gossip members. Consul appends to it in every run, and keeps it open.
 MEMBERS_FILE = "serf/local.snapshot"
-#: A file that keeps Consul from starting in a server directory that we have taken over. It begins
-#: with `MOVED` once our store has replaced Consul's log.
+#: We write `FENCE_FILE` to keep Consul from starting in a server directory that we have taken over.
+#: Its content begins with `MOVED` once our store has replaced Consul's log.
 FENCE_FILE, MOVED = "raft/peers.json", b"Moved to the registry."
-#: The path of Consul's log. We create a directory there so that Consul cannot start with an empty
-#: state. Where Consul has run, its log must be kept, so `FENCE_FILE` blocks it instead.
-#: `FENCE_FILE` cannot serve everywhere, because our own recovery uses `peers.json` too.
+#: The path of Consul's Raft log. Where Consul has never run, we create a directory at this path, so
+#: that Consul fails instead of starting with an empty state. (`FENCE_FILE` is no option there,
+#: because our own recovery reads `peers.json` too.)
 BARRIER = "raft/raft.db"
 
 
@@ -52,7 +52,7 @@ def awaits_move(data_dir: str) -> bool:
 
 
 def awaits_consul(data_dir: str | Path) -> bool:
-    """Whether the agent has written Consul's files, and Consul has not run since.
+    """Whether we have handed the directory back to Consul, and Consul has not started yet.
 
     A Consul server that failed to read these files does not count as having run.
     """
@@ -66,10 +66,11 @@ def has_consul_run(data_dir: str | Path) -> bool:
 
 
 def own_directory(data_dir: str | Path) -> Path:
-    """Return the directory for the agent's files. It may not exist yet.
+    """Return the directory for the agent's files, which may not exist yet.
 
-    Both programs have files with the same names, and Consul's must stay as they are. The answer
-    does not change when the agent has started, or when Consul's files are deleted afterwards.
+    This is `data_dir`, or `data_dir/registry` if Consul has used `data_dir`: both programs use the
+    same file names, and Consul's files must stay intact. Once the agent has started there, deleting
+    Consul's files does not change the result.
     """
 
     def has(name: str) -> bool:

@@ -80,7 +80,7 @@ def _key_hint(section: Key, name: str) -> str:
 
 
 def _key_value(key: Key, path: str, value: Any) -> Any:
-    """Return the value of a key. Durations stay text, so that files and defaults look alike."""
+    """Validate and return a key's value. Durations are returned as text, such as "10s"."""
     match key.kind:
         case "duration":
             FILE.read("duration", value, path)

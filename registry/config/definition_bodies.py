@@ -51,7 +51,8 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
         body[name] = f"{value}ns" if field.endswith("_ns") else value
     key, settings = check.plugin_type, check.plugin_settings
     declares = not key or any(kind.key == key and kind.fields for kind in check_types)
-    # For a type without declared fields, the reader has wrapped a plain value in `{key: value}`.
+    # Add the settings of a plugin's check type. Declared fields and a plain `{key: value}` go at
+    # the top level; any other object goes back under the type's key.
     return body | (settings if declares or settings.keys() == {key} else {key: settings})
 
 

@@ -37,7 +37,7 @@ from registry.values.watch_types import WATCH_TYPES
 DefinitionOrigin = Literal["file", "http"]
 _DIALECTS = {"file": FILE, "http": DEFINITION_BODY}
 
-#: The members of an object, by each of their names.
+#: The fields of an object in a definition, keyed by each accepted spelling of their names.
 _Members = dict[str, Member]
 
 #: Alternative spellings: names that files may also write without underscores, and names that HTTP
@@ -78,7 +78,7 @@ def read_check(
 def service_kind(
     source: DefinitionOrigin, check_types: tuple[CheckType | CheckSyntax, ...]
 ) -> ObjectKind:
-    """Return the members of a service whose checks have these types."""
+    """Return the schema for decoding a service definition whose checks may have these types."""
     check = check_kind(source, check_types, in_service=True)
     members = _members(
         source,
@@ -113,7 +113,7 @@ def check_kind(
     *,
     in_service: bool = False,
 ) -> ObjectKind:
-    """Return the members of all checks, and those that these types declare."""
+    """Return the schema for decoding a check: the common fields, plus those of `check_types`."""
     of_types = [each.target for each in _declared(source, BUILTIN).values()]
     common = _members(source, CheckDefinition, *of_types, "plugin_type", "plugin_settings")
     if in_service:
@@ -129,7 +129,11 @@ def check_kind(
 
 
 def _check(kinds: Mapping[str, CheckType | CheckSyntax], /, **found: Any) -> CheckDefinition:
-    """Build a check, with plugins' fields in `plugin_settings`. Of several types, the last wins."""
+    """Build a check from its decoded fields.
+
+    Fields that `CheckDefinition` lacks go into `plugin_settings`. If they select several check
+    types, the last type wins.
+    """
     others = [name for name in found if name not in CheckDefinition.__struct_fields__]
     values = {name: found.pop(name) for name in others}
     check = CheckDefinition(**found)
@@ -172,7 +176,10 @@ def _declared(source: DefinitionOrigin, check_types: Iterable[CheckType | CheckS
 def _members(
     source: DefinitionOrigin, struct: type[Struct], *without: str, **stated: Kind
 ) -> _Members:
-    """Return a member for each field not in `without`. `stated` overrides the kinds of fields."""
+    """Derive schema members from the fields of `struct`, except those named in `without`.
+
+    A member's kind follows from its annotation, unless `stated` gives another.
+    """
     members: _Members = {}
     for each in fields(struct):
         if each.name not in without:
@@ -195,13 +202,13 @@ def _object(name: str, members: _Members, build: Callable[..., Any]) -> ObjectKi
 
 
 def _record(source: DefinitionOrigin, struct: type[Struct]) -> ObjectKind:
-    """Describe a nested object. A missing field is zero over HTTP, and its default in a file."""
+    """Return a nested object's schema. Omitted fields are zero over HTTP, and default in files."""
     zero = {each.name: each.type() for each in fields(struct) if each.required or source == "http"}
     return _object(struct.__name__, _members(source, struct), partial(struct, **zero))
 
 
 def _mesh(source: DefinitionOrigin, name: str) -> Kind:
-    """Return a kind of mesh setting. Objects are stored and returned in the spelling of the API."""
+    """Return the schema of a service mesh type, such as "Proxy". It decodes to the API's names."""
     if name not in PROXY_SETTINGS:
         return {"text": "string", "any": "open"}.get(name, name)
     kinds: dict[str, Kind] = {
@@ -268,7 +275,7 @@ def _reject_unknown(where: str, given: Iterable[str], known: Collection[str]) ->
 
 
 def _watch_field(name: str, path: str, value: Any) -> dict[str, Any]:
-    """Return the field that the member `name` sets, with its value; nothing for null."""
+    """Decode one key of a watch into {`WatchDefinition` field: value}, or {} if it is null."""
     field = WATCH_FIELDS.get(name)
     if field is None:
         of_http = (each.removeprefix("http_") for each in WATCH_FIELDS if each.startswith("http_"))

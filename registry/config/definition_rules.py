@@ -101,7 +101,7 @@ def _validate_sizes(definition: ServiceDefinition | CheckDefinition) -> None:
 
 
 def check_error(check: CheckDefinition) -> str:
-    """Return why the kind and the times of `check` do not fit together, or ""."""
+    """Return an error text if the check's interval, TTL or options do not fit its type, else ""."""
     needs = schedules(check)
     runs, is_alias = "interval" in needs, "none" in needs
     if check.interval_ns > 0 and check.ttl_ns > 0:

@@ -1,4 +1,4 @@
-"""The two dialects of definitions: that of files, and that of the bodies of registrations.
+"""How values are decoded in configuration files (`FILE`) and HTTP bodies (`DEFINITION_BODY`).
 
 An unknown member or a value of the wrong type is an `InvalidKey` with Consul's text, which differs
 between the two. The names of kinds are those of `registry.config.key_table` and `hooks.CheckField`.
@@ -210,7 +210,8 @@ DEFINITION_BODY: Final = Dialect(
         "int": Leaf(partial(_http_typed, int, "int"), {"type": "integer"}),
         "ints": _INTS,
         "duration": Leaf(_http_duration, {"oneOf": [DURATION, {"type": "integer"}]}),
-        # Read as a whole, because Consul's errors name the Go type and not the wrong item.
+        # Lists and maps of strings have their own readers, because Consul's errors name the Go type
+        # and not the position of the wrong item.
         "strings": Leaf(_http_strings, {"type": "array", "items": _TEXT}),
         "map": Leaf(_http_map, {"type": "object", "additionalProperties": _TEXT}),
         "header": _HEADER,

@@ -72,7 +72,8 @@ def has_server_name(config: AgentConfig) -> bool:
 def without_unusable_tls(config: AgentConfig, warnings: list[str | Finding]) -> AgentConfig:
     """Drop TLS settings that lack a certificate or a private key, with a warning for each.
 
-    Consul starts despite such settings. `tls_errors` still refuses a protection that needs them.
+    Consul starts despite such settings, so we do too. `tls_errors` still refuses a server that
+    needs the dropped certificate for `verify_incoming`.
     """
     for name in LISTENERS:
         settings = getattr(config.tls, name)
@@ -92,7 +93,9 @@ def without_unusable_tls(config: AgentConfig, warnings: list[str | Finding]) -> 
 
 
 def override_warning(name: str, value: object, config: AgentConfig) -> str | None:
-    """Return a warning if this former name turns off `verify_incoming` for its listener."""
+    """Return a warning if `verify_incoming_rpc` or `verify_incoming_https` is false, and thereby
+    overrides `verify_incoming = true`. `name` and `value` are the key to examine.
+    """
     listener = _LISTENER_OF.get(name)
     if listener is None or value or getattr(config.tls, listener).verify_incoming:
         return None

@@ -21,7 +21,7 @@ class InvalidKey(ConfigError):
 
 
 class MissingOnHost(InvalidKey):
-    """A file or address that a setting names is missing on this host. Others may have it."""
+    """A setting names a file or address that this host lacks. It may be valid on another host."""
 
 
 class ErrorCollector(msgspec.Struct):

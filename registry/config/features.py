@@ -15,14 +15,14 @@ from registry.values.kv_versions import KvVersions
 def without_disabled_features(
     config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
 ) -> AgentConfig:
-    """Turn off the settings of disabled features, and warn about those that were `given`.
+    """Turn off the settings of disabled features, and warn about those that the user has set.
 
-    Where security depends on the feature, a rule refuses the configuration instead.
+    Settings that security depends on, such as `audit`, are instead rejected by `rules`.
     """
     asking: dict[str, dict[str, object]] = {
         "acl": {"acl.record_usage": config.acl.record_usage},
         "console": {
-            # no warning if only -dev has set it
+            # -dev turns the UI on by itself, which deserves no warning.
             "ui_config.enabled": config.ui_config.enabled and not config.dev_mode,
             "ui_config.dir": config.ui_config.dir,
         },

@@ -19,8 +19,8 @@ from registry.config.key_table import ROOT, Key
 from registry.config.watched_paths import FileVersion, WatchedPaths, file_versions, watched_paths
 from registry.errors import ConfigError
 
-#: watchfiles looks at its list of reported changes this often, even in an idle agent. It reports
-#: an edit one step after it has seen the last change.
+#: How often watchfiles polls its list of changes from the operating system, even in an idle agent.
+#: It reports an edit once a whole step has passed without a further change.
 STEP_MS = 150
 
 #: If changes do not stop, watchfiles reports them after this time.
@@ -124,7 +124,7 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
 def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Path]:
     """Yield files by name, and broken links, which raise an error when they are read."""
     for path in sorted(directory.iterdir()):
-        # Emacs marks a file that is being edited with a broken link.
+        # Skip Emacs's lock files (`.#NAME`), which are always broken links.
         is_broken = path.is_symlink() and not path.exists() and not path.name.startswith(".#")
         if (suffixes is None or path.suffix in suffixes) and (path.is_file() or is_broken):
             yield path
@@ -151,11 +151,10 @@ def _reason(error: OSError) -> str:
 async def edits(
     paths: Sequence[str], suffixes: Callable[[], Collection[str]], any_suffix: Sequence[str] = ()
 ) -> AsyncIterator[set[str]]:
-    """Yield the file names of each edit in `paths` and `any_suffix`: files or directories.
+    """Watch files and directories, and yield the names of the changed files after each edit.
 
-    In the directories of `paths`, only files with one of the `suffixes` count; a reload may add
-    suffixes. The operating system reports changes (through watchfiles). No edit after the first
-    step of this generator is missed.
+    In a directory of `paths`, only files with one of the current `suffixes()` count. In a directory
+    of `any_suffix`, all files count. No edit is missed once iteration has begun.
     """
 
     def versions() -> set[FileVersion]:
@@ -242,7 +241,10 @@ class _Watch:
             self._report(set())
 
     def is_set(self) -> bool:
-        """Tell watchfiles whether to stop. Its first call also shows that watching has begun."""
+        """Return whether watchfiles should stop; this object is its `stop_event`.
+
+        The first call proves that watching has begun, so it also reports the edits made until then.
+        """
         missed, self._missed = self._missed, None
         if missed is not None and (paths := missed()):
             self._report(paths)

@@ -241,8 +241,11 @@ def _with_addresses(
 
 
 def _own_address(bind: str, interfaces: Iterable[Interface]) -> str:
-    """Return the address to advertise: `bind`, or for a wildcard the only candidate of this
-    host."""
+    """Return the address to advertise.
+
+    This is `bind`, unless that is 0.0.0.0 or ::. Then it is the host's only private IPv4 or public
+    IPv6 address.
+    """
     address = ipaddress.ip_address(bind)
     if not address.is_unspecified:
         return bind

@@ -76,8 +76,7 @@ def line_of(text: str, path: str) -> int | None:
         for spelling in (wanted, wanted.replace("[0]", "")):
             if spelling in lines:
                 return lines[spelling]
-        # Cut at the last separator. Keys may contain separators, but each cut makes the path
-        # shorter.
+        # Try the parent key next: "a.b[1]" becomes "a.b", and then "a".
         wanted = wanted[: max(wanted.rfind("."), wanted.rfind("["), 0)]
     return None
 

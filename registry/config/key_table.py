@@ -113,10 +113,10 @@ for _key in _derived(AgentConfig):
 for _path, _kind in _DEFINITIONS.items():
     _add(Key(_path, _kind, "core"))
 for _row in ROWS.values():
-    # Mark the key as ignored, even if it has a field for `DebugConfig` or for the agent to read.
+    # A key listed without a switch is always ignored, even if `AgentConfig` has a field for it.
     if not _row.switch:
         (KEYS.get(_row.path) or _add(Key(_row.path, _row.kind, ""))).use = "ignored"
-# Set by hand, because this section's type is in a lower layer that cannot import the marks.
+# `PluginSelection` is in a lower layer and cannot import `RELOADS` and `SECRET`, so set them here.
 KEYS["plugins.settings"].reloads = KEYS["plugins.settings"].is_secret = True
 
 #: Former names and the keys that replace them. If a file sets both, the new name wins.

@@ -136,8 +136,8 @@ def examine_flags(
         values = merged(values, with_new_names(source.decoded.values))
     config, warnings, is_finalized = overlaid(AgentConfig(), values), list[str | Finding](), False
     if any(isinstance(error, Unreadable) for error in errors.found):
-        # A file is unreadable. It might allow scripts or set required keys, so report no errors
-        # that could follow from its absence.
+        # The unreadable file might set required keys or allow scripts. To avoid misleading errors,
+        # skip the validation of the merged settings, and assume that scripts are allowed.
         config = replace(config, enable_script_checks=True)
     else:
         host = host or HostFacts(socket.gethostname(), HostInterfaces())
@@ -271,7 +271,7 @@ def _certificate_versions(config: AgentConfig) -> dict[str, frozenset[FileVersio
 
 
 def _keys_text(sources: Sequence[ConfigSource]) -> str:
-    """Return the settings of all sources as text. Unlike `==`, text tells `1` from `true`."""
+    """Return the settings of all sources as text, to detect changes (as values, `1 == True`)."""
     keys = ((each.name, each.decoded.values, each.decoded.ignored) for each in sources)
     return repr([(name, values, ignored) for name, values, ignored in keys if values or ignored])
 
@@ -303,7 +303,7 @@ def _key_findings(
             if warning := override_warning(path, value, config):
                 yield of_warning(warning, path, source.locate(path))
     for finding in map(of_warning, warnings):
-        if finding.subject.startswith("tls."):  # the listener may have inherited the key
+        if finding.subject.startswith("tls."):  # name the key as written, e.g. in tls.defaults
             written = located(sources, InvalidKey(finding.subject, "")).field
             yield finding._replace(subject=written or finding.subject)
         else:
@@ -380,7 +380,7 @@ class _Definitions:
 
     def _check(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         check = read_check(mapping, source="file", where=where, check_types=self._check_types)
-        # In files the id can replace the name.
+        # In a file, a check without a name is named after its id.
         check = replace(check, name=check.name or check.id)
         validate_check(check)
         check_id, place = check.id or check.name, source.locate(where)

@@ -145,7 +145,8 @@ def _foreign_data(config: AgentConfig) -> _Errors:
     text = f"data_dir {data_dir} belongs to a Consul server"
     if awaits_move(config.data_dir) and not config.server:
         yield "data_dir", f"{text}: set server = true to move it, or choose an empty directory"
-    # Allow it if our store already exists there: the agent has run beside Consul's data before.
+    # Our files and Consul's are mixed in one directory. Accept that only if our store exists, which
+    # shows that this server has run there before.
     elif own_directory(data_dir) == data_dir and not (data_dir / "store").exists():
         yield (
             "data_dir",

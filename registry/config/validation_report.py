@@ -32,7 +32,7 @@ def of_warning(warning: str | Finding, subject: str = "", place: str = "") -> Fi
     """Turn a rule's warning into a finding. The subject defaults to the warning's first word."""
     if isinstance(warning, Finding):
         return warning._replace(place=place)
-    # Turn a name like "BootstrapExpect" into "bootstrap_expect".
+    # Take the warning's first word as the key, turning "BootstrapExpect" into "bootstrap_expect".
     key = re.sub(r"\B(?=[A-Z])", "_", re.split("[ :]", warning)[0]).lower()
     return Finding(Verdict.WARNING, subject or key, warning, place)
 

@@ -38,7 +38,10 @@ def old(*names: str) -> tuple[str, tuple[str, ...]]:
 
 
 def flat(name: str) -> tuple[str, str]:
-    """Mark a key that `DebugConfig` also shows under this name; `*` stands for each member."""
+    """Give a key a second name in `DebugConfig` of `/v1/agent/self`.
+
+    On a section, `*` is replaced by the name of each member, as in "DNS*".
+    """
     return "flat_name", name
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from registry.config.values import AgentConfig
 
-#: Browsers cannot connect to a wildcard address.
+#: Browsers cannot open a wildcard address, so URLs use the matching loopback address.
 _ON_THIS_HOST = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 

@@ -38,7 +38,8 @@ WORKERS: Final = 4
 #: How many items are processed between two clock checks. Most items take a few microseconds.
 _ITEMS_PER_LOOK: Final = 32
 
-#: Other threads count as active if they used this much CPU time. Less is measurement noise.
+#: `UrgentThrottle` pauses if other threads have used at least this much CPU time during a slice.
+#: Less is measurement noise.
 _NOTICED_S: Final = 0.00002
 
 _workers = ThreadPoolExecutor(WORKERS, thread_name_prefix="background")
@@ -92,7 +93,7 @@ class Throttle:
 
 
 class UrgentThrottle(Throttle):
-    """Sleeps only if another thread has run since the last slice, so an idle process loses no time.
+    """A throttle that runs at full speed in an idle process, and pauses only if other threads run.
 
     When the event loop wakes, it gets the interpreter within `SWITCH_INTERVAL_S`, and this throttle
     starts to pause again.
@@ -151,7 +152,7 @@ async def file_in_background(
     unclaimed: list[IO[bytes]] = []
 
     def discard() -> None:
-        with suppress(IndexError):  # the thread and the caller may both try; only one pop succeeds
+        with suppress(IndexError):  # the thread or the caller has closed it already
             unclaimed.pop().close()
 
     def compute(throttle: Throttle) -> IO[bytes]:

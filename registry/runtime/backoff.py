@@ -31,5 +31,5 @@ REFUSAL: Final = Backoff(0.1, 15.0)
 
 
 def retry_pause_s(failures: int, rng: random.Random, *, is_outage: bool = True) -> float:
-    """Return the pause in seconds before a watch, a follower or a sync tries again."""
+    """Return the pause in seconds before a watch, an alias check or a sync tries again."""
     return (OUTAGE if is_outage else REFUSAL).pause_s(failures, rng)

@@ -39,18 +39,19 @@ GROWING_ROUNDS: Final = 4
 #: because senders that back off empty the queue for a moment.
 CALM_S: Final = 1.5
 
-#: An excess (arrivals minus starts) up to this size is no overload, because by default a single
-#: address may have this many requests open.
+#: A queue is never overloaded while its excess (arrivals minus starts) is at most this. By default,
+#: even a single address may have about this many requests open.
 EXCESS_MAX: Final = 256
 
-#: The excess that is tolerated while no client is giving up, as when many clients start up.
+#: The higher limit on the excess that applies while no client gives up, as in a mass start.
 BURST_MAX: Final = 12_000
 
-#: After waiting this long, clients are assumed to be giving up, unless they arrived in one burst.
+#: Once a request has waited this long, we assume that clients are giving up, and apply
+#: `EXCESS_MAX`. This does not hold if the requests arrived in one burst.
 PATIENCE_S: Final = 1.5
 
-#: How much a client that gives up after a long wait adds to the excess. This detects overload by a
-#: few costly requests.
+#: A client that gives up after a long wait counts as this many queued requests. Without that, a few
+#: costly requests could overload the queue unnoticed.
 _GIVEN_UP_EXCESS: Final = 32
 
 #: Requests are refused in batches of this size, which is cheaper. A batch takes a few milliseconds.

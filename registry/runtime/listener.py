@@ -41,7 +41,8 @@ logger = logging.getLogger("registry.runtime.listener")
 #: How many connections of one port are handed to asyncio per loop iteration, in about 2 ms.
 ACCEPTED_AT_ONCE: Final = 32
 
-#: How many connections a port accepts per iteration, including queued and refused ones: 6 ms.
+#: How many connections a port accepts per loop iteration, including those that it queues or
+#: refuses. That takes about 6 ms.
 _SCREENED_AT_ONCE: Final = 256
 
 #: If the backlog has not been empty for this many iterations, fewer requests are started, so that
@@ -69,8 +70,8 @@ class Screen(NamedTuple):
 
     #: Says whether to queue or refuse the connection. None means to serve it at once.
     verdict: Callable[[CallerPath, bytes], Verdict | None]
-    #: Returns a rough kind of request, more cheaply than `verdict`. While the backlog is not empty,
-    #: connections with the same address and kind share one verdict per iteration.
+    #: Returns a rough category for a request's first bytes, more cheaply than `verdict`. During a
+    #: flood, one verdict is reused for the same address and category within a loop iteration.
     area: Callable[[bytes], bytes | None]
 
 
@@ -82,13 +83,16 @@ class _Connections:
         self.total = open_files.connections_max()
         self.opening = Budget(self.total, "connections without a request")
         self.established = Budget(self.total, "connections")
-        #: The `Port.closing` set of the port that last admitted a connection. Displaced connections
-        #: are added to this set, so that they slow down the port that displaced them.
+        #: Where a connection that is closed to make room is listed until its socket is gone. This
+        #: is the `Port.closing` of the port that admitted last, so the port that needed room slows
+        #: down.
         self.closing: set[Accepted] = set()
 
     def make_room(self) -> None:
         if self.opening.held + self.established.held >= self.total:
-            # Reserve an eighth for opening connections, which need time to send a request.
+            # Close a connection that has sent no request yet if these use over an eighth of the
+            # limit. Otherwise close an established one, so that new clients have time to send a
+            # request.
             (self.opening if self.opening.held > self.total // 8 else self.established).displace()
 
 
@@ -110,7 +114,10 @@ class Accepted:
         self._of_agent = Claim(port.shared.opening, (port.name, *self.caller), self.abort)
 
     def establish(self, group: str = "") -> None:
-        """Count the connection as established: for its port, or for `group` if that is given."""
+        """Mark the connection as established, once it has sent its greeting or first request.
+
+        If `group` is given, it counts towards that group's fair share instead of its port's.
+        """
         self._of_agent.release()
         if not self._is_over:
             caller = (group or self._port.name, *self.caller)
@@ -157,7 +164,8 @@ class Accepted:
             transport, _ = await loop.connect_accepted_socket(partial(make, self), sock, **tls)
         except BaseException as error:
             self.release()
-            if not isinstance(error, OSError):  # the client has left, or the handshake has failed
+            # An OSError is normal: a disconnect or a bad handshake.
+            if not isinstance(error, OSError):
                 raise
         else:
             if self._is_over:
@@ -317,9 +325,8 @@ class Listener(Port):
             if self._needs_handshake(sock):
                 self._queue_handshake(sock, peer, address)
                 continue
-            # Skip the verdict for a single connection on a quiet port. We may still be counting a
-            # connection that its client has just closed, and wrongly find the client over its
-            # limit.
+            # Do not screen a lone connection on a quiet port. Its client may just have closed
+            # another connection that we still count, and would wrongly seem to be over its limit.
             verdict = self._verdict(sock, address, verdicts) if is_busy or self._attaching else None
             flow, refusal = verdict or (None, b"")
             if verdict is None or (flow and not is_busy):
@@ -330,8 +337,8 @@ class Listener(Port):
                 _refuse(sock, refusal)
             else:
                 ticket = self._wait(self._lane, flow, sock, peer, refusal)
-                # A client whose input has already ended may only have half-closed, and still want
-                # its answer. Treat it as gone only under overload.
+                # Drop the request if its client disconnects while it waits. But a client that has
+                # already closed its side may still want the answer, so drop that only in overload.
                 if ticket and (ticket.queue.is_overloaded or not _has_input_ended(sock)):
                     ticket.has_left = partial(_has_input_ended, sock)
         self._full_iterations += 1
@@ -362,8 +369,8 @@ class Listener(Port):
             sock.close()
         elif ticket := self._wait(lane, flow, sock, peer, b""):
             ticket.has_left = has_left
-            # Tolerate long waits: in a burst, clients are slow with their side of the handshake
-            # too.
+            # Tell the queue that long waits are no sign of overload: in a burst, clients are slow
+            # with their side of the handshake too.
             ticket.queue.note_backlog()
 
     def _wait(

@@ -39,8 +39,8 @@ def cgroup_limits(root: str) -> Iterator[int]:
             mount, names = controllers, ["memory.limit_in_bytes"]
         else:
             continue
-        # Try all parents too. In a container, the path may be the host's, while the container's own
-        # cgroup is mounted at the top.
+        # Read the limits of all parent cgroups too. This also covers containers, where `path` may
+        # be the host's path while the container's own cgroup is mounted at the root.
         for group in (PurePosixPath(path), *PurePosixPath(path).parents):
             texts = (_read(f"{root}sys/fs/cgroup/{mount}{group}/{name}") for name in names)
             yield from (int(text) for text in texts if text.isdigit())

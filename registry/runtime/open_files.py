@@ -23,7 +23,7 @@ CONNECTIONS_MAX: Final = 32_768
 #: How many connections the kernel queues for a port. They need no file until they are accepted.
 BACKLOG: Final = 4096
 
-#: Limits for outgoing work that clients can cause. 4 means a quarter of the reserved files.
+#: The share of the reserved files that each kind of outgoing connection may use: 4 means 1/4.
 OUTGOING_PARTS: Final = {"checks": 4, "recursors": 8, "gossip": 8}
 
 #: The files of an idle agent: its ports, logs, event loops, and connections to other servers.

@@ -46,7 +46,8 @@ CPU_S_MAX: Final = 5.0
 #: the team with the most waiting bytes is refused.
 QUEUED_BYTES_MAX: Final = 128 << 20
 
-#: A team is marked as costly if a job takes this much CPU time, or its child must be replaced.
+#: A caller ("team") is marked as costly for `MARKED_S` if one of its jobs takes this much CPU time,
+#: or forces the child process to be replaced.
 COSTLY_CPU_S: Final = 1.0
 MARKED_S: Final = 60.0
 
@@ -133,8 +134,8 @@ class _Jobs:
 
 _queues: WeakValueDictionary[int, _Jobs] = WeakValueDictionary()
 
-# Each child has a thread that starts it, talks to it and collects it. So no event loop waits for a
-# process, and all event loops share the children.
+# Each child process has a thread that starts it, sends it the jobs from an inbox, and reaps it. So
+# no event loop blocks on a process, and all event loops share the children.
 
 _Inbox = SimpleQueue[tuple[bytes, bool, Future[Reply]]]
 

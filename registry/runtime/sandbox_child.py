@@ -137,7 +137,7 @@ def main() -> None:
                 job = msgpack.decode(receive(jobs), type=Job)
                 send(replies, msgpack.encode(_execute_with_limit(job, memory_bytes)))
         finally:
-            # The parent has ended, or memory or stack ran out. No reply can be built then.
+            # The parent has ended, or memory or stack ran out. Exit at once, without a reply.
             signal.raise_signal(signal.SIGKILL)
 
 

@@ -297,7 +297,7 @@ class FairOrder(Generic[K]):
 
 @dataclass(slots=True)
 class Irrevocable:
-    """Work that goes on if its caller is cancelled. It keeps its `Slots` until its end."""
+    """Wraps work that continues if its caller is cancelled, so `Slots` counts it until it ends."""
 
     result: asyncio.Future[Any]
 
@@ -322,7 +322,7 @@ class Slots:
         work: Callable[[], Awaitable[T]],
         wait: Callable[[Turn], Awaitable[None]] = Turn.wait,
     ) -> T:
-        """Take `size` slots during `work`. Raises `WaitedTooLong`."""
+        """Wait for `size` free slots, and hold them while `work` runs. Raises `WaitedTooLong`."""
         fits = size <= self._free and self._is_within_share(caller, size)
         is_first = size <= self._small_size and caller not in self.working
         turn = None

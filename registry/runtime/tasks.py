@@ -62,9 +62,9 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
     try:
         async with _Group() as group:
             yield group
-            # Wait for all children inside the block. A group cancels its owner when a child fails,
-            # but undoes that only as the block ends. For a child that failed later, the
-            # cancellation would seem to come from outside.
+            # Wait for the children here, not in the group's `__aexit__`. When a child fails, the
+            # group cancels this task, and it undoes that only on entering `__aexit__`. After a
+            # later failure, the code below would mistake that for an outside cancellation.
             await group.ended()
     except BaseExceptionGroup as failures:
         cause = min(_causes(failures), key=lambda error: isinstance(error, Unavailable))

@@ -21,7 +21,10 @@ class OwnBackend(msgspec.Struct, frozen=True):
     tokens: AgentTokens
 
     def acting_as(self, token: str) -> Backend:
-        """Return the backend for a service or check with this token; "" is the default token."""
+        """Return the backend that syncs a service or check with its own `token`.
+
+        An empty token falls back to the default token, and then to the agent token.
+        """
         return self.backend.acting_as(token or self.tokens.default or self.tokens.agent)
 
     async def write(self, command: Command) -> Any:

@@ -60,7 +60,8 @@ from registry.values.recorder import NullRecorder, Recorder
 
 logger = logging.getLogger("registry.agent")
 
-#: Most tokens in the cache. Unknown tokens are left out, so guessing cannot evict valid tokens.
+#: Size limit of the token cache. Invalid tokens are not cached, so a client that guesses tokens
+#: cannot evict valid ones.
 KEPT_MAX: Final = 4096
 #: Time limit of one blocking read that waits for a change of permissions.
 WAIT_MS: Final = 60_000
@@ -74,7 +75,8 @@ KNOWN_WAIT_S: Final = 1.0
 OUTAGE_S: Final = 10.0
 #: How long a request waits for a token lookup in an outage. A working server answers in this time.
 OUTAGE_WAIT_S: Final = 0.05
-#: The tokens of TTL checks are looked up at this interval, so that they are known in an outage.
+#: Interval at which the tokens of TTL checks are looked up in advance, so that heartbeats can be
+#: authorized from the cache during an outage.
 PREFETCH_INTERVAL_S: Final = 3600.0
 #: Shortest time between two warnings about the down policy.
 WARNING_INTERVAL_S: Final = 10.0
@@ -114,7 +116,9 @@ class TokenResolver:
         age_in_outage_s: Callable[[str], float | None] = lambda token: None,
         stored_grant: Callable[[str], tuple[Grant, float] | None] = lambda token: None,
     ) -> None:
-        """`age_in_outage_s` and `stored_grant` are the methods of `Views` with these names."""
+        """`age_in_outage_s(token)` returns the age of the token's views during an outage, and
+        `stored_grant(token)` its grant from the agent's last run. See `Views` for both.
+        """
         self._age_in_outage_s, self._stored_grant = age_in_outage_s, stored_grant
         #: Publishes a token when a server reports a grant that differs from the cached grant.
         self.grant_changes = Publisher[str]()
@@ -129,10 +133,10 @@ class TokenResolver:
         self._used_permissions = used_permissions
         self._master_permissions = _master_permissions(config.node_name)
         self._kept = BoundedDict[str, _Kept](KEPT_MAX)
-        #: The latest change of access control that this agent has seen.
+        #: The Raft index of the latest ACL change that this agent has seen.
         self._acl_index = 0
         self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
-        #: Token -> the listeners, each with the permissions that it relies on.
+        #: The callbacks registered with `following`: {token: {callback: expected permissions}}.
         self._listeners: dict[str, dict[Callable[[], None], Permissions]] = {}
         self._followers = TaskSupervisor(self._follow)
         #: The tokens that are being looked up, each with an event that is set at the end.
@@ -168,10 +172,11 @@ class TokenResolver:
             self._time_resolving((time.perf_counter() - began_s) * 1000)
 
     async def stale_permissions(self, token: str, *, for_cache_hit: bool = False) -> Permissions:
-        """Like `permissions`, for a read that accepts stale data. It does not wait for a leader.
+        """Like `permissions`, for a read that accepts stale data. Does not wait for a leader.
 
-        A server without a leader may lack a revocation. So its answer is not kept, allows only
-        reading, and is ignored if this agent has seen a later change of access control.
+        A server without a leader may have missed that the token was revoked. So that server's
+        answer is not cached, allows only reading, and is ignored if this agent has seen a later ACL
+        change.
         """
         kept = self._kept.get(token)
         is_fresh = kept is not None and self._clock.monotonic() < kept.fresh_until
@@ -294,11 +299,14 @@ class TokenResolver:
         return kept is not None and self._clock.monotonic() < max(kept.down_until, kept.slow_until)
 
     async def _is_renewed_soon(self, token: str) -> bool:
-        """Look a known token up. If that is slow, return False and continue in the background."""
+        """Look a known token up, and return whether a server answered quickly. If not, the lookup
+        continues in the background.
+        """
         is_unanswered = self._is_unanswered(self._kept.get(token))
         if is_unanswered and token in self._renewing:
             return False
-        # The policy `allow` grants extra rights, so it always gets the full wait.
+        # Wait only briefly if the previous lookup got no answer, unless the down policy is `allow`,
+        # where giving up early would grant extra rights.
         is_brief = is_unanswered and self._acl.down_policy != "allow"
         with suppress(TimeoutError):
             async with asyncio.timeout(OUTAGE_WAIT_S if is_brief else KNOWN_WAIT_S):
@@ -323,7 +331,8 @@ class TokenResolver:
             return self._while_down(token, NoLeader())
         if self._acl.down_policy == "allow":
             permissions = CommonPermissions(permissions, _DOWN_ALLOWED)
-            permissions.accessor = ""  # or `following` would report these permissions as changed
+            # With an accessor, `following` would report a change of permissions.
+            permissions.accessor = ""
         return permissions
 
     def _kept_or_stored(self, token: str) -> _Kept | None:
@@ -337,9 +346,10 @@ class TokenResolver:
         return self._kept.get(token)
 
     async def _without_waiting(self, token: str, kept: _Kept | None) -> Permissions | None:
-        """Return permissions for a cache hit after the token's TTL, or None to ask a server.
+        """Return the token's permissions for a cached read, waiting at most briefly for a server.
 
-        They never exceed the last known permissions, even with the down policy "allow".
+        Returns None if the caller must do a normal lookup. The result never exceeds the token's
+        last known permissions, even with the down policy "allow".
         """
         policy, age_s = self._acl.down_policy, self._age_in_outage_s(token)
         if self._is_server or (age_s is None and (kept is None or policy != "extend-cache")):
@@ -370,7 +380,7 @@ class TokenResolver:
 
     def _while_down(self, token: str, error: Unavailable) -> Permissions:
         if self._is_server and isinstance(error, NotServing):
-            raise error  # no down policy: other servers work, and may have deleted the token
+            raise error  # skip the down policy: the other servers may have deleted the token
         policy = self._acl.down_policy
         if self._log_limiter.admits():
             logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, error)
@@ -383,9 +393,10 @@ class TokenResolver:
     # Asking servers
 
     async def _look_up(self, token: str, index: int = 0) -> int:
-        """Block until the state is past `index`, cache the token's grant, and return the new index.
+        """Read the token's grant from a server, cache it, and return the index of the answer.
 
-        A server's own copy counts as a cache while that server has no leader.
+        If `index` is given, the read blocks until that index is passed. If the grant comes from a
+        server without a leader, this also raises `NoLeader`, so that the down policy applies.
         """
         query = ResolveToken(secret=token)
         wait_ms = int(max(0, min(WAIT_MS, self._left_ms(self._kept.get(token))))) + 1
@@ -458,7 +469,7 @@ class TokenResolver:
             else self._used_permissions.watched(permissions, token)
         )
 
-    # Changes
+    # Watching tokens for changes
 
     @contextmanager
     def following(

@@ -24,7 +24,10 @@ _WAIT_S: Final = 300
 
 
 class Revalidation:
-    """Watches the grants that `held` returns. Set `has_new_grants` after adding a grant."""
+    """Asks the servers which cached grants are outdated, and drops them.
+
+    Set `has_new_grants` after adding a grant to the cache.
+    """
 
     def __init__(
         self,
@@ -32,7 +35,7 @@ class Revalidation:
         held: Callable[[], dict[bytes, Grant]],
         drop: Callable[[set[bytes]], None],
     ) -> None:
-        """`held` and `drop` identify a token by its `token_digest`."""
+        """`held` returns the cached grants, and `drop` removes grants, both by `token_digest`."""
         self._backend, self._held, self._drop = backend, held, drop
         self.has_new_grants = asyncio.Event()
 
@@ -43,7 +46,8 @@ class Revalidation:
             async with task_group() as group:
                 following = group.create_task(self._follow(has_asked))
                 await self.has_new_grants.wait()
-                # Let the read run once, or a steady flow of new tokens would keep restarting it.
+                # Before restarting the read with the new grants, let it finish once. Otherwise a
+                # steady flow of new tokens would keep it from ever finishing.
                 await is_set_within(has_asked, _WAIT_S)
                 await asyncio.sleep(PAUSE_S)
                 following.cancel()

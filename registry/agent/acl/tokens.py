@@ -85,7 +85,9 @@ class AgentTokens:
         return list(dict.fromkeys((self.dns, self.default)))
 
     def reported(self) -> dict[TokenKind, str]:
-        """Return the tokens for the leader to check, without copies of the default token."""
+        """Return the tokens whose validity the leader should check, by kind. The agent token and
+        the DNS token are left out if they equal the default token.
+        """
         own: dict[TokenKind, str] = {"agent": self.agent, "dns": self.dns}
         found = {kind: token for kind, token in own.items() if token != self.default}
         if self.default:

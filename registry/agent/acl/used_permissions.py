@@ -18,7 +18,8 @@ logger = logging.getLogger("registry.agent.acl")
 #: Most uses of permissions that are buffered until the next report. Further uses are lost.
 WAITING_MAX: Final = 20_000
 
-#: Replaces a name that is too long for an ACL rule. The server then marks its record as incomplete.
+#: Reported instead of a name that is too long for an ACL rule. The server then marks the token's
+#: usage record as incomplete.
 _TOO_LONG: Final = "?" * (NAME_BYTES_MAX + 1)
 
 
@@ -47,7 +48,7 @@ class UsedPermissions:
                 self._waiting.add((token, need))
 
     async def take(self) -> dict[str, list[Permission]]:
-        """Wait for uses, and remove and return all of them, by the secret of their token."""
+        """Wait until the buffer is not empty, then drain it into {token: used permissions}."""
         await self._arrived.wait()
         self._arrived.clear()
         with self._lock:

@@ -45,8 +45,8 @@ C = TypeVar("C", bound=Command)
 #: The kind of data that a call accesses: a key, a key prefix, a service, a node, or an API path.
 Subject = Literal["key", "prefix", "service", "node", "path"]
 
-#: Called after an API call has written. The caller cannot read `has_written` instead, because that
-#: context variable is set in another task.
+#: A callback that tells the plugin's caller that an API call has made a write. The context variable
+#: `has_written` cannot do that, because it is set in another task.
 note_write: ContextVar[Callable[[], None]] = ContextVar("note_write", default=lambda: None)
 
 
@@ -58,7 +58,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
 
     agent: AgentFacade
     loop: asyncio.AbstractEventLoop
-    #: Limits the calls. None for an HTTP client, whose requests are limited already.
+    #: Limits concurrent API calls. None for an HTTP client, whose requests are limited already.
     budget: CallBudget | None
     caller: CallerPath
     #: The token to act with, or None if the plugin acts on its own behalf.
@@ -69,9 +69,9 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     reaches: Callable[[Subject, str], None]
     origin: WriteOrigin | None
     options: ReadOptions
-    #: Whether `read` answers from views.
+    #: Whether `read` answers from the agent's cache instead of asking a server.
     is_cached: bool = False
-    #: Whether a read returns a view's own value, and not a copy.
+    #: Whether a read returns the cached object itself instead of a copy.
     is_shared: bool = False
     #: Called with the age of each cached result, in milliseconds.
     note_age: Callable[[int], None] | None = None
@@ -97,7 +97,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         permissions = await (agent.for_cached_read() if self.is_cached else agent).permissions()
         if (
             permissions is NO_PERMISSIONS and self.token is None
-        ):  # the down policy caused this, so the plugin should retry
+        ):  # the down policy denied everything, so ask the plugin to retry
             raise Unavailable("no server can resolve the token for plugins")
         return permissions
 
@@ -131,7 +131,8 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
             if (decision := error.decision) is None:
                 raise
             if decision.permission.name == HIDDEN and decision.accessor:
-                # the name is hidden, so we cannot tell whether declaration or token is at fault
+                # The error hides the resource's name, so we cannot look that name up in the
+                # plugin's declared permissions.
                 raise
             if not self.declared().allows(*decision.permission):
                 raise self._undeclared(decision.permission) from error
@@ -177,7 +178,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         return cast("C", _validated(signed, encode_command, decode_command))
 
     async def write(self, command: Command) -> Any:
-        """Return the result of a command. Raises `CommandRefused` in place of a `Refused`."""
+        """Execute a command and return its result. A `Refused` result raises `CommandRefused`."""
         valid = self.prepared(command)
         return _accepted(await self.run(lambda: self.target().write(valid)))
 
@@ -214,7 +215,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         async def run(index: int, wait_s: float) -> Result[T]:
             validate()
             result = await self.fetch(query, index, wait_s, is_cached=self.is_cached)
-            validate()  # a reload may have changed the declaration meanwhile
+            validate()  # a reload may have changed the plugin's declared permissions meanwhile
             value, declared = result.value, self.declared()
             if value is not None and declared is not ALL_PERMISSIONS:
                 value = query.visible(declared, value)

@@ -22,7 +22,7 @@ from registry.values.catalog import Check, InstanceHealth, Node, Service, aliase
 
 
 def _require_read(actor: Actor, resource: Literal["node", "service"], name: str = "") -> None:
-    """Require read access to `name`, or to at least some name if `name` is empty."""
+    """Require read access to the named node or service, or to at least one if `name` is empty."""
     actor.reaches(resource, name)
     if name:
         actor.require(resource, name, "read")
@@ -68,8 +68,8 @@ class AgentCatalog(msgspec.Struct, frozen=True):
     ) -> None:
         actor = self._actor
         actor.reaches("path", "/v1/catalog/register")
-        # Always require write on the node. A token needs it only if the node changes, but only the
-        # leader knows whether it does.
+        # A plugin must always declare node:write. A token needs that right only if the registration
+        # changes the node, but only the leader can tell whether it does.
         actor.require("node", node.node, "write")
         if service is not None:
             require_service_write(actor, service)
@@ -78,7 +78,8 @@ class AgentCatalog(msgspec.Struct, frozen=True):
             if check.service_name and not check.service_id:
                 actor.require("service", check.service_name, "write")
         if node.id and not actor.declared().allows_all("node", "write"):
-            # The node that has this id would be renamed, and lose its services.
+            # If another node has this id, the registration renames that node and drops its
+            # services. So require write access to that node too.
             renamed = (await actor.fetch(NodeServices(node=node.id))).value
             if renamed is not None:
                 actor.require("node", renamed.node.node, "write")
@@ -133,7 +134,8 @@ class AgentHealth(msgspec.Struct, frozen=True):
         async def run(index: int, wait_s: float) -> Result[Sequence[InstanceHealth]]:
             result = await instances.fetch(index=index, wait_s=wait_s)
             if not result.value and result.filtered is not Filtered.NO:
-                # Raise a denial: an empty list would look like an outage of the service.
+                # If the caller may not read the service, raise `PermissionDenied`. An empty list
+                # would look as if the service were down.
                 with actor.explaining_denials():
                     (await actor.permissions()).validate("service", name, "read")
             return result

@@ -69,8 +69,8 @@ class AgentServices(msgspec.Struct, frozen=True):
             transforms = agent.plugins.service_transforms()
             service = await transformed(transforms, service, "http", check_types)
             if actor.is_server and any(c.alias_node or c.alias_service for c in service.checks):
-                # An alias check could read more than the plugin has declared, and the check's token
-                # may be sent to the primary datacenter.
+                # An alias check must not get the server's own token: it could then read more than
+                # the plugin has declared, and the token might be sent to the primary datacenter.
                 raise Rejected("an alias check needs a token: register it with api.using(token=…)")
             checks = tuple(replace(check, token="") for check in service.checks)
             service = replace(service, token=self._sync_token(), checks=checks)
@@ -123,6 +123,9 @@ class AgentServices(msgspec.Struct, frozen=True):
         return LocalPermissions(actor.agent.local, await actor.permissions())
 
     def _sync_token(self) -> str:
-        """Return the token for syncs. With ACLs, avoid "", which means the default token."""
+        """Return the token with which the plugin's services are written to the catalog.
+
+        With ACLs it is never "", because "" would select the agent's default token.
+        """
         is_checked = self._actor.agent.config.acl.enabled
         return (self._actor.current_token() or "anonymous") if is_checked else ""

@@ -40,8 +40,10 @@ class _Caller(NamedTuple):
     resolver: PermissionsSource
 
     async def permissions(self) -> Permissions:
-        """Return the token's permissions. Raises `NoLeader` if an outage leaves it with none, so
-        that the target is not reported as failing.
+        """Return the token's permissions.
+
+        Raises `NoLeader` if the token cannot be resolved because the servers are down. Empty
+        permissions would make the aliased service look as if it had failed.
         """
         if (permissions := await self.resolver.permissions(self.token)) is NO_PERMISSIONS:
             raise NoLeader
@@ -49,7 +51,7 @@ class _Caller(NamedTuple):
 
 
 class AliasRunner(BoundRunner):
-    """Reports after each change of the service or node."""
+    """Runs an alias check: reports a result whenever the aliased service or node changes."""
 
     async def run(self) -> CheckResult:
         """Return the current state, from the local state or from the catalog."""
@@ -140,7 +142,8 @@ class AliasRunner(BoundRunner):
         if caller and not answer.value:
             (await caller.permissions()).validate("node", node, "read")
         services = [fold(service.id) for found in answer.value for service in found.services]
-        # A drain is no failure: it must not end a session here, or deregister a service.
+        # Ignore drains. A drained target has not failed, and a critical alias check could end a
+        # session or deregister its own service.
         checks = (it for found in answer.value for it in found.checks if not is_drain(it))
         exists = fold(self.definition.alias_service) in ("", *services)
         return answer.index, self._result(node, checks, exists=exists)
@@ -148,13 +151,16 @@ class AliasRunner(BoundRunner):
     def _result(
         self, node: str, checks: Iterable[LocalCheck | Check], *, exists: bool
     ) -> CheckResult:
-        """Return the state from all checks of `node`, and whether the service exists there."""
+        """Combine the `checks` of `node` into the result of the alias check.
+
+        `exists` says whether the aliased service is registered on that node.
+        """
         service_id = self.definition.alias_service
         if not exists:
             text = f"Service {service_id} could not be found on node {self.definition.alias_node}"
             return CheckResult(CRITICAL, text)
-        # An alias without a service is a check of the node. If it counted itself, it would stay
-        # critical forever.
+        # Leave out the alias check itself, which may be among the node's checks. It starts as
+        # critical, and would keep itself critical forever.
         own = self.context.check_id if node == self.context.node_name else ""
         others = (check for check in checks if check.check_id != own)
         return worst(

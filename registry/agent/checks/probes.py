@@ -69,16 +69,17 @@ class Probes:
         *,
         has_failed: bool = False,
     ) -> tuple[CheckResult | None, bool]:
-        """Run a check that has been due for `late_s`, as soon as the bounds allow.
+        """Run a check once, as soon as a slot is free. The run is already `late_s` overdue.
 
-        Returns the result, or None if the agent is overloaded, and `was_slow` for the next run. If
-        the previous run `has_failed`, a traceback is logged only at DEBUG.
+        Returns the result (None if the agent is overloaded) and whether the run was slow.
+        `was_slow` and `has_failed` describe the previous run; after a failed run, tracebacks are
+        logged only at DEBUG.
         """
         clock = self._clock
         due = clock.monotonic() - late_s
         async with self._slow if was_slow else _NO_BOUND, self._in_flight:
-            # A stall also causes errors: the target drops an idle connection, or a library has a
-            # timeout of its own. So such a failure gets a second attempt.
+            # Try a second time if the check failed while the agent was stalled. The stall may be
+            # the cause: the target drops an idle connection, or a library's own timeout fires.
             for _ in range(2):
                 await self._young.acquire()
                 began, youth = clock.monotonic(), _Youth(self._young, clock)
@@ -106,7 +107,7 @@ class Probes:
 
 
 class _Youth:
-    """Releases a slot after `YOUNG_S`, or earlier at `end`."""
+    """Holds a probe's slot among the recently started probes, for `YOUNG_S` or until `end`."""
 
     def __init__(self, slots: asyncio.Semaphore, clock: Clock) -> None:
         self._slots, self._has_ended = slots, False
@@ -134,7 +135,7 @@ async def _run_once(
         raise
     except Exception as error:
         raise_if_exhausted(error)
-        if not isinstance(error, RegistryError):  # for our own errors, the check's output is enough
+        if not isinstance(error, RegistryError):  # a `RegistryError` needs no traceback
             level = logging.DEBUG if has_failed else logging.ERROR
             logger.log(level, "check failed to run: check=%s", check_id, exc_info=True)
         return CheckResult(CRITICAL, str(error) or type(error).__name__)

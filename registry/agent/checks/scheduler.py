@@ -27,8 +27,8 @@ from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-#: A new check first runs after a random time in this range, or a part of its interval if that is
-#: shorter. A service that registers itself may need a moment until it listens.
+#: The random delay before a new check's first run: `FIRST_RUN_S` seconds, or `FIRST_RUN_PART` of
+#: its interval if that is shorter. A service that registers itself may not be listening yet.
 FIRST_RUN_S = (1.0, 2.0)
 FIRST_RUN_PART = (0.05, 1.0)
 #: Checks that start together are spaced by `START_GAP_S`, but wait at most `START_WAIT_S_MAX`.
@@ -38,9 +38,10 @@ START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
 TICK_S = 1 / 16
 #: A longer wait in the `StartQueue` means that many checks are starting together.
 CROWD_WAIT_S = 0.2
-#: How often a `Follower` confirms its state, so that the age of a stored state is known.
+#: How often a check without an interval, such as an alias, records that its state is still current.
+#: After a restart, this tells how old the stored state is.
 CONFIRM_S = 30.0
-#: Pause before a `Follower` that failed is started again.
+#: Pause before a check's `follow` method is restarted after an error.
 FOLLOW_RETRY_SECONDS = 10.0
 #: Mean pause before retrying a probe that had no result because the agent was overloaded.
 OVERLOAD_RETRY_S = 1.0
@@ -111,9 +112,9 @@ async def run_check(
 ) -> None:
     """Run a check at its interval until cancelled, or let it report by itself (`Follower`).
 
-    The schedule resumes from `check.progress`. `report` receives the accepted results. `ran` is
-    called after each change of the progress, with True if a counter has changed. Each run holds
-    `turn`, which limits how many checks of a group run at once.
+    The schedule resumes from `check.progress`. `report` receives each result that has passed the
+    check's thresholds. `ran` is called after each run, with True if the count of successes or
+    failures has changed. The semaphore `turn` limits how many checks run at once.
     """
     runner, definition, progress = check.runner, check.definition, check.progress
     assert runner is not None, "maintenance checks do not run"

@@ -16,8 +16,8 @@ _BEFORE_OUTPUT = " (last output before timeout follows): "
 
 #: If a timer fires more than this late, the agent was stalled.
 STALL_S = 0.02
-#: After a stall of the agent, the deadline is extended by at least `GRACE_S_MIN`, so that waiting
-#: reports can be read. It is extended at most `GRACES_MAX` times.
+#: If the agent was stalled at a TTL's deadline, it extends the deadline by at least `GRACE_S_MIN`
+#: to read the heartbeats that are waiting. It does so at most `GRACES_MAX` times in a row.
 GRACE_S_MIN, GRACES_MAX = 0.25, 4
 
 

@@ -78,7 +78,7 @@ def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCer
     own = read_certificate_files([own_file])
     trusted: dict[Certificate, Path] = {}
     for place in (settings.ca_file, settings.ca_path):
-        with suppress(OSError):  # the file was just readable; the next reload reports errors
+        with suppress(OSError):  # TLS has just loaded these files; a reload will report errors
             trusted |= read_certificate_files(authority_files(place))
     found, authorities = [], []
     if own:

@@ -17,20 +17,20 @@ from registry.values.fingerprints import Fingerprints, fingerprint
 
 
 class LoadedFiles:
-    """The fingerprints of the certificates in use. Create it when the TLS contexts read them."""
+    """The fingerprints of the certificates in use. Recreate it whenever TLS reloads the files."""
 
     def __init__(self, config: AgentConfig) -> None:
         settings = config.tls.internal_rpc
         self._own = self._trusted = b""
         self._found: Fingerprints | None = None
-        with suppress(OSError):  # the files were just readable; the next reload reports errors
+        with suppress(OSError):  # TLS has just loaded these files; a reload will report errors
             if settings.cert_file and not uses_issued(config, "internal_rpc"):
                 self._own = Path(settings.cert_file).read_bytes()
             files = authority_files(settings.ca_file) + authority_files(settings.ca_path)
             self._trusted = b"".join(map(Path.read_bytes, files))
 
     def answer(self, encrypt: str, *, was_federated: bool) -> bytes:
-        """The payload for the query. `encrypt` is the gossip key in the configuration files."""
+        """Return the encoded answer to a fingerprint query. `encrypt` is the configured key."""
         if self._found is None:
             self._found = self._parse() if self._trusted else Fingerprints()
         key = encrypt and fingerprint(b64decode(encrypt))

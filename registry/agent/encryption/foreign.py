@@ -1,7 +1,7 @@
-"""The TLS context for callers of the protocols that plugins serve on the server port.
+"""The TLS context for clients of other protocols, which plugins serve on the server port.
 
-Such a caller does not say before the handshake who issued its certificate, so one context trusts
-all authorities. That is safe because these callers never count as servers.
+Unlike our agents, these clients do not say before the handshake which CA issued their certificate,
+so one context trusts all CAs. That is safe because these clients are never treated as servers.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _CONTEXTS_MAX = 16
 
 
 class ForeignTls:
-    """Creates the contexts, and keeps them until the next reload."""
+    """Creates TLS contexts for the protocols of plugins, and caches them until the next reload."""
 
     def __init__(self, reader: Reader, config: AgentConfig) -> None:
         self._reader = reader

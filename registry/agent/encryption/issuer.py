@@ -92,7 +92,7 @@ async def _authority_certificate(state: ReplicatedState, call: AuthorityCall) ->
 
 
 async def _authority(state: ReplicatedState) -> AgentAuthority:
-    """Return the authority, which the first request creates. Raises `NotLeader`."""
+    """Return the `auto_encrypt` CA, creating it on first use. Raises `NotLeader`."""
     await state.admit(ReadOptions())
     if stored_authority(state.machine.reader) is None:
         key = new_key()

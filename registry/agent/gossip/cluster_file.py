@@ -54,7 +54,8 @@ class ClusterFile:
         )
         if text is None:
             if crc_path(path).exists():
-                # The members of the last run would take the agent back to the old cluster.
+                # Only the checksum file is left, so `cluster-id` was deleted. Forget the stored
+                # gossip members too, or the agent would rejoin the old cluster through them.
                 (path.parent / "serf" / "local.snapshot").unlink(missing_ok=True)
                 crc_path(path).unlink()
             return

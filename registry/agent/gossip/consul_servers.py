@@ -14,8 +14,8 @@ from registry.membership.merge_rules import ForeignServers
 
 CONSUL_SERVERS: Final = ForeignServers(
     has_tags=is_consul_server,
-    # Recognize a Consul server by its `consul` service in the catalog: the service has either no
-    # meta or a `version`, which our leader does not write.
+    # How to recognize a Consul server in the catalog: its `consul` service has no meta, or has the
+    # meta key `version`, which our servers never set.
     has_service=lambda service: not service.meta or "version" in service.meta,
     refusal=(
         "Consul servers are alive in that pool ({names}), and its clients would use both clusters: "

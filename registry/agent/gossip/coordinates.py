@@ -33,7 +33,7 @@ class CoordinateSync(msgspec.Struct, frozen=True):
     node: str
     datacenter: str
     own: Callable[[], Coordinate]  # returns the current coordinate
-    interval_s: float  # shortest time between two comparisons
+    interval_s: float  # shortest time between two attempts to update the catalog
     rate: float  # updates per second of all nodes together
     cluster_size: Callable[[], int]  # returns the number of nodes that share this rate
     rng: random.Random = msgspec.field(default_factory=random.Random)
@@ -57,8 +57,7 @@ class CoordinateSync(msgspec.Struct, frozen=True):
             await asyncio.sleep(self.pause_s() if stored else RETRY_SECONDS)
 
     def pause_s(self) -> float:
-        """Return seconds until the next comparison, at random, so that nodes do not write in
-        step."""
+        """Return the pause until the next update. It is random, to spread the nodes' writes."""
         interval = max(self.interval_s, self.cluster_size() / self.rate)
         return interval * (1 + self.rng.random())
 

@@ -199,7 +199,7 @@ class GossipEvents(LocalEvents):
         self._awaited: dict[str, asyncio.Event] = {}  # events sent from here, by id
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
-        """Send the event, and return it with its id once it is listed here.
+        """Broadcast the event, wait until this agent has received it, and return it with its id.
 
         Raises `Rejected`, `TooLarge`.
         """
@@ -221,7 +221,7 @@ class GossipEvents(LocalEvents):
         except (ValueError, msgspec.MsgspecError) as error:
             logger.warning("dropped an event that cannot be read: name=%s error=%s", name, error)
             return
-        if name != PREFIX + event.name:  # the sender's permission was checked only for `name`
+        if name != PREFIX + event.name:  # only `name` was authorized
             logger.warning("dropped an event whose payload has another name")
             return
         self.receive(event)

@@ -181,7 +181,8 @@ async def _join_all(
                 reasons.append(str(error))
                 if isinstance(error, OtherCluster):
                     foreign.append(address)
-    # Only after all addresses were tried, because any of them may lead to our own cluster.
+    # Switch to another cluster only after trying all addresses, because any of them might lead to
+    # our own cluster.
     if foreign and not wan:
         count += await membership.follow(foreign)
     if count and of_providers:  # log partial failures here: the caller logs only if all fail

@@ -12,12 +12,12 @@ from registry.values.members import Member, MemberStatus
 class MissingServers:
     """Tells an agent to search for servers while a server has failed, or while none is alive.
 
-    A blank server (one without state) always searches, because the servers that it has found may be
-    blank too.
+    A server without state always searches, because the servers that it has found may have no state
+    either.
 
-    There may be thousands of clients, so a client that `is_served()` by a live server does not
-    search. Any other client starts at the first failed server, because on its own it would need
-    minutes to detect that all have failed.
+    There may be thousands of clients, so a client does not search while it is connected to a live
+    server (`is_served`). A client without a connection searches as soon as one server has failed,
+    because detecting that all have failed would take it minutes.
     """
 
     def __init__(self, own_name: str, is_served: Callable[[], bool]) -> None:

@@ -126,9 +126,10 @@ class Pools:
             told.append(member)
 
     def introduce(self) -> None:
-        """Send our member list to a server.
+        """Exchange member lists with a random server.
 
-        A server with a new disk answers probes, so no agent rejoins it, yet it knows no members.
+        This helps a server that restarted with an empty disk and knows no members. It still answers
+        probes, so gossip sees no failure, and no agent would reconnect to it otherwise.
         """
         if not self.has_started or self._is_leaving:
             return
@@ -216,9 +217,10 @@ class Pools:
                                 await self._join_missing(wan, event.member)
 
     async def _remember_federation(self, wan: GossipPool) -> None:
-        """Record on disk that another datacenter has been seen.
+        """Set `was_federated` when another datacenter is first seen, and record that on disk.
 
-        The WAN pool forgets a datacenter that is down, and a key rotation must not lock it out.
+        The WAN pool forgets a datacenter that is down. A rotation of the gossip key must still know
+        about that datacenter, or it would lock it out.
         """
 
         def is_foreign(member: Member) -> bool:
@@ -285,7 +287,7 @@ class Pools:
         return await self.lan.follow(addresses, default_port=self.lan.settings.bind[1])
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
-        """Like `mark_left`, and also end the `restart_grace` of a member that is restarting."""
+        """Mark a failed member as left. If it has announced a restart, end its `restart_grace`."""
         if not wan and any(m.name == node and RESTART_TAG in m.tags for m in self.members()):
             self.lan.user_event(FORCED_LEAVE, node.encode())
         await self.mark_left(node, prune=prune, wan=wan)
@@ -308,8 +310,10 @@ class Pools:
     async def keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""
     ) -> list[PoolKeys]:
-        """Change keys in all pools of the datacenter, the WAN pool first. Empty without
-        encryption."""
+        """Run a keyring operation in the WAN pool and the LAN pool, and return each pool's result.
+
+        Returns an empty list if gossip is not encrypted.
+        """
         if self._ask_server_for_keys and not self.lan.is_encrypted:
             return []
         call = KeysCall(operation, key, relay_factor)
@@ -339,7 +343,7 @@ def _has_member(pool: GossipPool, name: str) -> bool:
 
 
 def _has_others(pool: GossipPool) -> bool:
-    """Whether the pool has other members, including failed members, which may be alive."""
+    """Whether the pool has other members. Failed members count, as they may still be running."""
     return any(
         member.status in (MemberStatus.ALIVE, MemberStatus.FAILED)
         and member.name != pool.local_member().name

@@ -94,8 +94,8 @@ UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
-#: How long a request waits for the catalog during a known outage. While no outage is known, a TTL
-#: heartbeat waits up to a quarter of its TTL.
+#: How long `flush` waits for the catalog during a known outage. It is also the lower bound of the
+#: wait for a TTL heartbeat, which is otherwise a quarter of the TTL.
 FLUSH_S_MIN = 1.0
 #: How long `stop` waits for the writes in flight before it cancels them.
 STOP_WAIT_S = 2.0
@@ -114,7 +114,7 @@ def scale_factor(nodes: int) -> int:
 
 
 class SyncStep(Protocol):
-    """Work that a feature adds to each full sync. An outage fails the sync."""
+    """Work that a feature adds to each full sync. Raising `Unavailable` fails the sync."""
 
     async def before_sync(self) -> None:
         """Runs before the comparison with the catalog."""
@@ -180,12 +180,15 @@ class AntiEntropy:
         self._denied_syncs = 0  # full syncs in a row that followed a denial
         self._rechecks = 0  # extra full syncs still to run; see `RECHECKS`
         self._announce, self._is_outdated = announce, False
-        #: A restart can lose the states of checks. This is set once the catalog no longer shows
-        #: such a check as healthy.
+        #: Set once the catalog can be trusted about this node's checks. Right after a restart, it
+        #: may still show checks as passing whose state the agent has lost.
         self.has_caught_up = has_caught_up
 
     def begin(self) -> None:
-        """Announce lost check states. Call it after `local.start`, and before gossip runs."""
+        """If the restart has lost check states, set the gossip tag that marks this node outdated.
+
+        Call this after `local.start`, and before gossip runs.
+        """
         self._set_outdated(self._local.has_lost_states)
 
     async def stop(self, wait_s: float = STOP_WAIT_S) -> None:
@@ -198,7 +201,7 @@ class AntiEntropy:
             write.reschedule(0)
 
     def _set_outdated(self, is_outdated: bool) -> None:
-        # Not after a stop: changing a gossip tag would undo the leave.
+        # Leave the gossip tag alone after `stop`: changing it would undo the agent's leave.
         if is_outdated != self._is_outdated and not self._is_stopped:
             self._is_outdated = is_outdated
             self._announce(is_outdated)
@@ -257,7 +260,8 @@ class AntiEntropy:
                 self._note_failure(error)
                 is_outage = isinstance(error, Unavailable)
                 is_outdated = self._is_outdated or self._has_bad_news()
-                # Set the tag only in an outage: a permanent error would keep the node unhealthy.
+                # Mark the node as outdated in gossip only during an outage. After a permanent error
+                # the mark would never be cleared, and the node would stay unhealthy.
                 self._set_outdated(is_outage and is_outdated)
                 await self._back_off(is_outage=is_outage)
                 continue
@@ -332,11 +336,11 @@ class AntiEntropy:
             logger.warning("failed to sync, will try again: error=%s", error)
 
     async def sync_changes(self, version: int | None = None) -> None:
-        """Write all marked records. Raises the first `RegistryError` after trying the others.
+        """Write all unsynced records. Raises the first `RegistryError` after trying the others.
 
-        Does nothing if another sync has written this `version` of the local state. So callers
-        that wait together share one sync. In an outage they share its failure: else each would
-        wait for the servers in turn.
+        Does nothing if another sync has already written this `version` of the local state, so
+        concurrent callers share one sync. If that sync reaches no server, they all give up instead
+        of each waiting for the servers in turn.
 
         An error can mean that the catalog differs from what we assume, for example because another
         client removed the service of a check. The next full sync therefore runs at once.
@@ -383,7 +387,8 @@ class AntiEntropy:
         except PermissionDenied as denied:
             cause: Cause = "unknown-token" if isinstance(denied, TokenNotFound) else "denied"
             self._log_blocked(kind, name, "ACLs", f"accessor={denied.accessor} error={denied}")
-            # Report only the cause: the error's text may name things that a reader may not see.
+            # Leave the error's text out of the report to the leader. It may contain names that the
+            # report's readers are not allowed to see.
             self._retry_later(kind, name, cause)
         except ServerTooOld as error:
             self._log_blocked(kind, name, "an older server", f"error={error}")
@@ -405,7 +410,8 @@ class AntiEntropy:
         elif kind == "service" and (found := self._local.services.get(name)):
             service = found.definition.name
         elif kind != "node":
-            # The record is gone, so we cannot tell which tokens may see its id.
+            # Hide the id of a removed record: without its service's name, we cannot tell which
+            # tokens may see it.
             shown = "(removed)"
         self._denied[kind, name] = BlockedRecord(
             "", kind, shown[:TEXT_MAX], service[:TEXT_MAX], cause, error[:TEXT_MAX]
@@ -419,9 +425,10 @@ class AntiEntropy:
             self.blocked_changed.set()
 
     def _mark_leftovers(self, remote: OwnRecords) -> None:
-        """Mark this agent's former records for removal, even those that its token cannot read.
+        """Mark for removal the catalog records that this agent wrote, but no longer has.
 
-        As in Consul, records that other clients wrote and that the token cannot read are kept.
+        `remote` lists them even if the agent token cannot read them. Unreadable records that other
+        clients wrote stay in the catalog, as in Consul.
         """
         for check_id, service_id in remote.checks.items():
             if service_id == SERVERS_SERVICE_ID:
@@ -437,7 +444,8 @@ class AntiEntropy:
         with self._unless_denied("node", self._node.node):
             known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
             if self._is_outdated and not self.has_caught_up.is_set():
-                # On a server agent, a read of checks would wait for this very sync to end.
+                # Compare the checks in a later sync. A server that has just restarted holds back
+                # reads of checks until this sync ends, so reading now would wait for itself.
                 self._trigger_full_soon()
             else:
                 query = NodeChecks(node=self._node.node)
@@ -614,12 +622,16 @@ class AntiEntropy:
                     await self._write_checks(part, token)
                 except Rejected:
                     await self._report_failed(records)
-                    # The checks of a denied service are bound to be rejected.
+                    # Ignore the error if the service itself was refused: its checks then fail too.
                     if ("service", service_id) not in self._denied:
                         raise
 
     async def _report_failed(self, checks: Sequence[Check]) -> None:
-        """Write the critical checks with the agent token, and with shortened texts."""
+        """Mark critical checks as failed in the catalog after their normal write was refused.
+
+        The check's token or a long text may have caused the refusal, so this uses the agent token
+        and shortens the texts.
+        """
         for each in checks:
             if each.status == CRITICAL:
                 texts = {key: getattr(each, key)[:TEXT_MAX] for key in ("name", "notes", "output")}
@@ -726,8 +738,8 @@ def _same_node(ours: Register, theirs: Node) -> bool:
     return known == (ours.id, ours.address, ours.tagged_addresses, ours.node_meta, ours.locality)
 
 
-#: The fields that a service definition shares with the catalog's record, with the record's
-#: defaults.
+#: The fields that a service definition shares with the catalog's `Service`, each with its default
+#: in the definition.
 _SHARED_DEFAULTS = {
     name: default
     for name, default in asdict(ServiceDefinition(name="")).items()
@@ -767,9 +779,10 @@ def _plain_service(service: Service) -> Service:
 
 
 def _same_check(ours: LocalCheck, theirs: Check) -> bool:
-    """Compare without the name and tags of the service, which the catalog adds itself.
+    """Whether a local check equals its record in the catalog.
 
-    If a changed output is still held back, the output is not compared either.
+    Ignores the service's name and tags, which the catalog fills in itself. Also ignores the output
+    while a rate limit delays writing it.
     """
     output = theirs.output if ours.output_timer is not None else ours.output
     return (

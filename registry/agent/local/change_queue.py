@@ -39,7 +39,7 @@ class LocalChange(msgspec.Struct, kw_only=True):
     removed_checks: Sequence[str] = ()
     token: str = ""  # the token with which removals are written to the catalog
     origin: WriteOrigin | None = None  # the author of the change in the catalog; None: the agent
-    # False: the new records are not written to disk, but stored records with their ids are deleted.
+    # Whether the new records are written to disk. If False, their older versions are deleted there.
     is_stored: bool = True
 
     def encoded(self) -> EncodedRecords:
@@ -77,8 +77,8 @@ class ChangeQueue:
         find_check: Callable[[str], LocalCheck | None],
         install: Callable[[LocalChange], None],
     ) -> None:
-        #: Held while a group runs. Code that changes the records without the queue must hold it
-        #: too.
+        #: Held while a group of changes is applied. Code that changes services or checks without
+        #: the queue must hold it too.
         self.lock = GroupLock()
         self.is_held = asyncio.Event()
         self._persistence, self._find_check, self._install = persistence, find_check, install

@@ -35,12 +35,14 @@ logger = logging.getLogger("registry.agent")
 
 #: A stored state is trusted until the check's next run is overdue by this time.
 OVERDUE_S_MAX = 60.0
-#: After an announced restart, an application gets a full TTL to send a heartbeat, up to this limit.
+#: After an announced restart, an application gets a new TTL, or this time if that is shorter, to
+#: send its next heartbeat.
 REPORT_S_MAX = 30.0
 #: How many restarts in a row may extend a TTL. Without a limit, an agent in a restart loop would
 #: keep a dead service healthy.
 EXTENSIONS_MAX = 2
-#: Results that change neither a status nor a counter are written together at this interval.
+#: Check results that change neither the status nor a success or failure count are written to disk
+#: in batches, at this interval.
 WRITE_INTERVAL_S = 1.0
 #: The file is rewritten when it has doubled, and is at least this long.
 REWRITE_BYTES_MIN = 256 * 1024
@@ -77,7 +79,8 @@ def boot_id() -> str:
     """Return a text that changes when the host reboots."""
     try:
         return _BOOT_ID.read_text().strip()
-    # Not Linux: use the boot time in minutes. A rounding error only discards the stored states.
+    # Outside Linux, use the boot time in minutes. If it rounds differently next time, the only harm
+    # is that the stored states are discarded.
     except OSError:
         return str(round((time.time() - time.monotonic()) / 60))
 
@@ -114,13 +117,13 @@ class CheckStates:
         return states
 
     def restore(self, check: LocalCheck, state: CheckState) -> None:
-        """Give the check its stored state. If the state is untrusted, make the check critical."""
+        """Restore a check's state. If it is too old or predates a reboot, the check is critical."""
         if state.status == IN_CATALOG:
             check.awaits_state = state.boot_id == self._boot_id
             return
         wall, now = self._clock.wall(), self._clock.monotonic()
         is_same_probe = state.probe == check.probe
-        # A TTL check stays trusted, because it expires by its own deadline.
+        # The state of an unchanged TTL check is never too old, because its TTL expires it anyway.
         is_recent = wall <= state.trusted_until or (is_same_probe and check.definition.ttl_ns)
         if state.boot_id != self._boot_id or state.saved_at > wall + 1 or not is_recent:
             check.status = CRITICAL
@@ -182,8 +185,8 @@ class CheckStates:
             boot_id=self._boot_id,
             probe=check.probe,
             saved_at=wall,
-            # After `restart_grace` the instance is out of discovery, and needs a new result to
-            # return.
+            # In an announced restart, trust the state only until `restart_grace` ends. The instance
+            # then drops out of discovery, and only a new result may bring it back.
             trusted_until=self._returns_by or due + OVERDUE_S_MAX,
             returns_by=self._returns_by,
             ran_at=ran_at,

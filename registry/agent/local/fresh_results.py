@@ -37,7 +37,7 @@ def _with_aliased(local: LocalState, service_id: str) -> Iterator[LocalCheck]:
             yield check
             target = local.service_ids.of(check.definition.alias_service)
             is_here = fold(check.definition.alias_node) in ("", fold(local.node_name))
-            # Skip critical aliases: their token may not be allowed to read the target.
+            # Do not follow a critical alias check: its token may not be allowed to read the target.
             if target and is_here and check.status != CRITICAL and target not in seen:
                 seen.add(target)
                 left.append(target)

@@ -59,7 +59,7 @@ class LocalPermissions:
             self._validate_check_id(check)
 
     def validate_new_check(self, check: CheckDefinition) -> None:
-        """Raises `Rejected` if the check's service does not exist."""
+        """Require the permissions to add a check. Raises `Rejected` if its service is unknown."""
         if self._permissions is ALL_PERMISSIONS:
             return
         (self._enforced() if check.args else self)._validate_new_check(check)

@@ -49,7 +49,11 @@ class StoredService(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class StoredCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """A check on disk. `type` is "maintenance" or "unusable" if it is always critical, else ""."""
+    """A check on disk.
+
+    `type` is "" for a normal check. It is "maintenance" or "unusable" for a check that never runs
+    and is always critical.
+    """
 
     check: CheckDefinition
     type: str = ""
@@ -60,7 +64,7 @@ FileChanges = Mapping[str, msgspec.Struct | msgspec.Raw | None]
 
 
 def encode_change(services: FileChanges, checks: FileChanges) -> EncodedRecords:
-    """Return one change for `Persistence.save`. A crash keeps all of it or nothing."""
+    """Encode changed services and checks as one atomic change for `Persistence.save`."""
     return {
         (kind, name): encode_record(kind, name, value)
         for kind, changes in ((_SERVICES, services), (_CHECKS, checks))
@@ -106,7 +110,7 @@ class Persistence:
         self._saved = asyncio.Event()
 
     async def load(self) -> tuple[list[StoredService], list[StoredCheck]]:
-        """Return everything that can be decoded; the rest is logged and kept.
+        """Return the stored services and checks. Undecodable records are logged, and left on disk.
 
         Raises `StorageError` if the file of registrations is damaged, lost or unreadable.
         """

@@ -168,10 +168,10 @@ def prepare_check(
     find_type: FindCheckType,
     runner: CheckRunner | None = None,
 ) -> LocalCheck:
-    """Return the record and runner for a result of `complete_check`. Installing it cannot fail.
+    """Validate a completed check definition, and return a `LocalCheck` that is ready to install.
 
-    A plugin may block while it creates a runner, so callers on the event loop pass the result of
-    `plugin_runner`. Raises `Rejected` or `DefinitionRefused` if the check is invalid.
+    Creates the runner unless one is given. A plugin may block while it creates a runner, so callers
+    on the event loop pass the result of `plugin_runner`. Raises `Rejected` or `DefinitionRefused`.
     """
     _validate_check(definition, source, config)
     key = check_key(definition)

@@ -34,7 +34,7 @@ from registry.runtime.private_files import (
 
 logger = logging.getLogger("registry.agent")
 
-#: A smaller file is not rewritten: that takes two more syncs and saves little.
+#: The file is compacted only above this size. Below it, the two extra disk syncs are not worth it.
 REWRITE_BYTES_MIN = 256 * 1024
 
 #: Disk space reserved so that removals work on a full disk: enough for several hundred services.
@@ -43,7 +43,7 @@ RESERVE_BYTES = 64 * 1024
 _REMOVAL_END = b",null]"
 _CHECKSUM = re.compile(rb',\["crc\+?","([^"]*)",null\]\]')
 _STARTS_WRITE = b',["crc","'
-#: Prefix of a damaged line that was skipped once, and must not fail later reads.
+#: `rewrite` keeps damaged lines with this prefix, which tells later reads to skip them.
 _SKIPPED = b"damaged: "
 _UNWRITTEN_SECTOR = bytes(512)
 
@@ -192,7 +192,7 @@ def _line(records: bytes, *, continues: bool = False) -> bytes:
 
 
 def _read_line(line: bytes) -> EncodedRecords:
-    """Raises `ValueError` if the line is damaged."""
+    """Decode one line into its records. Raises `ValueError` if the line is damaged."""
     found = _CHECKSUM.fullmatch(line, line.rfind(b",["))
     if not found or found[1] != checksum(line[1 : found.start()]):
         raise ValueError("wrong checksum")
@@ -205,7 +205,7 @@ def _has_damaged_line_feed(rest: bytes) -> bool:
 
 
 def _is_torn(tail: bytes) -> bool:
-    """Whether the bad first line of `tail` is the file's last write, cut off by a power failure."""
+    """Whether `tail`, which starts at a damaged line, is just a last write torn by a power loss."""
     line, _, later = tail.partition(b"\n")
     return (line.startswith(b"\0") or _UNWRITTEN_SECTOR in line) and _STARTS_WRITE not in later
 

@@ -28,7 +28,7 @@ class SourcedServices:
 
     def __init__(self, local: LocalState) -> None:
         self._local = local
-        #: Held while a list is applied, so that the next list or the source's removal waits.
+        #: Serializes applying a source's list of services and removing sources.
         self._lock = asyncio.Lock()
         self._sources: Collection[str] = ()
 

@@ -77,20 +77,20 @@ logger = logging.getLogger("registry.agent")
 #: Room beyond the output limit for text that the check adds itself, such as the HTTP status.
 _WORDS_BYTES_MAX = 1024
 
-#: How many changes of a check's output may reach the catalog in a burst. On average one change is
-#: written per `check_update_interval`, because each write wakes every reader of the service.
+#: How many output changes of one check may be written to the catalog in a burst. After that, only
+#: one is written per `check_update_interval`, because each write wakes all readers of the service.
 OUTPUT_BURST = 10
 
 _ANY = ("any",)
 
 _Records = Mapping[str, LocalService | LocalCheck]
 
-#: Raises if the caller may not make a change. It is called just before the change is planned.
+#: A permission check that raises to refuse a change. It runs just before the change is validated.
 _Authorize = Callable[[], None]
 
 
 def _allow() -> None:
-    """The agent's own changes need no permissions."""
+    """The default `authorize` callback, which allows every change."""
 
 
 #: A long output is truncated. This many more characters are scanned first, so that a password in a
@@ -270,7 +270,7 @@ class LocalState:
         if not stored.type:
             try:
                 check = self._prepare(definition, await self._plugin_runner(definition))
-            # keep it on disk: it may work at a later start
+            # Install a critical placeholder. The definition stays on disk for a later start.
             except (Rejected, DefinitionRefused) as error:
                 check = LocalCheck(stand_in(definition, error), UNUSABLE, FROM_API)
         if check.type_name == UNUSABLE:
@@ -599,7 +599,10 @@ class LocalState:
             self._put_listed_checks(definition.id, listing)
 
     def _put_listed_checks(self, service_id: str, listing: Listing) -> None:
-        """Add the checks of a service from a service source. They are derived, so not stored."""
+        """Add the checks of a service that a plugin's service source lists.
+
+        They are not stored on disk, because they can be rebuilt from `listing`.
+        """
         check_id, name = listing_check_id(service_id), f"Status from {listing.source}"
         status = CheckDefinition(id=check_id, name=name, service_id=service_id)
         wanted = {check_id: LocalCheck(status, "source", FROM_PLUGIN)}
@@ -631,7 +634,7 @@ class LocalState:
         self.removed_services.pop(definition.id, None)
         for check in self.checks_of(definition.id):
             if check.source == FROM_PLUGIN and service.listing is None:
-                self._drop_check(check.check_id)  # the service has a new owner
+                self._drop_check(check.check_id)  # the service no longer comes from a plugin
             elif (check.service_name, check.service_tags) != (definition.name, definition.tags):
                 check.service_name, check.service_tags = definition.name, definition.tags
                 self.mark_unsynced(check)
@@ -794,10 +797,11 @@ class LocalState:
             self._topics.publish(frozenset({_ANY}))
 
     def adopt_states(self, in_catalog: Mapping[str, Check]) -> None:
-        """Give each check that was taken over from Consul the state that Consul wrote last.
+        """Give each check that was taken over from Consul its last state in the catalog.
 
-        With access control, a check that is missing may only be hidden from the agent token. It
-        goes on waiting for its first result, if it will get one.
+        With ACLs, a service's check that is missing from `in_catalog` may just be hidden from the
+        agent token. If that check runs at an interval, it keeps `awaits_state` until its first
+        result.
         """
         self.needs_catalog_states = False
         for check in [each for each in self.checks.values() if each.awaits_state]:
@@ -820,7 +824,8 @@ class LocalState:
         if self.config.discard_check_output:
             output = ""
         output_only = check.status == status
-        # A new check is critical already, so its first failure changes no status.
+        # Log each change of status, and also a failing first result. A new check starts as
+        # critical, so that failure would otherwise go unlogged.
         if not output_only or (status != PASSING and not check.has_result):
             _log_status(check, status, output)
         check.has_result = True
@@ -832,8 +837,8 @@ class LocalState:
         if output_only and check.check_id not in self.unsynced_checks:
             if check.output_timer is not None:
                 return
-            # The time is random: after an incident the checks of many agents change at once, and
-            # must not all write at once.
+            # Rate-limit the writes of changed output. The jitter keeps agents from all writing at
+            # once after an incident has changed their checks together.
             interval_s = self.config.check_update_interval_ns / SECOND
             paid_s = interval_s * self.rng.uniform(0.5, 1.5)
             check.outputs_written_by = max(check.outputs_written_by, now) + paid_s

@@ -41,8 +41,8 @@ SYNC_AT_REFUSALS = 4
 #: If the leader knows no agents, about this many agents send it their member lists in each round.
 INTRODUCERS = 3
 
-#: Pause between reads of drains and weights. For each read, the leader reads all records of this
-#: node.
+#: Shortest pause between two requests for this node's drains and weights. Each request makes the
+#: leader read all records of the node.
 ADJUSTMENTS_PAUSE_S = 1.0
 
 
@@ -109,9 +109,10 @@ class SyncReports:
         return self.local.take_adjustments(found.adjustments)
 
     async def _report(self, synced: Epoch) -> Epoch:
-        """Report the last synced epoch, and wait for the leader's current epoch.
+        """Tell the leader which `Epoch` of the catalog we last synced with, and wait for a new one.
 
-        Returns `synced` early if the blocked records change, so that the caller reports again.
+        If the list of records that cannot be synced changes meanwhile, this returns `synced` at
+        once, so that the caller sends a new report.
         """
         self.sync.blocked_changed.clear()
         call = SyncReportCall(

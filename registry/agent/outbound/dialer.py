@@ -37,7 +37,7 @@ class ClientTls(msgspec.Struct, frozen=True):
     ca_path: str = ""
     cert_file: str = ""
     key_file: str = ""
-    is_issued: bool = False  # True with `auto_encrypt`, where the file is missing at first
+    is_issued: bool = False  # from `auto_encrypt`, so `cert_file` may not exist yet
 
 
 def client_tls(config: AgentConfig) -> ClientTls | None:
@@ -63,8 +63,8 @@ class Dialer:
         self._tls, self.networks = tls, networks
         self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
         self._making = asyncio.Lock()
-        # Our own threads: with the loop's `getaddrinfo`, two hanging lookups would block all
-        # others.
+        # DNS lookups get their own threads. With the event loop's `getaddrinfo`, two hanging
+        # lookups would block all others.
         self._threads = ThreadPoolExecutor(LOOKUPS_MAX, "lookup")
         self._free_threads = asyncio.Semaphore(LOOKUPS_MAX)
         self._lookups: dict[str, asyncio.Future[list[str]]] = {}
@@ -74,7 +74,7 @@ class Dialer:
         self._tls, self._contexts = tls, {}
 
     def close(self) -> None:
-        """Let the threads end, without waiting for them."""
+        """Shut down the threads for DNS lookups, without waiting for them."""
         self._threads.shutdown(wait=False)
 
     async def connect(

@@ -178,7 +178,7 @@ def _parse_url(text: str, base: Url | None = None) -> Url:
 
 
 def _redirected(request: Request, code: int, location: bytes) -> Request:
-    """Return the next request. Credentials do not go to another server."""
+    """Return the request that follows a redirect. Credentials are dropped if the server changes."""
     old, method, body = request.url, request.method, request.body
     new = _parse_url(location.decode("utf-8", "replace"), old)
     if (code in (302, 303) and method not in ("GET", "HEAD")) or (code, method) == (301, "POST"):
@@ -294,8 +294,9 @@ class _Exchange(asyncio.Protocol):
         self._has_news.set()
 
     def _without_repeated_headers(self, data: bytes) -> bytes:
-        """Buffer the headers and drop repeats: unlike Consul, httptools rejects a repeated
-        `Content-Length`.
+        """Buffer the response headers until they are complete, and return them without duplicates.
+
+        httptools rejects a repeated `Content-Length` line, which Consul accepts.
         """
         if self._head is None:
             return data

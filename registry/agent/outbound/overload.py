@@ -1,4 +1,4 @@
-"""Tells the agent's own overload from the failure of a target.
+"""Keeps the agent from blaming a check's target when the agent itself is overloaded.
 
 `TargetTimeout` does not count the time that the agent loses. `raise_if_exhausted` recognizes the
 errors that mean that this machine has run out of something.
@@ -19,7 +19,7 @@ from registry.agent.clock import Clock, ScheduledCall
 from registry.errors import Overloaded
 from registry.runtime.shares import expire
 
-#: A timeout is counted in this many equal steps.
+#: `TargetTimeout` splits its time limit into this many consecutive timers.
 STEPS = 20
 #: Extra short steps at the end of a timeout, to read a response that has already arrived.
 LAST_STEPS, LAST_STEP_S = 5, 0.005

@@ -16,8 +16,8 @@ from registry.runtime.tasks import is_set_within
 
 #: The time that a cancelled handler has between SIGTERM and SIGKILL. The agent's exit waits for it.
 HANDLER_GRACE_SECONDS = 2.0
-#: The output is complete when the process ends, unless a child still holds the pipe open. This
-#: limits the wait for such a child.
+#: How long to wait for the rest of the output after a program has exited. The pipe stays open as
+#: long as a background child of the program holds it.
 DRAIN_SECONDS = 0.25
 #: A killed process ends at once, unless it hangs in the kernel. This limits the wait for it.
 REAP_SECONDS = 5.0

@@ -52,7 +52,7 @@ class Scripts:
 
 
 class _Run:
-    """What the reaper has reported of one script."""
+    """The state of one running script, as the reaper process reports it."""
 
     def __init__(self, output: Sink) -> None:
         self.output = output

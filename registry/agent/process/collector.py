@@ -28,7 +28,8 @@ GROWTH_BLOCKS_MIN = 1_000_000
 #: A full collection is also due after this time, because a few blocks may hold large values.
 FULL_INTERVAL_S = 600.0
 
-#: Young objects are also collected after this many requests. A blocking request leaves about 40.
+#: A collection of the young generations also runs after this many requests. Each blocking request
+#: keeps about 40 objects alive.
 REQUESTS_PER_COLLECTION = 500
 
 #: The collector's threshold during startup. Only a start that has to wait very long reaches it.
@@ -74,14 +75,14 @@ class RequestCollections:
         self._requests += requests
         if self._requests >= REQUESTS_PER_COLLECTION:
             self._requests = 0
-            # Our collections reset Python's counter, so we must also run a full collection when it
-            # is due.
+            # Collecting by hand resets Python's allocation count, so Python may never start a
+            # collection itself. Therefore run the full collection here when it is due.
             is_full_due = gc.get_threshold()[_OLDEST_GENERATION] == 0
             gc.collect(_OLDEST_GENERATION if is_full_due else _OLDEST_GENERATION - 1)
 
 
 def pause_collector() -> None:
-    """Scan nothing while modules load, because nearly all of their objects stay."""
+    """Suspend garbage collection while modules load, because loading creates almost no garbage."""
     gc.set_threshold(_START_OBJECTS_MAX, _NEVER, _NEVER)
 
 

@@ -109,7 +109,7 @@ def bound_socket(
             sock = on_failure.enter_context(socket.socket(family, kind))
             if kind == socket.SOCK_STREAM:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                # Connections inherit this option. Without it, a reply could wait for a delayed ACK.
+                # Accepted connections inherit TCP_NODELAY, so replies do not wait for delayed ACKs.
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not ip.is_unspecified))

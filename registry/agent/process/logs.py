@@ -185,8 +185,11 @@ class RotatingFile(logging.Handler):
 
 
 def log_path(log_file: str) -> Path:
-    """Return the path for `log_file`: `consul.log` in a directory, else with the suffix `.log` if
-    it has none. A device, such as /dev/stderr, keeps its name."""
+    """Return the path of the log file for the setting `log_file`.
+
+    `logs/` becomes `logs/consul.log`, and `agent` becomes `agent.log`. A name with a suffix or a
+    device such as /dev/stderr is unchanged.
+    """
     path = Path(log_file)
     if log_file.endswith("/") or os.path.isdir(path):
         return path / "consul.log"

@@ -74,7 +74,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
 
 async def _serve(node: AgentNode, watchdog: ShutdownWatchdog, signals: EarlySignals) -> None:
     handle_signals(_signals(node, watchdog, asyncio.get_running_loop()), signals.pending)
-    # This runs when `node.run` first waits, which is after it has imported the role and features.
+    # Enable garbage collection at the first `await` of `node.run`, when its imports are done.
     asyncio.get_running_loop().call_soon(start_collector)
     async with task_group() as group:
         announcing = group.create_task(_announce(node))

@@ -88,7 +88,8 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
             errors.add(ConfigError(str(missing), field="log_engine"))
     if refusal := consul_import(plugins).directory_error(loaded.config):
         errors.add(refusal)
-        # Skip the definitions: their checks may refer to services in the unusable directory.
+        # Do not validate checks and watches: a check may belong to a service that is stored in the
+        # unusable data directory.
         return errors
     for error in _definition_errors(loaded, plugins):
         errors.add(error)

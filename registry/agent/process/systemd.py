@@ -23,7 +23,7 @@ logger = logging.getLogger("registry.agent")
 #: Most messages that are queued while systemd is not reading. The oldest are dropped.
 UNSENT_MAX = 16
 
-#: systemd recommends 2. With 3, one late ping does not get the agent killed.
+#: Pings per `WatchdogSec`. systemd recommends 2; with 3, one late ping does not get us killed.
 PINGS_PER_TIMEOUT = 3
 
 

@@ -42,8 +42,8 @@ STOPPING_S, LEAVING_S = 20.0, 90.0
 #: Limit for writing the last log line, because the log may be on the disk that hangs.
 _LAST_LOG_S = 0.5
 
-#: The fallback timer of `faulthandler` fires this much later than our thread. It needs no
-#: interpreter lock, so it works even if a hanging thread holds that lock.
+#: If our watchdog thread has not ended the process this long after the deadline, `faulthandler`
+#: does. Its timer works even if a hanging thread holds the GIL.
 _WITHOUT_INTERPRETER_S = 1.0
 
 
@@ -75,8 +75,8 @@ class ShutdownWatchdog:
                 self.exit_now(f"the agent did not end within {seconds:g} s and is killed: {reason}")
 
         threading.Thread(target=leave, name="shutdown-watchdog", daemon=True).start()
-        # A watchdog in C. Its traceback is discarded, because it would hide the last lines of the
-        # log.
+        # As a fallback that needs no GIL, let `faulthandler` exit too. Its traceback is discarded,
+        # because it would bury the last lines of the log.
         faulthandler.dump_traceback_later(
             seconds + _WITHOUT_INTERPRETER_S, exit=True, file=self._null_file
         )

@@ -60,7 +60,7 @@ class AgentRole:
         self.security.keys_loaded.set()
 
     def use_plugins(self, plugins: Plugins) -> None:
-        """Update after the contributions of plugins changed."""
+        """Start using the plugins' current hooks, after a reload has changed them."""
 
     def configure(self, agent: AgentFacade) -> None:
         """Apply reloaded settings, and read the certificate files again."""
@@ -91,7 +91,7 @@ class AgentRole:
         return None
 
     async def finish_leave(self) -> None:
-        """After leaving the pools, serve until no other agent depends on this one."""
+        """After leaving the gossip pools, keep serving until no other agent needs this one."""
 
     def close(self) -> None:
         """Release resources after `run` has ended."""

@@ -149,7 +149,8 @@ class ClientRole(AgentRole):
         alive = [
             each for each in servers if each.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
         ]
-        # Pass on failed servers too: after an outage, gossip needs up to 30 s to find them again.
+        # Give the backend the failed servers too, as a last resort. After an outage, gossip needs
+        # up to 30 s to notice that they are back.
         failed = [each for each in servers if each.status is MemberStatus.FAILED]
         self.backend.set_servers(
             [each.rpc_address for each in alive], [each.rpc_address for each in failed]

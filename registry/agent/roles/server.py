@@ -75,8 +75,8 @@ logger = logging.getLogger("registry.agent")
 #: Time limit for transferring leadership before a leader leaves.
 HAND_OVER_S = 5.0
 
-#: The limit if the leader stops without leaving. It is short because if all servers stop at once,
-#: none can take over. A transfer needs only a few round trips.
+#: The time limit of that transfer if the leader only stops. It is short because all servers may be
+#: stopping at once, so that none can take over.
 STOP_HAND_OVER_S = 1.0
 
 
@@ -113,8 +113,9 @@ class ServerRole(AgentRole):
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             engines = _LogEngines(plugins, config.first_engine)
-            # A log engine may already hold a cluster. So if engines are configured, do not create a
-            # cluster now: `Bootstrap` searches them first.
+            # With `bootstrap`, create a new cluster right away only if no other log engine is
+            # configured. Such an engine may already hold our cluster, so `Bootstrap` checks it
+            # first.
             founds_now = config.dev_mode or (config.bootstrap and not engines.others())
             machine, is_recovered = _open_state(config, node_id, data_dir, store, founds_now)
             self.pools = _server_pools(config, node_id, data_dir, metrics)
@@ -314,10 +315,13 @@ def open_store(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> 
 def _open_state(
     config: AgentConfig, node_id: str, data_dir: Path | None, store: Store, founds_now: bool
 ) -> tuple[StateMachine, bool]:
-    """Bootstrap or recover if that is due. Return the state, and whether it was recovered."""
+    """Open the state machine, and return it and whether the cluster was recovered from a file.
+
+    With `founds_now`, an empty store is first bootstrapped as a cluster of one server.
+    """
     address = f"{config.advertise_addr}:{config.ports.server}"
     if data_dir is not None and stored_identity(store) is None:
-        # If only the store was deleted, snapshots remain, perhaps from another cluster.
+        # The store is new, so delete leftover snapshots: they may belong to another cluster.
         remove_tree(data_dir / "raft" / "snapshots")
     if founds_now and not holds_raft_state(store):
         first = Configuration(
@@ -373,7 +377,7 @@ class _LogEngines:
     def __init__(self, plugins: Plugins, configured: str) -> None:
         self._plugins = plugins
         self._configured = self._in_use = configured
-        plugins.log_engines()  # asks the plugins now, not while the server runs
+        plugins.log_engines()  # call the plugins' hooks now, before the server runs
 
     def others(self) -> list[str]:
         return [each.name for each in self._plugins.log_engines() if each.name != self._configured]

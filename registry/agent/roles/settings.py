@@ -26,8 +26,8 @@ from registry.storage.birth import born_at
 from registry.values.durations import MILLISECOND, SECOND
 
 #: Election timeout with `-dev`. It does not delay the start, because a single server leads at once.
-#: Consul's 52 ms would be too short for the lease and the calls of a log engine, to which the agent
-#: can migrate at any time.
+#: Consul uses 52 ms, but a dev agent can move its log to an external engine, whose calls and lease
+#: need more time.
 DEV_ELECTION_TIMEOUT_MS = 1000
 
 

@@ -35,7 +35,8 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
         )
         found = [*expiries.visible_to(permissions), unknown]
     if agent.is_home and agent.tokens.is_recovery(agent.token):
-        # A server that cannot reach its log engine can verify only the recovery token.
+        # Servers do not know the recovery token, so add this server's log engine problem locally.
+        # While the engine is unreachable, no other token can be verified.
         found = await log_engine(agent) + found
     return found
 

@@ -81,7 +81,7 @@ class SelfChecks:
     async def _ask_all(
         self, call: Call[T], here: Callable[[Any], Awaitable[T]]
     ) -> list[tuple[str, T | RegistryError]]:
-        """Return each server's name and answer. This server counts even before it has joined."""
+        """Send `call` to all servers, always including this one. Returns (name, answer) pairs."""
         driver, names = self._server.driver, self._server.members.server_names()
         ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
         answers = await self._server.peers.ask_each(

@@ -39,7 +39,8 @@ _TOO_MANY = Finding(
 class TokenCheck:
     def __init__(self, server: Server) -> None:
         self._server = server
-        #: Tokens that existed at `_version` of the state and never expire.
+        #: Tokens known to exist and never expire. Cleared when an ACL change or restore changes
+        #: `_version`.
         self._lasting: set[str] = set()
         self._version = (0, 0)
 

@@ -24,7 +24,7 @@ def measure_process() -> dict[str, float]:
 
 
 class HostMeter:
-    """Measures the machine. The disk is the one of `path`."""
+    """Measures the host's memory and CPU usage, and the disk that holds `path`."""
 
     def __init__(self, path: str) -> None:
         self._path = path

@@ -100,9 +100,9 @@ class Interval(msgspec.Struct):
 
 
 class Meter:
-    """A handle for one series; looks the series up once per interval.
+    """A handle for recording values of one series cheaply: it looks it up only once per interval.
 
-    The series in `names` share their values, so a second name costs nothing.
+    Append to `names` to publish the same values under another name at no extra cost.
     """
 
     __slots__ = ("_aggregate", "_metrics", "_start_s", "_table", "names")

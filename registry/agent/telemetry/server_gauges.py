@@ -29,7 +29,7 @@ from registry.values.members import MemberStatus
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.server import Server
 
-#: Most services with their own series. The least healthy services are chosen.
+#: Most services that get their own `catalog.instances` gauges. The least healthy come first.
 SERVICES_MAX = 500
 
 _INSTANCES = "catalog.instances"
@@ -52,7 +52,7 @@ class ServerGauges:
         self._server, self._metrics = server, metrics
         self._measures = (_count_state, self._instances, *measures)
         self._datacenter = server.settings.facts.datacenter
-        #: The last answer of a leader to this follower, with the id of that leader.
+        #: On a follower: the leader's id, and the cluster health that this leader last reported.
         self._reported: tuple[str, ClusterHealth] | None = None
         self._counted_index = -1
         #: Cached instance gauges, with the restore index and catalog index at which they were
@@ -73,7 +73,7 @@ class ServerGauges:
         server.subscriptions.set_gauges(metrics)
         metrics.gauge("session_ttl.active", len(server.sessions.timers) if driver.is_leader else 0)
         log = log_status(driver)
-        # Keep setting the gauge after a migration back to Raft, or it would stay at 1.
+        # Also set the gauges after a migration back to Raft, or `in_use` would stay at 1.
         if log.is_on_engine or driver.configuration.segment.number:
             metrics.gauge("log_engine.in_use", float(log.is_on_engine))
             metrics.gauge("log_engine.available", float(log.available))
@@ -83,7 +83,7 @@ class ServerGauges:
             metrics.gauge("log_engine.epoch", log.epoch)
 
     def _set_health(self, metrics: Metrics) -> None:
-        """Set the health gauges. Followers show the leader's values; no leader is unhealthy."""
+        """Set the health gauges from the leader's report. Without a leader they show unhealthy."""
         driver, health = self._server.driver, None
         if driver.is_leader:
             report = self._server.autopilot.report()

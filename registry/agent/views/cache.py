@@ -31,7 +31,7 @@ _REFUSED_BYTES_MAX: Final = 1 << 20
 #: Longer tokens get no view, because a client can send any text as a token.
 _TOKEN_LENGTH_MAX: Final = 1024
 
-#: While this many callers wait for a first read, `has_room` is false.
+#: While this many callers are waiting for a view to load, no optional views are opened.
 _OPENING_MAX: Final = 64
 
 

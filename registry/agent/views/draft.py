@@ -37,5 +37,5 @@ class Draft:
 
     @property
     def value(self) -> Any:
-        """The value after the last complete step."""
+        """The view's value after the last update that has arrived in full."""
         return value_of(self._kind, self._rows)

@@ -42,12 +42,12 @@ CURRENT: Final = Demand(age_s_max=0)
 def may_answer(
     demand: Demand, mode: str, age_s: float, has_permissions: bool, trusted_s: float = math.inf
 ) -> bool:
-    """Whether a cached result may answer a read. No known change may have outdated the result.
+    """Whether a cached result is fresh and consistent enough for a read with this `demand`.
 
-    `mode` is the consistency that the result has now: "default" with the leader's lease,
-    "consistent" after a quorum round, else "stale". `has_permissions` says that the token is valid,
-    and still has the permissions with which the result was read. In an outage these permissions are
-    trusted up to the age `trusted_s`.
+    The caller must already have dropped results that it knows to be outdated. `mode` is the
+    consistency that the result has now: "default" with the leader's lease, "consistent" after a
+    quorum round, else "stale". `has_permissions` says that the token still has the permissions with
+    which the result was read. In an outage, these are trusted up to the age `trusted_s`.
     """
     return (
         has_permissions

@@ -34,7 +34,7 @@ from registry.values.recorder import Recorder
 
 _STALE: Final = ReadOptions(mode="stale")
 
-#: After a restart, the first read waits this long for a leader. Then the old state answers.
+#: How long the first read after a restart waits for a leader, before it uses the state on disk.
 LEADER_WAIT_S = 2.0
 
 
@@ -102,7 +102,10 @@ class LocalViews(ViewCache[LocalView]):
             await self._restart_age.load()
 
     def restart_age_s(self) -> float | None:
-        """Return the state's age if it may answer after a restart, before a leader is known."""
+        """Return the age of the state on disk while this restarted server has not heard a leader.
+
+        Returns None once it has heard one, or if that state must not be used.
+        """
         return None if self._restart_age is None else self._restart_age.age_s()
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
@@ -129,7 +132,7 @@ class LocalViews(ViewCache[LocalView]):
         return replace(result, last_contact_ms=int(age_s * 1000))
 
     def note_own_change(self, service: str) -> None:
-        # not needed on the leader, which has the change
+        # Only a follower must track the change. The leader has already applied it.
         if not self.server.reads.may_answer(ReadOptions()):
             super().note_own_change(service)
 

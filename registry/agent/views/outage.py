@@ -36,7 +36,8 @@ from registry.state.acl.grants import PROOFS_MAX, Grant
 from registry.state.base import Query
 from registry.values.recorder import Recorder
 
-#: How long a first read waits for a connection, and then for the answer, before it uses the file.
+#: If the views file has a result for a query, the first read waits this long for a connection, and
+#: as long again for an answer, before it falls back on that result.
 READ_WAIT_S = 1.0
 #: The shorter wait for a connection, after an earlier read has timed out.
 _OUTAGE_WAIT_S: Final = 0.01
@@ -114,7 +115,8 @@ class OutageViews(RemoteViews):
         for number in dict.fromkeys(each.view for each in answer.updates):
             view = self._by_number.get(number)
             if view and self._resolver and self._resolver.grant_of(view.token) is None:
-                # a view is kept in the file only with its token's grant (`_replace_stored`)
+                # Fetch the token's permissions, because a stored view is kept only together with
+                # them.
                 self._resolver.prefetch(view.token)
 
     def _note_failure(self, server: str, error: Exception) -> None:
@@ -217,7 +219,7 @@ class OutageViews(RemoteViews):
     def _forget_digest(self, digest: bytes) -> None:
         self._stored.views.pop(digest, None)
         self._stored.grants.pop(digest, None)
-        # Check first, so that clients cannot cause file writes by sending unknown tokens.
+        # Rewrite the file only if it has this token, so that unknown tokens cause no disk writes.
         if digest in self._tokens_in_file:
             self._saver.request(URGENT)
 
@@ -246,10 +248,11 @@ class OutageViews(RemoteViews):
                 self._resolver.forget(token)
 
     async def _replace_stored(self) -> None:
-        """Once a server is back, open the stored views whose token is known.
+        """Once a server is back, turn the stored results into live views.
 
-        Other stored views are kept only if their token's grant is stored too. Without the grant,
-        the agent would never learn that the token was revoked.
+        The file has only digests of tokens, so this works only for tokens that the agent has seen
+        in this run. Other results are kept only if their token's grant is stored too, because
+        without the grant the agent would never learn that the token was revoked.
         """
         while self._stored.views or self._stored.grants:
             await self._became_live.wait()

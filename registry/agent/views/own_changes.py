@@ -31,7 +31,7 @@ ANY_SERVICE: Final = ""
 
 
 class OwnChanges:
-    """The changes of services and checks that this agent has confirmed within `SPREAD_S`."""
+    """Tracks which services this agent has changed in the catalog within the last `SPREAD_S`."""
 
     def __init__(self) -> None:
         #: The time of each service's last recent change, by service name. Usually the dict is
@@ -43,7 +43,7 @@ class OwnChanges:
     def note(self, service: str) -> None:
         """Call this when the leader has accepted a change of this service, or of `ANY_SERVICE`."""
         now_s = self._last_at_s = time.monotonic()
-        self.recent.pop(fold(service), None)  # the oldest change stays first
+        self.recent.pop(fold(service), None)  # reinsert, to keep the dict ordered by time
         self.recent[fold(service)] = now_s
         self._forget_older(now_s - SPREAD_S)
         self.changes.publish(None)
@@ -58,7 +58,7 @@ class OwnChanges:
         match query:
             case ServiceHealth(connect=False) | ServiceNodes(connect=False) | ServiceChecks():
                 return self._last_change_of(query.name)
-            # only with names: the whole catalog is too costly for the leader
+            # Only for named services: reading the whole catalog would cost the leader too much.
             case AllHealth() if query.names:
                 return self._last_change_of(*query.names)
             case DiscoveryQuery() if self.recent:
@@ -83,7 +83,11 @@ class OwnChanges:
     async def ask_leader(
         self, backend: Backend, query: Query, options: ReadOptions
     ) -> ReadResult | None:
-        """Send a stale read to the leader. On failure, forget the changes and return None."""
+        """Let the leader answer a stale read, so that it includes this agent's recent changes.
+
+        If the leader does not answer, returns None and clears `recent`, so that later reads do not
+        wait.
+        """
         try:
             async with asyncio.timeout(LEADER_WAIT_S):
                 result = await backend.read(query, replace(options, mode="default"))

@@ -87,13 +87,15 @@ class RemoteView(CachedView):
         terms: TokenTerms | None,
         position: int,
     ) -> None:
-        """Without the token's `terms`, the view is served only after a server confirms it."""
+        """`terms` describe the token's permissions and expiry. If they are None, the view is not
+        served until a server has confirmed it.
+        """
         super().__init__(views, query, key, result)
         self.number, self.digest, self.terms = number, version.digest, terms
         self.position, self.size = position, version.size
         #: Whether the current subscription has brought this view up to date.
         self.is_confirmed = False
-        #: The id of the cluster from which `received` came; "" if unknown.
+        #: The id of the cluster from which `result` came; "" if unknown.
         self.cluster = views.cluster_id()
         self.draft: Draft | None = None
 
@@ -205,7 +207,9 @@ class RemoteViews(ViewCache[RemoteView]):
         self._random = random.Random()
 
     def silence_s(self) -> float:
-        """The time since the subscription was last known to be live; infinite if it is not."""
+        """How long the subscription's server has been silent: normally 0, and infinite if there is
+        no subscription or its server has no leader.
+        """
         subscription = self._subscription
         return subscription.silence_s() if subscription and self._is_live else math.inf
 
@@ -218,7 +222,7 @@ class RemoteViews(ViewCache[RemoteView]):
     # Opening and dropping
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:
-        # The position is part of the key, so that no caller joins a read with outdated permissions.
+        # Share a running read only if no ACL change has arrived since it began (`position`).
         return await self._loads.join((key, self.position), partial(self._load, query, key))
 
     async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
@@ -235,7 +239,8 @@ class RemoteViews(ViewCache[RemoteView]):
     async def _position_of(self, result: ReadResult, token: str) -> int:
         """Return the log index that a server must have applied before it may update this result."""
         if token and result.mode != "stale":
-            # The leader has answered, perhaps because the agent's server lacks the token so far.
+            # The leader answered, perhaps because our own server does not have the token yet. So
+            # also require the index of the token.
             with suppress(RegistryError):
                 found = await self.backend.read(ResolveToken(secret=token), ReadOptions())
                 return max(result.index, found.index)
@@ -322,7 +327,7 @@ class RemoteViews(ViewCache[RemoteView]):
         def take(answer: Updates) -> bool:
             before, self._own_health = self._own_health, answer.own_health
             if answer.own_health.has_failed_since(before):
-                # reset, or the next subscription would be rejected too
+                # Forget the node's old health, or the next subscription would raise this again.
                 self._own_health = OwnHealth()
                 raise _TakenForDead
             self._take(answer)

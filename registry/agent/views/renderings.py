@@ -22,7 +22,7 @@ V = TypeVar("V")
 
 
 class Source(Protocol):
-    """Tells whether a rendering is still valid. It is asked at each use, so keep it cheap."""
+    """The query result behind a rendering. It is checked at each cache hit, so keep it fast."""
 
     def use(self) -> bool:
         """Whether the result may still answer a read. If so, the call counts as a use."""
@@ -35,7 +35,7 @@ class FromView:
     __slots__ = ("_demand", "_result", "_shown_s", "_view", "last_contact_ms", "token")
 
     def __init__(self, view: View, demand: Demand, shown_s: int | None = None) -> None:
-        """A rendering that shows an age (`shown_s`) is valid only while the view has that age."""
+        """`shown_s` is the age that the rendering shows, if any. Another age invalidates it."""
         # Weak references, so that a rendering does not keep an evicted view or an old result in
         # memory.
         self._view, self._result = ref(view), ref(view.result)
@@ -79,7 +79,7 @@ class Renderings(Generic[K, V]):
         self._making = SingleFlight()
 
     def find(self, key: K) -> V | None:
-        """Return the rendering if its result may answer now. This counts as a use."""
+        """Return the cached rendering and mark it as used, or None if it is missing or outdated."""
         entry = self.by_key.get(key)
         if entry is None or entry.value is None:
             return None

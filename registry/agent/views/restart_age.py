@@ -29,7 +29,7 @@ from registry.state.topics import ALL
 #: command.
 _LOOK_BACK: Final = 1024
 
-#: A server that has more unapplied data in its log is too far behind to answer.
+#: A restarted server answers from its old state only if at most this much of its log is unapplied.
 _UNAPPLIED_BYTES_MAX: Final = 4 << 20
 
 

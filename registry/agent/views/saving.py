@@ -13,7 +13,7 @@ from registry.runtime.tasks import is_set_within
 
 
 class Pace(NamedTuple):
-    """Limits for the time from one write to the next."""
+    """How often the views file may be written: a minimum pause, and a maximum average byte rate."""
 
     pause_s_min: float
     bytes_per_s: int
@@ -53,7 +53,7 @@ class Saver:
                 await self._save()
 
     async def stop(self) -> None:
-        """Write for the last time."""
+        """Save the views one last time, and block all later writes."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_STOP_WAIT_S):
                 await self._save()

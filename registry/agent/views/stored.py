@@ -36,9 +36,9 @@ logger = logging.getLogger("registry.agent.client")
 
 FILE_NAME: Final = "views"
 BYTES_MAX: Final = 8 << 20
-#: An older view is not used: by then its addresses may belong to other programs.
+#: Stored views older than this are ignored: by then their addresses may belong to other programs.
 AGE_S_MAX: Final = 24 * 3600.0
-#: If the clock was set back by more than this, the ages are unknown.
+#: If the clock was set back by more than this, stored views are ignored, as their age is unknown.
 CLOCK_STEP_S: Final = 60.0
 _FORMAT: Final = b"views 1\n"
 
@@ -97,7 +97,11 @@ class _File(msgspec.Struct):
 
 
 class ViewFile:
-    """The file of views, valid for one `owner`: a cluster and its settings. The methods block."""
+    """Reads and writes the file `views`. The methods block.
+
+    `owner` names the cluster, datacenter and ACL default policy. A file with another owner is
+    ignored.
+    """
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / FILE_NAME

@@ -69,31 +69,33 @@ class View:
         return replace(self.result, known_leader=not age_s, last_contact_ms=age_s * 1000, mode=mode)
 
     def meets(self, demand: Demand) -> bool:
-        """Whether `result` may answer a read for which `open` has just returned this view."""
+        """Whether the view is fresh enough for `demand`. Use it right after `open`, because it does
+        not check the token's permissions again.
+        """
         return may_answer(demand, "stale", self.age_s, True)
 
     def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
-        """Whether `result`, or anything derived from it, may be served. This counts as a use.
+        """Whether `result`, taken from this view earlier, may still be served. Marks the view used.
 
-        False if the result was replaced, the view is not cached, or `may_answer` refuses it.
+        False if the view has a newer result by now, is not cached, or does not meet `demand`.
         """
         return False
 
     @property
     def is_overtaken(self) -> bool:
-        """Whether the leader has given this agent's clients a newer result than the view has."""
+        """Whether the last comparison with the leader has shown `result` to be outdated."""
         return self._comparison.view_index == self.result.index and not self._comparison.is_equal
 
     def may_lack_own_change(self) -> bool:
-        """Whether this agent has just confirmed a change that may not have arrived here yet."""
+        """Whether the view may lack a change that this agent has just made in the catalog."""
         own = self._views.own_changes
         if not own.recent:
             return False
         changed_at_s, last = own.changed_at_s(self.query), self._comparison
         if not changed_at_s:
             return False
-        # A comparison holds only for the index that was compared. A later update may bring an
-        # intermediate state that lacks our change.
+        # The view has the change if it equalled the leader's result afterwards, and has not been
+        # updated since. An update could bring an intermediate state without the change.
         if last.view_index == self.result.index and last.is_equal and last.began_s >= changed_at_s:
             return False
         return self.is_overtaken or not self.age_s  # in an outage, keep answering from the view
@@ -127,7 +129,7 @@ class Views:
     """The views of one agent. Tokens must be "" while access control is off."""
 
     def __init__(self, backend: Backend, calls: SingleFlight | None = None) -> None:
-        """Pass the agent's `calls` to the temporary `Views` of a request to another datacenter."""
+        """A temporary `Views` for another datacenter passes `calls`, to share the agent's RPCs."""
         self.backend = backend
         #: The index of the last change of permissions that this agent has seen. No view is read
         #: from an older state.
@@ -174,10 +176,10 @@ class Views:
         return None
 
     async def open(self, query: Query, token: str) -> View:
-        """Return the view, after a read if `find` has none. Raises what a read raises.
+        """Return the query's view, loading it if necessary. Raises the errors of a read.
 
-        Concurrent callers share the read. The result may be served once in any case. But a result
-        that is too large is not cached: `View.use` is then false from the start.
+        Concurrent callers share the load. The caller may always serve the returned result once,
+        even if it was too large to cache and `View.use` is therefore false.
         """
         return View(self, query, token, await self.read(query, token))
 
@@ -185,7 +187,7 @@ class Views:
         """Keep the views current until cancelled, if that needs a task."""
 
     async def stop(self) -> None:
-        """Store what the next run of the agent needs."""
+        """Save the views for the agent's next run, if this class stores them."""
 
     def _max_stale_ms(self) -> int | None:
         return None

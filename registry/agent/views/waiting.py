@@ -26,10 +26,11 @@ _ROUND_PAUSE_S: Final = 0.02
 async def wait_while_current(
     agent: AgentFacade, query: Query, options: ReadOptions
 ) -> View | ReadOptions:
-    """Wait for a change on a client agent, with the guarantees of the read's mode.
+    """On a client agent, let a blocking read wait on a view while that view is current.
 
-    The view only answers a stale read without a limit of age. For other reads it tells when to ask
-    a server. A server also takes over if the view is not current, or is behind the caller.
+    Returns the view if it can answer, which it can only for a stale read without `max_stale`.
+    Otherwise returns the options with which to ask a server. The wait also ends early if the view
+    loses contact with the servers, or is behind the caller's index.
     """
     if agent.config.server or not _may_wait(query, options):
         return options
@@ -54,7 +55,11 @@ async def wait_while_current(
 
 
 async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> View | ReadOptions:
-    """Wait like a cached read: the view also answers in an outage, within `max_stale_ms`."""
+    """Let a cached blocking read wait on `view`, even in an outage.
+
+    Returns the view, or the options for asking a server if the view cannot answer, for example
+    because it is older than `max_stale_ms`.
+    """
     wait = _Wait(options)
     first_index = view.result.index  # if the index falls below this, the state was replaced
     while first_index <= view.result.index <= options.min_index and not wait.is_over:
@@ -86,7 +91,7 @@ def _is_lock(result: ReadResult) -> bool:
 
 
 class _Wait:
-    """The wait time of one read, which begins now."""
+    """Tracks how much of a blocking read's wait time is left."""
 
     def __init__(self, options: ReadOptions) -> None:
         self._options = options

@@ -23,7 +23,7 @@ IDS_MAX = 1024
 
 
 class HandledEvents:
-    """The latest ids. Without a data directory they are kept in memory only."""
+    """The ids of the most recently handled events, stored in the data directory if there is one."""
 
     def __init__(self, data_dir: Path | None) -> None:
         self._path = data_dir and data_dir / "handled-events"
@@ -36,7 +36,7 @@ class HandledEvents:
             logger.error("cannot read which events were handled: error=%s", error)
 
     async def add(self, ids: Iterable[str]) -> None:
-        """Store ids. Call it before the handler, which may restart this agent."""
+        """Record events as handled. Call it before their handler, which may restart this agent."""
         async with self._writing:
             known = set(self.ids)
             new = [each for each in ids if each not in known]

@@ -76,7 +76,10 @@ class Watches:
         self._start(watches)
 
     def _old_events(self) -> list[str]:
-        """Return the ids of the events that a new watch skips: all that no handler still awaits."""
+        """Return the ids of the past events that a new watch must skip.
+
+        These are the events that were handled already, or that no existing watch listens for.
+        """
         definitions = (watch.definition for watch in self._watches.values())
         names = {each.name for each in definitions if each.type == "event"}
         listed = self._facade.events.list() if self._has_begun and "" not in names else ()

@@ -61,7 +61,7 @@ def _parser() -> Lark:
 
 
 def _parse(text: str, functions: dict[str, Function]) -> Tree[Token]:
-    """Return the syntax tree. Unknown names are errors also in a branch that does not run."""
+    """Return the syntax tree. An unknown function is an error even in a branch that never runs."""
     parser = _parser().parse_interactive(text)
     try:
         for token in parser.iter_parse():

@@ -82,8 +82,8 @@ def _is_global_unicast(item: Interface) -> bool:
     return not (ip.is_unspecified or ip.is_loopback or ip.is_link_local or ip.is_multicast)
 
 
-#: Flags of the interface, with the name that each requires in `Interface.flags`. "down" requires
-#: nothing: in go-sockaddr it matches every interface.
+#: Maps each flag that a template can select to its name in `Interface.flags`. "down" maps to "",
+#: because in go-sockaddr it matches every interface.
 _INTERFACE_FLAGS = {
     "broadcast": "broadcast",
     "down": "",
@@ -165,7 +165,7 @@ _SELECTORS: dict[str, Callable[[str], Condition]] = {
 
 
 def select(keeps: bool, by: str, value: str, items: list[Interface]) -> list[Interface]:
-    """Return the items that match (`keeps`) or do not match.
+    """Implement `include` (`keeps` is True) and `exclude`: filter `items` by the selector `by`.
 
     Alternatives of networks, RFCs and types ("A|B") are applied one by one, and the results are
     concatenated. So excluding "A|B" keeps what is not in A, and also what is not in B.

@@ -40,8 +40,8 @@ T = TypeVar("T")
 #: The CPU time that one lane may spend on starting requests in one iteration.
 SLICE_S: Final = 0.004
 
-#: The window doubles at most once in this time. It must grow slowly, because a request that first
-#: waits for I/O looks cheap: most of its cost comes later.
+#: A lane's window (requests started per iteration) doubles at most once in this time. It must grow
+#: slowly, because a request that begins by waiting for I/O looks cheaper than it is.
 _GROWTH_S: Final = 0.02
 
 #: How many requests start per iteration while a port cannot keep up with accepting connections.
@@ -58,7 +58,8 @@ HANDSHAKE_WAIT_S_MAX: Final = 0.8
 #: How many long reads compute at a time. With more, each would only take longer.
 _LONG_READS_MAX: Final = 8
 
-#: How long a flow backs off after a refusal, and how much each success raises its limit meanwhile.
+#: After a refusal, a caller's open requests of that kind are capped for `BACK_OFF_S`. Each request
+#: that then succeeds raises the cap by `_RAISE`.
 BACK_OFF_S: Final = 1.0
 _RAISE: Final = 1 / 8
 
@@ -123,7 +124,7 @@ class Lane:
         return None
 
     def leave(self, flow: Flow, *, was_refused: bool = False) -> None:
-        """End a request. If it `was_refused` for overload on any agent, its flow backs off."""
+        """End a request. If it `was_refused` for overload, briefly cap its flow's open requests."""
         if left := self._open.pop(flow) - 1:
             self._open[flow] = left
         if left and was_refused and self._may_refuse:
@@ -195,7 +196,7 @@ class Lane:
 
 
 class Lanes(dict[Urgency, Lane]):
-    """The lanes of one event loop. They last as long as a port refers to them."""
+    """The admission queues of one event loop, by urgency. Each `Listener` keeps them alive."""
 
     def __init__(self) -> None:
         super().__init__()

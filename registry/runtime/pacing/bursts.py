@@ -9,8 +9,8 @@ from collections.abc import Callable
 #: The most steps per iteration. Parsing this many HTTP packets takes about 4 ms.
 STEPS_PER_ITERATION = 64
 
-#: A reset of the step count is scheduled only when it reaches this number, so that a light load
-#: does not cost a callback in every iteration.
+#: The callback that resets the step count is scheduled only after this many steps, so that a light
+#: load does not pay for it in every iteration.
 _STEPS_PER_RESET = STEPS_PER_ITERATION // 2
 
 #: With more steps than this in the queue, input arrives faster than it is handled.

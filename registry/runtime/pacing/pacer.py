@@ -25,7 +25,10 @@ _WOKEN_MAX: Final = 64
 
 
 class Pacer:
-    """Paces the coroutines of one caller. The oldest runs first, so that few are half done."""
+    """Limits the time that one caller's coroutines take per loop iteration.
+
+    The oldest coroutine resumes first, so that few of them are half finished at a time.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock

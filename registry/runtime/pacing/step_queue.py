@@ -71,7 +71,7 @@ def _run(loop: asyncio.AbstractEventLoop, step: _Step) -> None:
     try:
         step()
     finally:
-        # Scheduled last, so that the measured time includes the task that the step woke.
+        # Schedule `_pause` after the step, so that it also measures a task that the step has woken.
         loop.call_soon(_pause, loop, began_s)
 
 
