@@ -67,7 +67,7 @@ class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=Tru
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.enforced.validate(
             "node", self.node, "write"
-        )  # enforced even in observe mode, because the certificate stays valid afterwards
+        )  # also if ACLs only observe: the certificate stays valid once they are enforced
 
 
 class AuthorityCall(LeaderCall[str], frozen=True, array_like=True):

@@ -38,12 +38,12 @@ class SealCall(Call[None], frozen=True, array_like=True):
     ignores_token = True
 
     seal: Seal
-    # Set when a follower asks the leader whether it really sent this seal.
+    # Set when a follower asks the leader to confirm that it has really started this migration.
     only_confirm: bool = False
 
 
 class MovedCall(Call[None], frozen=True, array_like=True):
-    """Waits until a server has moved to this log segment and has a leader. Raises `TimedOut`."""
+    """Waits until a server has migrated to `segment` and knows a leader. Raises `TimedOut`."""
 
     method = "raft.moved"
     authorize = any_token

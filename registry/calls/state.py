@@ -26,7 +26,7 @@ FOLLOW, NEXT = "views-follow", "views-next"
 #: Values above this size take some milliseconds to decode, so they are decoded in the background.
 LONG_BYTES = 1 << 20
 
-#: Extra time for reads that accept pages: their answers may be very long.
+#: Added to the timeout of a read whose answer may come in pages, and so may be very long.
 LONG_READ_S = 30.0
 
 

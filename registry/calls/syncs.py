@@ -45,13 +45,13 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
     id: str = ""
     #: The `create_index` of the node; 0 if the catalog lacks it.
     node_index: int = 0
-    #: The index of the last change to the node's adjustments; 0 if it never had any.
+    #: The index of the last drain or weight override on the node, or of its end; 0 if none.
     adjusted_index: int = 0
     #: The index of the last ACL change, if the agent has reported an unknown token; otherwise 0.
     acl_index: int = 0
 
     def needs_sync_after(self, synced: Epoch) -> bool:
-        """Whether the agent must sync again. A change of adjustments alone does not require it."""
+        """Whether an agent that synced in `synced` must sync again. A drain alone needs no sync."""
         may_have_token = self.acl_index not in (0, synced.acl_index)
         return may_have_token or (self.id, self.node_index) != (synced.id, synced.node_index)
 
@@ -98,7 +98,7 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
 
 
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
-    """The ids of the services and checks that the catalog has for a node."""
+    """What the catalog has for one node: the ids of its checks, and its services' overrides."""
 
     #: Check id -> service id, only for the checks that an agent has written.
     checks: dict[str, str] = msgspec.field(default_factory=dict)
@@ -107,7 +107,7 @@ class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
-    """Asks for the service and check ids of the caller's node, even if its token hides them."""
+    """Asks for the `OwnRecords` of the caller's node, even if its token may not read them."""
 
     method = "own-records"
     authorize = any_token  # the handler checks the proof

@@ -14,7 +14,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     cluster_id: str = ""
-    #: The part of the log that this core serves. A migration to or from an engine needs a new core.
+    #: The part of the log that this core works on. Migrating the log to or from a log engine starts
+    #: a new segment, which needs a new core.
     segment: Segment = Segment()
     election_ticks: int = 20
     #: Leader stickiness: for this long after hearing from the leader, a server refuses to help

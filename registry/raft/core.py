@@ -108,7 +108,7 @@ class RaftCore:
         self._leader: Leader | None = None
         self._votes: dict[str, bool] = {}
         self._heard_leader_at: int | None = None  # tick of a leader's last message, in any term
-        # Tick at which our last confirmed heartbeat round as leader began.
+        # When this server last led: the start tick of the last heartbeats that a quorum answered.
         self._led_at: int | None = None
         self._votes_from = config.stickiness_ticks if restarted else 0
         self._is_leader_gone = False  # the last leader's process has ended, and no new one is known
@@ -227,7 +227,7 @@ class RaftCore:
 
     @property
     def snapshot_floor(self) -> int:
-        """The lowest index of a usable snapshot: our log must have all entries after it."""
+        """The lowest index that a snapshot for a peer may have, so that our log can continue it."""
         return self._log.first_index - 1
 
     def accepts(self, message: AnyMessage) -> bool:
@@ -269,7 +269,7 @@ class RaftCore:
         """End the quarantine of a server that may have forgotten votes and acknowledgements.
 
         The caller guarantees that this server never voted after `term`, and acknowledged no
-        committed entry after `position`, which another server holds.
+        committed entry after `position`. Another server's log must reach `position`.
 
         The server then gives no vote in `term`, and later votes only for logs that reach
         `position`. It also abstains for two election timeouts, until any campaign that it may have
@@ -334,7 +334,8 @@ class RaftCore:
             self._campaign("asked-to")
 
     def commit_seal(self, seal: LogPosition) -> None:
-        """Commit our segment's last entry, which an already migrated peer reports as committed."""
+        """Commit `seal`, the last entry before a migration, if our log has it. A peer that has
+        already migrated reported it as committed."""
         if self._log.term(seal.index) == seal.term:
             self._log.commit_to(seal.index)
 
@@ -346,7 +347,8 @@ class RaftCore:
         self._handed_hard_state = self._replica.durable_hard_state = HardState()
         self._abstains_until = former._abstains_until - former._replica.now
         # Carry over the time of the last leader contact, which tells how stale reads are. Skip this
-        # for new servers that take over an existing log: their own leader never saw that data.
+        # if a new cluster takes over an existing log in an engine: that contact says nothing about
+        # the age of the data taken over.
         was_blank = former.configuration.segment.engine and not former.configuration.segment.name
         if (ticks := former.last_contact_ticks) is not None and not was_blank:
             self._led_at = -ticks
@@ -575,7 +577,7 @@ class RaftCore:
         if self._is_quarantined or self._may_have_forgotten(self._log.position):
             return False
         if not self.config.segment.has_term(self.term):
-            return False  # `resume` has shown that the cluster is in a later segment
+            return False  # the cluster has migrated its log, and this server has not yet
         return self._is_eligible() and not self._replica.disk_is_stuck
 
     def _is_eligible(self) -> bool:
@@ -583,7 +585,8 @@ class RaftCore:
         return self._replica.is_voter or self._replica.is_being_removed
 
     def _may_have_forgotten(self, position: LogPosition) -> bool:
-        """Whether our own data loss forbids a vote for a candidate whose log ends at `position`."""
+        """Whether to refuse a vote because this server lost data (see `resume`). `position` is the
+        end of the candidate's log."""
         return self._replica.now < self._abstains_until or position < self._vote_floor
 
     def _on_election_timeout(self) -> None:
@@ -776,8 +779,8 @@ class RaftCore:
             handle_heartbeat(self._replica, request)
 
     def _on_snapshot_chunk(self, chunk: SnapshotChunk) -> None:
-        # The driver handles the data. To the core, a chunk only shows that the leader is alive. The
-        # exception is a segment's first term, which has no leader: a candidate sent that chunk.
+        # The driver stores the data. To the core, a chunk only shows that the leader is alive. But
+        # the first term after a migration has no leader: a chunk in that term is from a candidate.
         if chunk.term != self.config.segment.first_term:
             self._accept_leader(chunk)
 

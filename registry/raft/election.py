@@ -27,7 +27,7 @@ class VoteDecision(enum.Enum):
 
 
 class Voter(msgspec.Struct, frozen=True):
-    """The state of a voter that decides its answer."""
+    """The facts about a server that decide whether it grants a vote."""
 
     term: int
     voted_for: str

@@ -38,7 +38,7 @@ def handle_append(replica: Replica, request: AppendRequest) -> None:
         if prev_term != request.prev_term:
             _refuse(replica, request)
             return
-    elif prev_term not in (None, request.prev_term):  # None: compacted, so it matches
+    elif prev_term not in (None, request.prev_term):  # None: compacted, hence committed
         raise InvariantViolated(
             "the leader's log differs from what is committed here",
             index=request.prev_index,
@@ -97,7 +97,8 @@ def _refuse(replica: Replica, request: AppendRequest) -> None:
 
 
 def handle_heartbeat(replica: Replica, request: HeartbeatRequest) -> None:
-    """Raise the commit index and reply. The leader caps that index at what we have (R-29)."""
+    """Adopt the heartbeat's commit index and reply. The leader never sends a commit index beyond
+    the entries that we have acknowledged (R-29)."""
     replica.leader_round = max(replica.leader_round, request.round)
     replica.log.commit_to(request.commit_index)
     replica.promise(

@@ -167,7 +167,7 @@ class Leader:
         entry = Entry(index, replica.term, EntryKind.CONFIGURATION, encode_configuration(following))
         replica.append([entry])
         self._configure()
-        self._begin_round()  # new peers reply to this round
+        self._begin_round()  # contact any new peer at once
         self.advance_commit()
         return replica.term, index
 
@@ -257,8 +257,8 @@ class Leader:
             # (thesis, figure 3.7).
             return
         if replica.is_sealed:
-            # Never commit past a migration's seal. A new leader's no-op may follow it, but the next
-            # segment reuses that index.
+            # Commit only up to the entry that migrates the log (the seal). A new leader's no-op may
+            # follow the seal, but the migrated log uses that index for another entry.
             index = min(index, replica.configuration.index)
         log.commit_to(index)
         is_removed = not self._counts_self and replica.configuration.index <= index
@@ -268,7 +268,8 @@ class Leader:
             self._removal_round = self.rounds.current
 
     def _reached_by_quorum(self, values: list[int], own: int) -> int:
-        """The value that a quorum has reached. `own` counts only if this server votes."""
+        """Return the highest value that a quorum has reached, given the other voters' `values` and
+        our `own`. Ours counts only if this server is a voter."""
         if self._counts_self:
             values.append(own)
         return reached_by_majority(values)
@@ -292,7 +293,7 @@ class Leader:
         if commit_index < self.noop_index:
             return None
         if replica.is_sealed:
-            return None  # a peer may already write in the next segment
+            return None  # a peer may already be writing to the migrated log
         if not self._counts_self:
             # No lease while we are being removed: if only one voter remains, it could elect itself
             # after a restart without waiting for our lease to end.
@@ -310,7 +311,8 @@ class Leader:
         return commit_index
 
     def _read_index(self) -> int | None:
-        """The index for reads of the next round; None before our term's first commit (R-34)."""
+        """The index that must be applied before waiting reads are answered. None if they must keep
+        waiting: before our term's first commit (R-34), and during a migration."""
         if self._replica.is_sealed:
             return None
         return self._replica.log.commit_index if self.has_committed_in_term else None
@@ -417,7 +419,7 @@ class Leader:
     # -- replication -------------------------------------------------------------------------
 
     def send_appends(self) -> None:
-        """Send every append that may leave now; cheap when there is none."""
+        """Send each peer the entries that it lacks, as far as flow control allows."""
         rounds = self.rounds
         if rounds.waiting and rounds.confirmed == rounds.current and self._read_index() is not None:
             self._begin_round()
@@ -470,7 +472,8 @@ class Leader:
         return True
 
     def _slice(self, low: int) -> tuple[tuple[Entry, ...], int]:
-        """The entries of one append from `low` on, and their size; shared between peers."""
+        """Return the entries for one append that starts at index `low`, and their size in bytes.
+        Cached, because several peers usually need the same entries."""
         found = self._slices.get(low)
         if found is None:
             config, log = self._replica.config, self._replica.log

@@ -71,8 +71,8 @@ class RaftLog:
     )
 
     def __init__(self, reader: LogReader, applied_index: int) -> None:
-        """Everything that `reader` holds now counts as durable. Raises `InvariantViolated` if the
-        applied state does not fit the log."""
+        """Open the log; all entries in `reader` count as durable. Raises `InvariantViolated` if
+        `applied_index` lies outside the log."""
         self._reader = reader
         self.last_index = reader.last_index()
         self.last_term = reader.term(self.last_index) or 0

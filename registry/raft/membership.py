@@ -67,7 +67,8 @@ ConfigChange = AddLearner | Promote | Demote | Remove | ChangeAddress
 
 
 class Seal(msgspec.Struct, frozen=True, kw_only=True):
-    """A change that migrates the log to the log `name` in `engine`, or to Raft if that is empty."""
+    """A request to migrate the log to the log engine `engine`, where it is called `name`. An empty
+    `engine` means back to Raft."""
 
     based_on: int
     engine: str = ""
@@ -113,7 +114,8 @@ def next_configuration(current: Configuration, change: ConfigChange) -> Configur
 
 
 def sealed_configuration(current: Configuration, seal: Seal, at: LogPosition) -> Configuration:
-    """The configuration that starts the next segment after `at`. Raises `ChangeRejected`."""
+    """Return the configuration to store in the migration entry at position `at`: the same servers,
+    with the next segment. Raises `ChangeRejected`."""
     _validate_basis(current, seal)
     segment = Segment(current.segment.number + 1, seal.engine, seal.name, at, current.servers_index)
     return Configuration(current.servers, segment=segment)

@@ -50,19 +50,20 @@ class LogPosition(msgspec.Struct, frozen=True, array_like=True, order=True):
     index: int = 0
 
 
-#: Each segment has its own range of terms, so that two leaders never share a term.
+#: Each `Segment` of the log has its own range of terms, so that leaders before and after a
+#: migration never share a term.
 TERMS_PER_SEGMENT = 1_000_000_000
 
 
 class Segment(msgspec.Struct, frozen=True, array_like=True):
-    """The part of the log between two migrations, and where it is kept.
+    """The part of the log between two migrations, and whether Raft or a log engine stores it.
 
     If `engine` is set but `name` is empty, the cluster is new and its first leader has yet to
     create the log.
     """
 
     number: int = 0  # how many migrations came before this segment
-    engine: str = ""  # "": Raft
+    engine: str = ""  # the log engine's name; "" means Raft
     name: str = ""  # the log's name in that engine
     seal: LogPosition = LogPosition()  # the last entry of the previous segment
     servers_index: int = 0  # index of the last change of the servers before this segment
@@ -75,7 +76,8 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
         return term // TERMS_PER_SEGMENT == self.number
 
     def position_of(self, index: int) -> int:
-        """Convert a log index to a position in the engine, where the seal has position 1."""
+        """Convert a Raft index to a position in the engine's log. Position 1 is the entry that
+        migrated the log to the engine (`seal`)."""
         return index - self.seal.index + 1
 
 
@@ -92,7 +94,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def servers_index(self) -> int:
-        """The index of the entry that last changed the list of servers. Seals do not count."""
+        """The index of the entry that last changed the list of servers. A migration also writes a
+        configuration entry, but does not count as a change."""
         return self.segment.servers_index if self.index == self.segment.seal.index else self.index
 
 
@@ -122,7 +125,7 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
 class EngineCondition(msgspec.Struct, frozen=True, omit_defaults=True):
     """What one server reports about its log engine. The texts are for operators."""
 
-    problem: str = ""  # why it cannot lead
+    problem: str = ""  # why the server cannot lead; "" if it can
     warnings: tuple[str, ...] = ()
 
 
@@ -203,8 +206,8 @@ class HeartbeatRequest(Message, tag="heartbeat", frozen=True, kw_only=True):
 class HeartbeatReply(Message, tag="heartbeat-reply", frozen=True, kw_only=True):
     round: int = 0
     last_index: int = 0
-    #: Only on a log engine: the sender's engine problems, and the first entry that it wants
-    #: relayed.
+    #: Only used with a log engine: the sender's problems with the engine. A sender that cannot
+    #: reach the engine asks the leader for the entries from `wanted_index` on.
     condition: EngineCondition = EngineCondition()
     wanted_index: int = 0
 

@@ -41,7 +41,7 @@ class Inflight:
 
     @property
     def is_full(self) -> bool:
-        # At least one message always fits, however large it is.
+        # Checked before sending, so an empty window accepts even a message over `bytes_max`.
         return len(self._sent) >= self.messages_max or self.bytes_sent >= self.bytes_max
 
     @property
@@ -177,7 +177,8 @@ class Progress:
         return True
 
     def heartbeat_answered(self) -> None:
-        """Allow one more append. The peer is alive, so unanswered appends may be lost (R-27)."""
+        """Allow one more append. The peer has answered a heartbeat, so the appends that it has not
+        answered were probably lost (R-27)."""
         self.is_probe_sent = False
         if self.state is ProgressState.REPLICATE and self.inflight.is_full:
             self.inflight.free_one()

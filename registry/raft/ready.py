@@ -66,7 +66,7 @@ class RoleChange(msgspec.Struct, frozen=True):
     role: RaftRole
     term: int
     leader_id: str  # "" = unknown
-    reason: str  # a code from a core, or a phrase from the shell
+    reason: str  # a key of `_EXPLANATIONS`, or free text
 
     @property
     def explanation(self) -> str:

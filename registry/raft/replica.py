@@ -31,7 +31,7 @@ _SEARCH_ENTRIES = 256
 
 @dataclass(slots=True)
 class PendingWrite:
-    """One `Ready` that needs a sync."""
+    """The disk write of one `Ready`, until it is synced."""
 
     token: int
     last_index: int  # the last index that this write makes durable; a truncation lowers it

@@ -22,8 +22,8 @@ class Caller(msgspec.Struct, eq=False):
     #: Whether it proved with a certificate that it is a server of this datacenter. A call that a
     #: server relays from another datacenter never has this proof.
     has_server_certificate: bool = False
-    #: False if the caller lacks a server certificate that this port requires, or uses
-    #: `auto_encrypt`.
+    #: Whether the caller may act as a server. False if it lacks a server certificate that this port
+    #: requires, or uses `auto_encrypt`.
     may_be_server: bool = True
     #: Whether the caller proved that it has the gossip key. The connection is then encrypted.
     has_gossip_key: bool = False

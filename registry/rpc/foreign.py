@@ -74,7 +74,7 @@ class _Budgets:
 
 
 class ForeignCallers:
-    """All foreign connections of one listener."""
+    """The connections on the server port that plugins serve, in protocols other than our RPC."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class ForeignCallers:
 
 
 class ForeignSession:
-    """One foreign connection on the agent's event loop. It owns `sock` and `accepted`."""
+    """The agent's side of a connection that a plugin serves. It owns `sock` and `accepted`."""
 
     def __init__(
         self,
@@ -110,12 +110,13 @@ class ForeignSession:
         self.loop = asyncio.get_running_loop()
         self.settings, self.security = callers.settings, callers.security
         self.host, port = accepted.peer
-        #: Give each connection its own fair share, because several agents may have one address.
+        #: Identifies this caller when resources are shared fairly. It includes the port, because
+        #: several agents may have one IP address.
         self.path: CallerPath = (*accepted.caller, f"{self.host}:{port}")
         self.budgets = callers.budgets_of(protocol.owner)
         self._connection = ForeignConnection(self, sock, received)
         self._is_established = self._is_outdated = False
-        #: The arguments of `start_tls`.
+        #: The arguments of `start_tls`: (is_applicant, authorities).
         self._tls_choice = False, ""
         callers.sessions[self] = task = tasks.create_task(self._serve())
         task.add_done_callback(self._ended)

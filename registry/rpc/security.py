@@ -64,7 +64,7 @@ class RpcSecurity:
     """An agent's current security settings and keys, shared by its listener and its RPC pools."""
 
     rules: SecurityRules
-    #: Return the current keys of the gossip pools, primary first.
+    #: These return the current keys of the LAN and WAN gossip pools, the primary key first.
     lan_keys: Callable[[], Sequence[bytes]]
     wan_keys: Callable[[], Sequence[bytes]]
     #: Set when the pools have read their keyrings.

@@ -137,7 +137,7 @@ class RpcServer:
         self.unsent = Budget(self.settings.unsent_bytes_max, "unread answers")
         self.log_limiter = LogLimiter()
         self.admit = admit
-        #: The node name and the IP address of each caller that was accepted.
+        #: Publishes the node name and the IP address of each caller that is accepted.
         self.connected = Publisher[tuple[str, str]]()
         self._socket: socket.socket | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -166,7 +166,7 @@ class RpcServer:
         self.notices.update(notices or {})
 
     def validate_method(self, caller: Caller, method: str) -> None:
-        """Raise `Rejected` unless a caller without a certificate is only applying for one."""
+        """Raise `Rejected` if a caller that has yet to get a certificate asks for anything else."""
         if caller.is_applicant and method not in self.settings.applicant_methods:
             raise Rejected("a caller without a certificate can only ask for one")
 
@@ -357,7 +357,8 @@ class _Session(asyncio.Protocol):
         self._is_outdated = self._is_flush_due = False
         self._entered = self._has_spoken = self._is_given_away = False
         self.host, port = accepted.peer
-        #: Give each connection its own fair share, because several agents may have one address.
+        #: Identifies this caller when resources are shared fairly. It includes the port, because
+        #: several agents may have one IP address.
         self._path = (*accepted.caller, f"{self.host}:{port}")
         self.calls = server.calls
         self._unfinished = Claim(server.unfinished, self._path, self.end)
@@ -434,7 +435,8 @@ class _Session(asyncio.Protocol):
             self._flush()
 
     def _count_unfinished(self, *, is_new: bool) -> None:
-        """Account for a partly received request. `is_new` restarts its deadline."""
+        """Count a partly received frame against the memory limit, and set its deadline. `is_new`
+        means that the frame has just begun."""
         size = self._stream.unfinished_bytes
         if not size:
             self._frame_deadline = math.inf

@@ -7,7 +7,7 @@ import msgspec
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits
 
-#: A server's call budget is this multiple of the budget of one sending agent.
+#: A server accepts this many times as many concurrent calls as one agent may send.
 CALLS_SCALE = 2
 
 
@@ -21,8 +21,8 @@ class RpcServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     #: If a request takes longer than this to arrive, its connection is closed. Otherwise a caller
     #: could hold on to the buffer's memory by sending a byte now and then.
     frame_timeout_s: float = 30.0
-    #: Limits for all unidentified callers together: requests that have partly arrived, and answers
-    #: that wait for a slow reader.
+    #: Memory limits for partly received requests, and for answers that wait for a slow reader. They
+    #: are shared by all callers except verified servers.
     unfinished_bytes_max: int = 64 << 20
     unsent_bytes_max: int = 256 << 20
     limits: ConnectionLimits = msgspec.field(default_factory=ConnectionLimits)

@@ -429,7 +429,8 @@ class _Access(msgspec.Struct, frozen=True, kw_only=True):
     #: Decides whether the client may write.
     first_step: WriteStep
     local_reads: LocalReads
-    #: Creates the authorizer of calls. It is a factory because the table of calls is built later.
+    #: Creates the object that authorizes and answers RPC calls. It is a factory because the call
+    #: handlers are built later.
     local_calls: Callable[[CallHandlers, ReadRouter], LocalCalls]
     secondary: SecondaryAcl | None
     tasks: Sequence[Task]

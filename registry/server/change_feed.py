@@ -42,7 +42,8 @@ logger = logging.getLogger("registry.server.changes")
 
 LEADER, SERVER = "leader", "server"
 
-#: While changes arrive, the replicated cursor is saved at most this often.
+#: A sink that runs on the leader saves its position through Raft. While changes keep arriving, it
+#: does so at most this often.
 SAVE_INTERVAL_S = 1.0
 
 #: The pauses before a failed delivery is tried again.
@@ -55,7 +56,7 @@ _decode_entry = msgspec.msgpack.Decoder(KvEntry).decode
 
 
 class _Served(NamedTuple):
-    """A sink and the journal that it reads. `replace` may change either."""
+    """A sink and the journal that it reads."""
 
     sink: ChangeSink
     journal: ChangeJournal
@@ -122,7 +123,7 @@ class ChangeFeed:
                 grown.clear()
                 if cursor is None or not journal.covers(cursor):
                     cursor = await self._send_all(sink)
-                    continue  # the journal may have restarted meanwhile
+                    continue  # check again: the journal may have dropped changes meanwhile
                 places = journal.read(cursor, sink.batch_max)
                 if not places:
                     await save(cursor, at_once=True)
@@ -182,7 +183,7 @@ class ChangeFeed:
                 await moved.event.wait()
 
     async def _note_deleted_trees(self) -> None:
-        """Record the deletion of each key of a deleted large tree, some keys at a time."""
+        """After a large KV tree is deleted, add each key's deletion to the journal, in batches."""
         while True:
             with self._machine.topics.waiting((ANY_TREE,)) as deleted:
                 while (journal := self._machine.journal) is not None:

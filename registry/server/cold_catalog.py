@@ -48,7 +48,7 @@ class ColdCatalog:
     consensus: ClusterConsensus
     forwarding: Forwarding
     propose: WriteCommand
-    #: Whether `peers.json` was applied at this start. False once a leader has been asked.
+    #: Whether `peers.json` was applied at this start. Reset once the leader has checked for a loss.
     is_recovered: bool
     #: A `-dev` server always starts empty, which does not count as a loss of data.
     is_dev: bool = False
@@ -63,9 +63,10 @@ class ColdCatalog:
         if is_blank or self.is_recovered:
             self._must_ask.set()
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
-        #: The monotonic time of the restore that made the catalog cold; None for other causes.
+        #: If a restore has left the catalog incomplete, the monotonic time of that restore.
         self.restored_at_s: float | None = None
-        #: Cleared while this server knows of a rebuild that it has not yet reported to the leader.
+        #: Cleared when an agent reveals that this cluster replaces an earlier one whose data was
+        #: lost. Set again once the leader has been told.
         self._has_told_leader = asyncio.Event()
         self._has_told_leader.set()
         self.machine.topics.listen(self._state_changed)
@@ -84,7 +85,8 @@ class ColdCatalog:
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
 
     def may_follow_loss(self) -> bool:
-        """Whether indexes may have just gone back, by a loss of data or an old disk."""
+        """Whether this server started or the cluster lost data so recently that clients may still
+        hold higher indexes than ours."""
         return time.monotonic() < self._lost_indexes_end_s
 
     def agent_called(self, hello: Hello) -> None:
@@ -101,7 +103,8 @@ class ColdCatalog:
         return cluster not in ("", cluster_identity(self.machine.reader).id)
 
     async def before_forwarding(self) -> None:
-        """Hold a read until the leader knows that its catalog is incomplete after a rebuild."""
+        """Hold a read back while we know of a loss of data that the leader has not heard of yet.
+        The leader would answer from an incomplete catalog."""
         if self._has_told_leader.is_set():
             return
         if not await is_set_within(self._has_told_leader, self.forwarding.hold_timeout_s):

@@ -1,8 +1,7 @@
 """The protocols between a server and its replicated log, which Raft or a log engine keeps.
 
 Requests need only `Consensus`. `ClusterConsensus` adds the management of the cluster.
-`registry.raft.shell.driver.RaftDriver` implements both, with the core of the present segment, and
-documents the errors of each call.
+`registry.raft.shell.driver.RaftDriver` implements both, and documents the errors of each call.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ class Consensus(Protocol):
 
     @property
     def outage(self) -> str:
-        """The reason for `NoLeader` if a log engine causes it, else ""."""
+        """Why the log engine keeps the cluster from having a leader; "" if it does not."""
 
     @property
     def is_refusing(self) -> bool:
@@ -74,7 +73,7 @@ class ClusterConsensus(Consensus, Protocol):
 
     server_id: str
     engine_health: EngineHealth
-    #: For each log engine, why this server without data could not search it for a cluster.
+    #: Engine name -> why a new server's search for its cluster in that engine failed.
     search_failures: dict[str, str]
     failures: Publisher[Exception]
 

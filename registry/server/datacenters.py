@@ -193,7 +193,7 @@ def nearest_first(
 
 
 class _RelayTarget(msgspec.Struct, frozen=True):
-    """A `registry.calls.base.CallTarget` that sends the messages of one call to a relay."""
+    """A `CallTarget` that wraps each message in a `RelayCall` to another datacenter."""
 
     datacenter: str
     relay: Callable[[RelayCall], Awaitable[bytes]]

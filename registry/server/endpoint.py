@@ -47,7 +47,9 @@ _SMALL_BYTES = 4096
 
 
 async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
-    """Wait for a large message's turn. Raise `TooLarge` if it has too many values to decode.
+    """Check a large message before it is decoded: raise `TooLarge` if it has too many values.
+
+    Large messages queue up for this check, so that they do not starve other requests.
 
     If the size limit for KV values was raised, only a message with `may_write` gets the higher
     limit.
@@ -104,7 +106,7 @@ class _OpenDump:
 
 
 class ServerCalls:
-    """The handlers of one server."""
+    """The RPC handlers of one server: for writes, reads, views, dumps and all other calls."""
 
     def __init__(
         self,

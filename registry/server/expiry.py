@@ -61,8 +61,8 @@ _ENTRIES_MAX = 1024
 #: Most sessions that expire in one group, to leave room for other writes in the log's queue.
 GROUP_MAX = 64
 
-#: A group is closed once its sessions hold this many locks, because all of them may be released in
-#: one iteration of the event loop.
+#: A batch of expiring sessions takes no further session once they hold this many locks, because all
+#: these locks may be released in one iteration of the event loop.
 GROUP_LOCKS_MAX = 256
 
 #: Pause before a session that could not be destroyed is tried again.
@@ -126,7 +126,7 @@ class SessionTimers:
             await is_set_within(self._changed, pause_s)
 
     def _take_due(self) -> list[str]:
-        """The next group of sessions to end. The others stay in the heap and may be renewed."""
+        """Remove and return the ids of the next batch of expired sessions."""
         now = self.clock()
         due: list[str] = []
         locks = 0
@@ -158,8 +158,8 @@ class SessionTimers:
         try:
             await self.destroy(session_id)
         except RegistryError as error:
-            # This server is losing leadership, or the queue is full. The session is ended by the
-            # next leader's timer, or by the next try here.
+            # This server is losing leadership, or the queue is full. Try again later; a new leader
+            # would start its own timer.
             self.end_after(session_id, RETRY_SECONDS)
             return error
         return None
@@ -202,7 +202,8 @@ class SessionExpiry:
     async def keep_timers(self, grace_s: Callable[[set[str]], dict[str, float]]) -> None:
         """Start the timers of all sessions, now and after each restore of the state.
 
-        An agent cannot renew before it has found the servers, so `grace_s` adds time by node.
+        An agent cannot renew before it has found the servers, so `grace_s` returns extra seconds
+        for the sessions of such nodes.
         """
         while True:
             with self._machine.topics.waiting((ALL,)) as restored:

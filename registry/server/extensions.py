@@ -38,11 +38,12 @@ class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
     #: The step that checks a write's token. Run it again after a long wait, in case of a
     #: revocation.
     authorize: WriteStep
-    #: None unless this server records the use of permissions.
+    #: Records which permissions tokens use. None if that is turned off.
     observer: PermissionsObserver | None
-    #: None while access control is off.
+    #: Encrypts and decrypts secrets. None while access control is off.
     secrets: SecretKeeper | None
-    #: None in the primary datacenter, and while access control is off.
+    #: Access control's link to the primary datacenter. None in the primary itself, and while access
+    #: control is off.
     secondary: SecondaryAcl | None
 
 

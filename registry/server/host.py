@@ -24,7 +24,8 @@ from registry.state.machine import StateMachine
 from registry.values.gossip_keys import PoolKeys
 from registry.values.recorder import Recorder
 
-#: Receives a request, its consistency mode and whether this server leads. Raises `RateLimited`.
+#: Applies the rate limits, and raises `RateLimited`. The arguments are a request, its consistency
+#: mode and whether this server leads.
 RequestLimit = Callable[[object, str, bool], None]
 
 
@@ -44,7 +45,7 @@ class Gossip(MemberPool, Protocol):
         """Tell all agents that this server has become the leader."""
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
-        """Perform a key operation in all pools of this server."""
+        """Perform an operation on the gossip encryption keys, in all pools of this server."""
 
 
 class ServerPlugins(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,11 +78,11 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     on_configuration: Callable[[Configuration], None]
     #: Called with the cause when consensus or the store has failed: the process must end.
     on_failure: Callable[[Exception], None]
-    #: Set once the catalog no longer has this node's check states from before a reboot.
+    #: Set once this node's check results in the catalog are current, not from before a reboot.
     has_own_checks: asyncio.Event
     #: Returns the current token for replication from the primary datacenter.
     replication_token: Callable[[], str]
-    #: None unless this agent records the use of permissions.
+    #: Records which permissions tokens use. None if that is turned off.
     observer: PermissionsObserver | None
 
 
@@ -93,7 +94,7 @@ class ReplicatedState(msgspec.Struct, frozen=True):
     admit: Callable[[ReadOptions], Awaitable[object]]
     #: Returns the result of a command once it is applied. Raises `NotLeader`.
     propose: Callable[[Command], Coroutine[Any, Any, Any]]
-    #: Reaches the states of other datacenters, which do check tokens.
+    #: Sends requests to other datacenters. Their servers do check tokens.
     datacenters: DatacenterClients
     #: For a leader task, the term of its leadership; otherwise 0.
     term: int = 0

@@ -54,7 +54,7 @@ Task = Callable[[], Coroutine[Any, Any, None]]
 
 
 class LeaderTasks:
-    """Runs tasks while this server leads, and the state is not frozen."""
+    """Runs tasks while this server leads, and pauses them while writes are frozen."""
 
     def __init__(
         self,
@@ -66,7 +66,8 @@ class LeaderTasks:
         first: Task,
         tasks: Sequence[Task],
     ) -> None:
-        """Each term runs `on_start`, a log barrier, `first`, and when that has finished, `tasks`.
+        """On becoming leader, call `on_start`, wait until the log is applied (a barrier), await
+        `first`, and then run `tasks` concurrently.
 
         When a freeze of writes ends, these steps run again, without the barrier.
         """
@@ -143,7 +144,7 @@ class PluginLeaderTasks:
         self._tasks.replace({task.name: task for task in plugins.leader_tasks})
 
     def role_changed(self, change: RoleChange) -> None:
-        # Only terms that this server won: a task must never get the term of another leader.
+        # Tasks see this term, so record it only if this server is its leader.
         if change.role is RaftRole.LEADER:
             self._state = replace(self._state, term=change.term)
 
@@ -152,7 +153,7 @@ class PluginLeaderTasks:
 
 
 class Housekeeping:
-    """The leader's tasks that keep the state in order."""
+    """The leader's routine writes: the cluster id, the feature level, and KV cleanup."""
 
     def __init__(self, machine: StateMachine, propose: WriteCommand, own_level: int) -> None:
         self._machine, self._propose, self._own_level = machine, propose, own_level

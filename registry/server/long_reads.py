@@ -47,7 +47,7 @@ class FirstSlice:
         self.get = reader.get
         self._scan = reader.scan
         self._look_s = 0.0  # next check, on the wall clock; 0 = the read has not scanned yet
-        self._ends_s = 0.0  # end of the slice, in CPU time of this thread
+        self._ends_s = 0.0  # the read's deadline, in CPU time of this thread
 
     def begin(self) -> None:
         self._look_s = 0.0
@@ -60,13 +60,13 @@ class FirstSlice:
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Like `Reader.scan`, but raises `TakesLong` when the slice is over."""
+        """Like `Reader.scan`, but raises `TakesLong` once the read has used up its time."""
         self._look_at_clock()
         pairs = self._scan(start, stop, reverse=reverse, limit=limit)
         return pairs if limit == 1 else self.through(pairs)
 
     def through(self, rows: Iterable[T]) -> Iterator[T]:
-        """Yield the rows. Raises `TakesLong` when the slice is over."""
+        """Yield the rows. Raises `TakesLong` once the read has used up its time."""
         rest = iter(rows)
         for row in rest:
             yield row

@@ -33,10 +33,10 @@ logger = logging.getLogger("registry.server")
 #: a fraction of a second.
 TRAILING_ENTRIES_MAX = 2000
 
-#: How long a server waits for a leader in the new segment.
+#: How long a server waits for a leader after the migration.
 MOVE_LIMIT_S = 5.0
 
-#: How long the report waits for the first snapshot in the engine.
+#: How long a migration waits for the leader to store the first snapshot in the new engine.
 SNAPSHOT_LIMIT_S = 15.0
 
 #: Time limit for another server's answer. It is longer than the limit of a call to the engine, so
@@ -144,9 +144,10 @@ class Migrations:
     # -- each server -------------------------------------------------------------------------
 
     async def _validate_seal(self, call: SealCall) -> None:
-        """Accept a seal only if the leader confirms it, because the call carries no token.
+        """Check that this server can read the log that a migration leads to.
 
-        Otherwise any caller could make this server connect to an engine, and read the error.
+        The call carries no token, so the leader must confirm the migration first. Otherwise any
+        caller could make this server connect to an engine, and read the error.
         """
         if call.seal == self._seal:
             return

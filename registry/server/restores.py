@@ -64,7 +64,9 @@ async def prepare_restore(
     command: SwitchState,
     validate_level: Callable[[Need], None],
 ) -> SwitchState | Refused:
-    """Return the command to propose, or the refusal. Takes seconds for a large state.
+    """Validate all rows of an uploaded snapshot, which takes seconds for a large state.
+
+    Returns the command that switches to the snapshot, or a refusal.
 
     `validate_level` raises `ServerTooOld` unless all servers have the given feature level.
     """

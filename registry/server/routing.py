@@ -80,7 +80,8 @@ class WriteRouter(msgspec.Struct, frozen=True):
         return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)
 
     async def _hold_while_frozen(self, before: Freeze) -> None:
-        """Wait up to the hold time for the freeze to end: early errors make clients back off."""
+        """Wait up to `hold_timeout_s` for a freeze of writes to end. Failing the write at once
+        would make its client back off."""
         with suppress(TimeoutError):
             async with asyncio.timeout(self.forwarding.hold_timeout_s):
                 # A follower may not have applied the freeze yet.
@@ -95,7 +96,7 @@ class ReadRouter(msgspec.Struct, frozen=True):
     here: LocalReads
     forwarding: Forwarding
     consensus: Consensus
-    #: Called with 1 for each read.
+    #: Adds to the metric that counts reads.
     count: Callable[[int], None]
     before_forwarding: Callable[[], Awaitable[None]]
 

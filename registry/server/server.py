@@ -53,7 +53,7 @@ class Server:
     peers: Peers
     members: Members
     datacenters: DatacenterClients
-    #: None while access control is off.
+    #: Checks tokens. None while access control is off.
     authorizer: Authorizer | None
     reads: Reads
     cache_validator: CacheValidator
@@ -103,7 +103,7 @@ class Server:
         return any(server.id != self.driver.server_id for server in servers)
 
     async def removed(self) -> None:
-        """After leaving the pool, wait until the others, if any, have removed this server."""
+        """Have this server removed from the Raft configuration, unless it is the only server."""
         if self.has_others:
             await self.departure.leave(self.ask)
 

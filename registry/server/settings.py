@@ -23,13 +23,14 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     foreign_servers: ForeignServers
     network: NetworkSettings
     raft: RaftSettings = msgspec.field(default_factory=RaftSettings)
-    #: None while access control is off.
+    #: The settings of access control; None if it is off.
     acl: AclSettings | None = None
     #: Where snapshots for peers are written; None: they stay in memory.
     snapshot_directory: Path | None = None
     #: The configured `data_dir`, or None if nothing is stored. Our files may be in a subdirectory.
     data_dir: Path | None = None
-    #: These two decide whether the server starts in quarantine; see `registry.raft.shell.startup`.
+    #: Whether the server id was configured, and when the data directory was created. They show
+    #: whether this server may have forgotten its votes; see `registry.raft.shell.startup`.
     reuses_id: bool = False
     born_at: int = 0
     #: Whether `peers.json` was applied at this start, which may have lost entries.
@@ -44,7 +45,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     bootstrap_expect: int = 0
     #: Whether this server creates a new cluster alone.
     bootstrap: bool = False
-    #: The log engine for a new cluster; "" is Raft. An engine that already holds the cluster wins.
+    #: The log engine for a new cluster; "" is Raft. Ignored if another configured engine already
+    #: holds this cluster's log.
     first_engine: str = ""
     #: The cluster's name in a log engine. If "", the datacenter's name is used.
     cluster_name: str = ""

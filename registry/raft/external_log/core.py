@@ -56,12 +56,13 @@ class ExternalLogCore(RaftCore):
     is_overdue = False
     #: Whether the engine's log and ours have different entries at the same index.
     differs_from_engine = False
-    _contradicted_at: int | None = None  # tick of the last heartbeat, if it contradicted our log
+    # When a heartbeat contradicted our log; None if the latest heartbeat did not.
+    _contradicted_at: int | None = None
     #: Set by the shell: the engine problems to report to the leader, and whether to fetch entries
     #: from the leader because the engine is unreachable.
     condition = EngineCondition()
     wants_relay = False
-    #: Set by the shell: the voters that neither answer probes nor show life in the engine.
+    #: Set by the shell: the voters that no longer answer probes or write to the engine.
     dead_voters: frozenset[str] = frozenset()
     _trimmed_at = 0  # our last index when we found that the engine had trimmed the entries after it
     _reported_index = 0
@@ -73,8 +74,8 @@ class ExternalLogCore(RaftCore):
         super().__init__(*arguments, **options)
         # Peer -> tick at which it last closed or refused a connection.
         self._gone_at: dict[str, int] = {}
-        # Mark all local entries as committed now. Usually the next entry from the engine would do
-        # that, but no entry follows a seal.
+        # All local entries came from the engine, so they are committed. Do not wait for the next
+        # entry to commit them: none will come if the log was migrated away from the engine.
         self._log.commit_to(self._log.last_index)
         self._lag = relay.Lag()
 
@@ -91,7 +92,7 @@ class ExternalLogCore(RaftCore):
         return self.differs_from_engine or self._contradicted_at is not None
 
     def is_gone(self, peer: str) -> bool:
-        """Whether this peer has closed or refused a connection within the last two leases."""
+        """Whether `peer` closed or refused a connection within the last two lease periods."""
         since = self._replica.now - 2 * self.engine_lease_ticks
         return self._gone_at.get(peer, since) > since
 
@@ -141,7 +142,8 @@ class ExternalLogCore(RaftCore):
 
     @property
     def snapshot_floor(self) -> int:
-        """The lowest usable snapshot index. The engine may have trimmed more than we have."""
+        """The lowest index that a snapshot for a peer may have. The peer continues from the
+        engine's log, which may be trimmed further than ours."""
         if self.holder is None:
             return super().snapshot_floor
         return max(super().snapshot_floor, self.holder.noop_index, self.holder.stored_index)
@@ -266,7 +268,7 @@ class ExternalLogCore(RaftCore):
 
     def persisted(self, token: int) -> None:
         super().persisted(token)
-        # While entries come from the leader, each report also requests the next batch.
+        # While the leader relays entries to us, report every sync: the report asks for more.
         step = 1 if self.wants_relay else _REPORT_ENTRIES
         is_due = self._log.durable_index >= self._reported_index + step
         if is_due and self._leader_id and self.holder is None:

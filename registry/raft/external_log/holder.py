@@ -42,7 +42,7 @@ BATCH_ENTRIES = 256
 
 
 def _first_entry(replica: Replica) -> Entry:
-    """A new leader's first entry: a no-op, or for a learner its own promotion to voter."""
+    """Return a new leader's first entry: a no-op, or its promotion if it is still a learner."""
     index, configuration = replica.log.last_index + 1, replica.configuration
     if replica.is_voter:
         return Entry(index, replica.term, EntryKind.NOOP)
@@ -80,7 +80,7 @@ class LeaseHolder:
         return self._replica.log.last_index + len(self.uncommitted) + 1
 
     def propose(self, data: Sequence[bytes], kind: EntryKind) -> list[tuple[int, int]]:
-        """Like `Leader.propose`. The driver limits how many proposals wait."""
+        """Queue one entry per item for the engine; returns the (term, index) of each."""
         self._validate_accepting()
         # Check again: the driver may have checked against Raft's limit just before a migration.
         if max(map(len, data), default=0) > (limit := self._replica.config.max_entry_bytes):

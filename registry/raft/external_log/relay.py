@@ -82,7 +82,7 @@ class Lag:
     """
 
     def __init__(self) -> None:
-        self._index = 0  # our last index when the signs were seen
+        self._index = 0  # our last index during the current measurement
         self._first_at = self._last_at = 0  # ticks of the first and the latest sign
 
     def note_sign(self, last_index: int, now: int) -> None:
@@ -91,5 +91,5 @@ class Lag:
         self._last_at = now
 
     def ticks(self, last_index: int) -> int:
-        """Ticks from the first to the latest sign of lag; 0 if our log has grown since."""
+        """For how many ticks other servers have shown entries after our `last_index`, or 0."""
         return self._last_at - self._first_at if last_index == self._index else 0

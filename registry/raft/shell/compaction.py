@@ -78,15 +78,14 @@ class Compaction:
     """One server's log compaction and snapshot transfers. Runs on the event loop."""
 
     def __init__(self, parts: ShellParts, state: ShellState, inbox: Inbox) -> None:
-        #: Publishes each complete snapshot during a loop step, so that it can be passed to the
-        #: core.
+        #: Publishes each fully received snapshot, for the Raft loop to pass to the core.
         self.received = Publisher[ReceivedSnapshot]()
         self._parts = parts
         self._state = state
         self._inbox = inbox
         self._closing = False
         self._tasks: asyncio.TaskGroup | None = None
-        #: The transfers of the current leadership; None if there are none.
+        #: The snapshots that this leader is sending to peers, if any.
         self._sent: LeaderSnapshots | None = None
         self.receiving = Receiving(
             parts.snapshots,
@@ -138,7 +137,7 @@ class Compaction:
         self._sent.send_to(peers, self._tasks)
 
     def leadership_lost(self) -> None:
-        """Cancel the transfers of the ended leadership."""
+        """Cancel all outgoing snapshot transfers."""
         if self._sent is not None:
             self._sent.end()
             self._sent = None
@@ -157,14 +156,15 @@ class Compaction:
             self._compact_if_due()
 
     def _compact_if_due(self) -> None:
-        """Compact the log if it exceeds the tail for slow followers by the threshold (R-50)."""
+        """Compact the log once it has grown past a threshold of entries or bytes (R-50). The newest
+        entries are kept for slow followers."""
         parts, settings = self._parts, self._parts.settings
         base, applied = parts.log.first_index() - 1, parts.machine.applied_index
         kept = settings.trailing_entries if base else 0
         too_many = applied - base - kept >= settings.compaction_threshold_entries
         kept_bytes = settings.trailing_bytes if base else 0
         too_big = parts.log.bytes_held - kept_bytes >= settings.compaction_threshold_bytes
-        # A migration is about to cut a sealed log anyway.
+        # Skip this during a migration (`is_sealed`), which compacts the log anyway.
         if not (too_many or too_big) or self._state.core.is_sealed:
             return
         pins = self._sent.pins.values() if self._sent is not None else ()

@@ -41,7 +41,7 @@ _CANDIDATE_TIMEOUTS = 4
 
 
 class CrossSegmentMessages:
-    """Handles the messages of one server whose terms lie outside of its segment."""
+    """Handles messages from servers that are a log migration ahead of or behind this server."""
 
     def __init__(
         self, parts: ShellParts, compaction: Compaction, clock: Callable[[], float]
@@ -49,7 +49,7 @@ class CrossSegmentMessages:
         self._parts, self._compaction, self._clock = parts, compaction, clock
         self._early: deque[AnyMessage] = deque(maxlen=_BUFFERED_MAX)
         self._asks_from_s = 0.0
-        self._transfer_at_s = -math.inf  # when we last got a chunk, or asked a candidate for one
+        self._transfer_at_s = -math.inf  # when we last got a snapshot chunk or asked for a snapshot
 
     def handle(self, message: AnyMessage, core: RaftCore) -> None:
         if not core.accepts(message):
@@ -74,12 +74,12 @@ class CrossSegmentMessages:
             self._buffer(message, core)
 
     def announce(self, core: RaftCore, peer: str) -> None:
-        """Tell a peer that the segment before ours has ended."""
+        """Tell `peer` that the latest migration of the log is committed."""
         envelope = _envelope(core, peer, core.config.segment.first_term)
         self._parts.transport.send([Sealed(**envelope, seal=core.config.segment.seal)])
 
     def take_early(self) -> list[AnyMessage]:
-        """The messages that arrived before this server had changed its segment."""
+        """Remove and return the buffered messages of servers that migrated before this server."""
         early = list(self._early)
         self._early.clear()
         return early

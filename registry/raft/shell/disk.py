@@ -64,7 +64,7 @@ _CONFIGURATION = EntryKind.CONFIGURATION
 #: has just written. Followers that are further behind are served from the store.
 WINDOW_BYTES_DEFAULT = 8 << 20
 
-#: Memory that an entry needs in the window besides its data.
+#: Memory that a cached entry needs besides its data.
 _ENTRY_OVERHEAD_BYTES = 120
 
 
@@ -78,8 +78,8 @@ class ServerIdentity(msgspec.Struct, frozen=True, array_like=True):
 class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
     """Recorded at startup, so that a later start can tell whether the directory is a copy.
 
-    `born_at` is the birth time (see `registry.storage.birth`), 0 if unknown. This server votes only
-    for candidates whose log reaches `vote_floor` (`RaftCore.resume`).
+    `born_at` is the data directory's creation time (see `registry.storage.birth`), 0 if unknown.
+    This server votes only for candidates whose log reaches `vote_floor` (`RaftCore.resume`).
     """
 
     born_at: int = 0
@@ -87,7 +87,8 @@ class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LeftLog(msgspec.Struct, frozen=True):
-    """The engine's log that the cluster left by a manual recovery, and our last index in it."""
+    """Identifies the log in an engine that the cluster used before a manual recovery moved it to
+    Raft. `index` is our last index in that log."""
 
     segment: Segment
     cluster_id: str
@@ -99,7 +100,7 @@ class Owner(msgspec.Struct, frozen=True):
 
     cluster_id: str
     term: int  # all later leaders have higher terms
-    successors: tuple[str, ...] = ()  # the ids of the blank servers that took over
+    successors: tuple[str, ...] = ()  # the ids of the new servers that took over
     is_abandoned: bool = False  # the cluster has continued on Raft, after a manual recovery
     id: str = ""  # random, because a restored database may repeat a term
     earlier: tuple[str, ...] = ()  # the ids of the takeovers before this one
@@ -110,9 +111,9 @@ class EngineNotes(msgspec.Struct, frozen=True):
 
     log_name: str = ""
     highest_generation: int = 0
-    matched_generation: int = 0  # the last generation of the engine that had all our entries
+    matched_generation: int = 0  # the engine's failover count when it last had all our entries
     is_diverged: bool = False
-    # Whether this data directory, or the one that it was copied from, has ever used the log.
+    # Whether this data directory, or its original if it is a copy, has ever used the log.
     was_bound: bool = False
     # Set after a manual recovery, until the old log is marked as abandoned.
     left_log: LeftLog | None = None
@@ -188,7 +189,7 @@ class DiskLog:
         return self._base.index + len(self._terms)
 
     def term(self, index: int) -> int | None:
-        """The term of the entry at `index`, or of the base; None if the log does not have it."""
+        """The term of an entry in the log or of the last compacted entry; None for others."""
         if index == self._base.index:
             return self._base.term
         if self._base.index < index <= self.last_index():
@@ -220,12 +221,12 @@ class DiskLog:
 
     @property
     def configuration(self) -> Configuration:
-        """The latest configuration in the log, committed or not (R-40), else that of the base."""
+        """The latest configuration in the log, committed or not (R-40), else the snapshot's."""
         return self._configurations[-1] if self._configurations else self._base.configuration
 
     @property
     def segment(self) -> Segment:
-        """The segment that the stored entries belong to. Each migration cuts the log."""
+        """The segment of the stored entries. There is only one: a migration drops older entries."""
         return self._base.configuration.segment
 
     @property
@@ -288,7 +289,8 @@ class DiskLog:
             )
 
     def reidentify(self, identity: ServerIdentity) -> None:
-        """Change the identity (R-10). Raises `LocalProtocolError` if there is Raft state."""
+        """Change the ids of a server that has no Raft state yet (R-10). Raises `LocalProtocolError`
+        otherwise."""
         self._validate_empty()
         self._write(_IDENTITY, identity)
         self.identity = identity
@@ -317,7 +319,7 @@ class DiskLog:
         batch.put(_IDENTITY, _frame(identity))
         batch.put(_HARD_STATE, _frame(hard_state))
         batch.put(_RECOVERY, _frame(recovery))
-        batch.delete(_ORIGIN)  # the operator vouches for this directory
+        batch.delete(_ORIGIN)  # trust this directory even if it is a copy: the operator chose it
         self._restart_after(meta, batch)
         self.identity, self.hard_state, self.recovery = identity, hard_state, recovery
         self.origin = TrustedStart()
@@ -366,7 +368,7 @@ class DiskLog:
             self._remember(entries)
 
     def compact(self, index: int) -> SnapshotMeta:
-        """Drop entries up to `index`, all of which must be applied. Returns the new base."""
+        """Drop the entries up to `index`, which must be applied. Returns the log's new start."""
         term = self.term(index)
         if term is None or index <= self._base.index:
             raise LocalProtocolError(f"cannot compact to {index}: the log does not hold it")
@@ -387,7 +389,7 @@ class DiskLog:
         self.pending_install = meta
 
     def finish_install(self, meta: SnapshotMeta) -> None:
-        """Make `meta` the base after the state was replaced, and drop the whole log (R-52).
+        """Finish installing the snapshot `meta`: empty the log, which continues after it (R-52).
 
         If the log already has the snapshot's last entry, the snapshot is never installed: the core
         only raises its commit index.
@@ -398,7 +400,7 @@ class DiskLog:
         self.pending_install = None
 
     def _restart_after(self, meta: SnapshotMeta, batch: Batch) -> None:
-        """Drop the whole log and make `meta` the base, atomically with `batch`."""
+        """Empty the log so that it continues after `meta`, in one atomic write with `batch`."""
         batch.put(_BASE, _frame(meta))
         if self._terms:
             batch.delete_range(_key(self.first_index()), _key(self.last_index() + 1))
@@ -431,7 +433,7 @@ class DiskLog:
         self.bytes_written += total
         self._window += entries
         self._window_bytes += total
-        # Trim only at a sixteenth over the limit, so that trims are neither frequent nor long.
+        # Let the cache exceed its limit by a sixteenth, so that it is not trimmed at every append.
         if self._window_bytes > self._window_bytes_max * 17 // 16:
             self._trim_window()
 

@@ -188,11 +188,11 @@ class RaftDriver:
         return await self._segments.prepare_seal(self._state.core, engine)
 
     async def validate_seal(self, seal: Seal) -> None:
-        """Raise `EngineUnavailable` unless this server can read the log that the seal names."""
+        """Raise `EngineUnavailable` unless this server can read the migration's target log."""
         await self._segments.validate_seal(seal)
 
     async def wait_for_snapshot(self, segment: Segment) -> None:
-        """Return once the engine of this segment holds the whole state."""
+        """Wait until the log engine of `segment` holds a snapshot of the whole state."""
         await self._segments.wait_for_snapshot(segment)
 
     @property
@@ -207,7 +207,7 @@ class RaftDriver:
 
     @property
     def is_refusing(self) -> bool:
-        """Whether this server must not answer; see `EngineHealth.stop_serving`."""
+        """Whether this server refuses all requests; see `EngineHealth.stop_serving`."""
         return bool(self.engine_health.refusal)
 
     # -- requests ----------------------------------------------------------------------------
@@ -294,7 +294,7 @@ class RaftDriver:
             await self._replace_core(lambda: self._startup.adopt(cluster_id))
 
     async def resume(self, term: int, position: LogPosition) -> None:
-        """End the quarantine of a server that started from a copy; see `RaftCore.resume`."""
+        """Let a server on a copied data directory take part again; see `RaftCore.resume`."""
 
         def begin(future: asyncio.Future[Any]) -> None:
             self._startup.trust_copy(position)
@@ -323,7 +323,7 @@ class RaftDriver:
             raise Rejected("this server's cluster has a leader")
         await self._segments.take_over(self._state.core, force=force)
         if self.is_quarantined:
-            # End the quarantine. It guards against forgotten votes, and an engine uses no votes.
+            # The quarantine protects against voting twice, but a log engine uses no votes.
             await self.resume(self.term, LogPosition())
 
     async def _replace_core(self, new_core: Callable[[], RaftCore]) -> None:

@@ -11,7 +11,8 @@ from registry.raft.shell.state import ShellState
 
 
 class Freshness:
-    """Answers `has_lease` and `last_contact_ms`, with a cache because every read asks.
+    """Says whether a leader may serve reads, and how stale a follower is. The results are cached,
+    because every read needs them.
 
     Code that changes the core must call `invalidate`. `wake` schedules the loop's next step.
     """
@@ -41,7 +42,7 @@ class Freshness:
         index = core.lease_read_index()
         if index is None or index > core.applied_index:
             return False
-        self._has_lease_until_s = self._ticks.next_at_s  # valid until the next tick or loop step
+        self._has_lease_until_s = self._ticks.next_at_s  # cache until the next tick or loop step
         return True
 
     def last_contact_ms(self) -> int:

@@ -50,7 +50,7 @@ class SyncThread:
         threading.Thread(target=self._work, name="raft-sync", daemon=True).start()
 
     def _work(self) -> None:
-        with suppress(RuntimeError):  # the loop is closed already, so nothing waits for a report
+        with suppress(RuntimeError):  # the event loop is closed, so no result can be delivered
             while (job := self._jobs.get()) is not None:
                 job()
 
@@ -119,7 +119,7 @@ class GroupCommit:
             self._complete(ready, core)
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Install the snapshot of a later segment. The next sync makes that durable."""
+        """Install a snapshot from after a missed migration. The next sync makes it durable."""
         assert self.is_idle, "a running sync would not cover the installation"
         self._compaction.install(meta)
         self._installed.append(meta)

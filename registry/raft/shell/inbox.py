@@ -66,7 +66,7 @@ class Inbox:
         self.wake()
 
     def submit(self, request: Callable[[], object]) -> None:
-        """Schedule `request` for the next step."""
+        """Call `request` in the Raft loop's next step."""
         self._requests.append(request)
         self.wake()
 
@@ -87,13 +87,13 @@ class Inbox:
         await future
 
     def wake(self) -> None:
-        """Schedule the next step."""
+        """Make the Raft loop take another step."""
         self._is_due = True
         if self._sleep is not None and not self._sleep.done():
             self._sleep.set_result(None)
 
     async def wait(self) -> None:
-        """Return when the next step is due."""
+        """Wait until the Raft loop has work for another step."""
         if self._is_due:
             await asyncio.sleep(0)  # there is work left; let other tasks run first
         else:
@@ -177,7 +177,7 @@ class Ticks:
             self.next_at_s = self.clock() + self._tick_s
 
     def sleep(self, ticks: int | None) -> None:
-        """Set the timer to `ticks` after the last tick. None stops ticking."""
+        """Wake the loop when `ticks` more ticks are due. None stops ticking."""
         if ticks is None:
             self.next_at_s = math.inf
             self._cancel_timer()
@@ -193,7 +193,7 @@ class Ticks:
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
 
     def time_of(self, ticks_ago: int) -> float:
-        """The time of an earlier tick, in seconds of the clock."""
+        """Return the `clock` time, in seconds, of the tick that was `ticks_ago` ticks ago."""
         left_out = sum(ticks for at, ticks in self._pauses if at >= self._count - ticks_ago)
         return self.next_at_s - (1 + ticks_ago + left_out) * self._tick_s
 

@@ -69,11 +69,12 @@ class LeaderSnapshots:
         self._writing = asyncio.Lock()
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sendings: dict[str, Sending] = {}
-        #: Peer -> highest index up to which the log may be cut (R-54).
+        #: Peer -> index after which entries must not be compacted, because the peer needs them
+        #: after its snapshot (R-54).
         self.pins: dict[str, int] = {}
 
     def send_to(self, peers: Iterable[str], tasks: asyncio.TaskGroup) -> None:
-        """Start a transfer to each of `peers` that has none."""
+        """Start to send a snapshot to each of `peers`, unless it is being sent one already."""
         for peer in peers:
             if peer not in self._tasks:
                 work = self._send_snapshot(peer)
@@ -124,7 +125,7 @@ class LeaderSnapshots:
             del self._tasks[peer]
 
         def report() -> None:
-            if not self.leadership.is_over:  # a later leadership has its own transfer to this peer
+            if not self.leadership.is_over:  # an old term's result must not affect a new transfer
                 self._core.snapshot_finished(peer, delivered, index)
 
         self._inbox.submit(report)
@@ -197,7 +198,7 @@ def throttled(chunks: Iterable[bytes], is_over: Callable[[], bool]) -> Iterator[
     Producing a chunk holds the interpreter lock, which the event loop needs too. The pauses roughly
     halve the loop's delay, and make the dump take 50 % longer.
     """
-    began = time.thread_time()  # CPU time only: waiting for the disk counts as sleep
+    began = time.thread_time()  # CPU time, so that waiting for the disk adds no sleep
     for chunk in chunks:
         yield chunk
         if is_over():

@@ -84,7 +84,7 @@ async def open_no_log(engine: str, name: str) -> ExternalLog:
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """What a server on a log engine tells the others about its agent."""
+    """Facts about this server's agent, which other servers learn through the log engine."""
 
     name: str = ""
     #: Whether any agent answers this server's gossip probes.
@@ -110,9 +110,9 @@ class ShellParts:
     open_log: OpenLog = open_no_log
     recorder: Recorder = field(default_factory=NullRecorder)
     node: LocalNode = field(default_factory=LocalNode, kw_only=True)
-    #: See `RaftDriver.name_of`.
+    #: Maps a server id to its name, for logs and errors.
     name_of: Callable[[str], str] = field(default=str, kw_only=True)
-    #: See `RaftDriver.may_judge`.
+    #: Set while this server is connected well enough to declare silent agents failed.
     may_judge: asyncio.Event = field(default_factory=asyncio.Event, kw_only=True)
     #: Snapshots are written and read in this single thread, never on the event loop.
     executor: ThreadPoolExecutor = field(

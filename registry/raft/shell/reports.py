@@ -62,10 +62,10 @@ class LogStatus(msgspec.Struct, frozen=True):
     epoch: int = 0  # the epoch of the latest lease that the server knows
     problem: str = ""
     failures: int = 0  # failed calls since the server's start
-    serving: bool = True  # False while the server does not answer from its state
+    serving: bool = True  # False while the server refuses requests
     host: str = ""  # the database host that last answered this server
     warnings: tuple[str, ...] = ()
-    waiting: bool = False  # a new server waits to create the log, or to take it over
+    waiting: bool = False  # whether the server is new, and has yet to create or take over a log
 
     @property
     def is_on_engine(self) -> bool:
@@ -89,7 +89,7 @@ class EngineHealth:
     def __init__(self) -> None:
         self.error = ""  # why the last call failed; "" if it succeeded
         self.failures = 0
-        self.refusal = ""  # why this server answers nothing; "" if it answers
+        self.refusal = ""  # why this server refuses all requests; "" if it serves them
         #: Publishes each new value of `refusal`.
         self.refusals = Publisher[str]()
         self._refusals: dict[str, str] = {}  # cause -> reason
@@ -132,7 +132,8 @@ class EngineHealth:
         return EngineCondition(self.refusal or self.error, self.warnings)
 
     def exchange_with(self, core: ExternalLogCore) -> None:
-        """Pass our engine problems to the core, and refuse requests while they make us lag."""
+        """Tell the core whether the engine works. Refuse requests while this server falls behind
+        because it cannot reach the engine."""
         if not core.is_left_behind:
             self.resume_serving(_LEFT_BEHIND)
         elif self.error:
@@ -161,7 +162,7 @@ class EngineHealth:
         self._publish_refusal()
 
     def resume_serving(self, cause: str) -> None:
-        """End the refusal for this cause, if there is one. Those for other causes stay."""
+        """Undo `stop_serving(cause)`. The server serves again once no other cause is left."""
         if self._refusals.pop(cause, None) is not None:
             self._publish_refusal()
             if not self.refusal:

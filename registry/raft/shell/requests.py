@@ -75,9 +75,9 @@ class Proposals:
     A proposal that fails before the append will definitely not take effect. After the append, the
     outcome of a failure is unknown (R-66).
 
-    A group costs a storage write, a sync and messages, whatever its size. So proposals gather while
-    the disk or the followers are busy with earlier groups: the slower these are, the larger the
-    groups. A single writer never waits (R-11).
+    Proposals are appended in groups. A group costs a storage write, a sync and messages, whatever
+    its size. So proposals gather while the disk or the followers are busy with earlier groups: the
+    slower these are, the larger the groups. A single writer never waits (R-11).
     """
 
     def __init__(
@@ -126,7 +126,7 @@ class Proposals:
         return is_syncing or (len(ends) == _GROUPS_IN_FLIGHT and ends[0] > core.commit_index)
 
     def append_to(self, core: RaftCore, *, is_syncing: bool) -> None:
-        """Append the waiting proposals if they are due, batching neighbours of the same kind."""
+        """Append the waiting proposals to the log, unless it pays to wait for a larger group."""
         if not self._waiting or self._keeps_gathering(core, is_syncing):
             return
         proposals, self._waiting, self._waiting_bytes = self._waiting, [], 0
@@ -229,7 +229,7 @@ class WaitingReads:
             self._wanted[consistent] = Waiters()
 
     def settle(self, ready: Ready, core: RaftCore) -> None:
-        """Fail or confirm the reads that `ready` names, then call `wake`."""
+        """Fail `ready.failed_reads`, and answer `ready.reads` once their index is applied."""
         for context in ready.failed_reads:
             self._begun.pop(context, Waiters()).refuse(core.leader_id)
         for read in ready.reads:

@@ -1,4 +1,4 @@
-"""Moves a server to a later segment of the log, which needs a new core.
+"""Replaces a server's core after the log was migrated, which starts a new *segment* of the log.
 
 There are three ways there: the server applies the seal of its segment, it receives a snapshot of a
 later segment, or it meets another survivor of a manual recovery. Each waits until all writes of the
@@ -22,7 +22,7 @@ from registry.raft.shell.transitions import Transitions
 
 
 class SegmentSwitch:
-    """Replaces the core of one server. All methods run within a step of the loop."""
+    """Replaces the core after a log migration. All methods run within a step of the Raft loop."""
 
     def __init__(
         self,
@@ -51,7 +51,8 @@ class SegmentSwitch:
         compaction.received.subscribe(self._offer_snapshot)
 
     def cut_if_sealed(self) -> None:
-        """Enter the next segment, once the seal is applied and the old core's writes are done."""
+        """Complete a migration: empty the local log and switch to a new core. Does nothing until
+        the migration's entry (the seal) is applied and all writes are durable."""
         core = self._state.core
         if not core.is_sealed:
             return
@@ -62,14 +63,15 @@ class SegmentSwitch:
             self._enter_segment()
 
     def receive_cross_segment(self, message: AnyMessage) -> None:
-        """Handle a message whose term lies outside of the core's segment."""
+        """Handle a message from a server that is a log migration ahead of us or behind us."""
         core = self._state.core
         self._cross_segment.handle(message, core)
         if self._commit.is_idle and self._startup.join_survivor(message, core):
             self._enter_segment()
 
     def _offer_snapshot(self, snapshot: ReceivedSnapshot) -> None:
-        """Pass a complete snapshot to the core, switching to its segment first if needed."""
+        """Pass a received snapshot to the core. If the snapshot is from after a migration that we
+        missed, install it and replace the core first."""
         meta = snapshot.meta
         if meta.configuration.segment.number > self._log.segment.number:
             is_idle = self._applier.is_idle and self._commit.is_idle

@@ -36,7 +36,7 @@ class SegmentWork:
         append: Callable[[Seal], Awaitable[None]],
         install: Install,
     ) -> None:
-        """`append` proposes a seal, and returns once it is committed."""
+        """`append` proposes a migration of the log, and returns once that is committed."""
         self._parts, self._inbox, self._append = parts, inbox, append
         self._install, self._loader = install, SnapshotLoader(parts, install)
         self.health = EngineHealth()
@@ -63,9 +63,9 @@ class SegmentWork:
         self.enter(core)
 
     def enter(self, core: RaftCore) -> None:
-        """End the calls of the segment before, and start those of this core's segment."""
+        """Stop the task for the previous log engine, and start the task that `core` needs."""
         if self.calls is not None and self._task is not None:
-            # Clear the health again once the old task has ended, as it may report one more error.
+            # Clear the engine's errors again once the old task has ended: it may report one more.
             self._task.add_done_callback(lambda _: self._forget_engine())
         self.calls = None
         self._forget_engine()

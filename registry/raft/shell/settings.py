@@ -11,8 +11,9 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Timing and limits (consensus.md, section 17)."""
 
     election_timeout_ms: int = 5000
-    #: The cap on leader stickiness, which otherwise equals the election timeout. It keeps the
-    #: failover after a crash fast, even with a high `raft_multiplier`.
+    #: The longest time for which a server refuses to vote after hearing from the leader. Without
+    #: this cap it would be the election timeout, and a high `raft_multiplier` would slow down the
+    #: failover after a crash.
     stickiness_ms_max: int = 1000
     #: The largest entry that this server proposes. It accepts larger entries from a leader.
     entry_bytes_max: int = USUAL.entry_bytes
@@ -29,7 +30,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     trailing_bytes: int = 32 << 20
     snapshot_chunk_bytes: int = 256 << 10
     snapshot_bytes_per_second: int = 64 << 20
-    #: How long a snapshot transfer may keep the log from being cut (R-54).
+    #: The timeout of a snapshot transfer. Log compaction waits for the transfer (R-54).
     snapshot_transfer_ms_max: int = 600_000
 
     @classmethod

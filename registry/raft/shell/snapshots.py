@@ -65,7 +65,7 @@ class SnapshotStore(ABC):
         return self.metas.get(snapshot_id)
 
     def read(self, snapshot_id: str, offset: int, size: int) -> bytes:
-        """Part of the state's bytes. Raises `StorageError` if the snapshot is deleted."""
+        """Read `size` bytes of a snapshot at `offset`. Raises `StorageError` if it was deleted."""
         with _translated("read", snapshot_id), self._open(snapshot_id) as file:
             file.seek(offset)
             return file.read(size)
@@ -87,7 +87,7 @@ class SnapshotStore(ABC):
             raise StorageError(f"snapshot {meta.id} was damaged on this server: check its disk")
 
     def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """Like `chunks`, but verify a snapshot from an earlier run. Raises `Corrupt`."""
+        """Like `chunks`, but raises `Corrupt` if a file left by an earlier run is damaged."""
         return self.chunks(meta.id)
 
     def receive(self, meta: SnapshotMeta) -> IncomingSnapshot:
@@ -147,7 +147,7 @@ class IncomingSnapshot:
             with _translated("finish", meta.id):
                 self._owner.keep(meta, self._file)
         except StorageError:
-            self.abort()  # the file may have taken the last free space of the disk
+            self.abort()  # delete the file, which may have filled the disk
             raise
         self._owner.metas[meta.id] = meta
         return meta

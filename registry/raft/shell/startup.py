@@ -1,4 +1,4 @@
-"""Creates a server's core, from the stored state or for a blank server."""
+"""Creates a server's Raft core, from the stored state or for a new server without data."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ class CoreStartup:
         return self._new_blank_core()
 
     def successor(self, former: RaftCore) -> RaftCore:
-        """Create the core for the segment in which the stored log begins now."""
+        """Create the core that replaces `former` after a migration of the log."""
         self._raise_term()
         core = self._new_core(restarted=True, quarantined=former.is_quarantined)
         core.succeed(former)

@@ -14,7 +14,7 @@ _LEADER = RaftRole.LEADER  # cached: enum lookups are slow, and each request nee
 class ShellState:
     """The current core, and whether its role may be shown to the rest of the server."""
 
-    #: Replaced when a blank server starts or joins a cluster, and for each new segment of the log.
+    #: Replaced when a new server starts or joins a cluster, and after each log migration.
     core: RaftCore
     is_running: bool = False
     #: Whether role and leader may be shown. False while a new cluster waits for its log engine.

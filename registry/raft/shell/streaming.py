@@ -34,7 +34,7 @@ _QUEUED_CHUNKS_MAX = 4
 
 @dataclass(eq=False)
 class Sending:
-    """One transfer to one peer, owned by the task that calls `run`."""
+    """Sends one snapshot to one peer, chunk by chunk."""
 
     meta: SnapshotMeta
     snapshots: SnapshotStore
@@ -107,7 +107,7 @@ class Sending:
 
 @dataclass(eq=False)
 class Receiving:
-    """The snapshot that this server receives: at most one at a time, written by one task."""
+    """Assembles incoming chunks into a snapshot, one snapshot at a time."""
 
     snapshots: SnapshotStore
     executor: Executor

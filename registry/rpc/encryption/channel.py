@@ -47,7 +47,7 @@ class DiallingChannel(Channel):
         self._keys, self._prefix = keys, prefix
         self.has_gossip_key = bool(keys)
         self.is_encrypted = tls is not None or self.has_gossip_key
-        self._held = b""  # data to send once the gossip key's layer is chosen
+        self._held = b""  # data to send once the TLS handshake is done
         if keys and tls is None:
             self._keyed = KeyLayer(Side.DIALLER, keys)
 

@@ -40,7 +40,8 @@ _LENGTH_BYTES, _NONCE_BYTES, _TAG_BYTES = 4, 12, 16
 
 
 class KeyLayer:
-    """Encrypts one side of a connection with the gossip key. An acceptor strips `MARK` first."""
+    """Encrypts one side of a connection with the gossip key. On the accepting side, the caller must
+    remove the leading `MARK` byte."""
 
     def __init__(self, side: Side, keys: Sequence[bytes]) -> None:
         self._side, self._keys = side, keys

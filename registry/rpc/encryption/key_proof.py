@@ -25,7 +25,8 @@ _PROOF_BYTES = 32
 
 
 class KeyProof:
-    """One side of the proof of the gossip key inside TLS. An acceptor strips `PROOF_MARK` first."""
+    """Proves inside TLS that both sides have the gossip key. On the accepting side, the caller must
+    remove the leading `PROOF_MARK` byte."""
 
     def __init__(self, side: Side, keys: Sequence[bytes], binding: bytes) -> None:
         assert binding, "a proof without it would be valid on every connection"

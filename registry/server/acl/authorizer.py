@@ -34,13 +34,13 @@ TOKENS_MAX: Final = 8192
 
 @dataclass(slots=True)
 class ResolvedToken:
-    """The compiled permissions of one token. The object is reused until the grant changes."""
+    """The compiled permissions of one token, reused until the token's rules change."""
 
     permissions: Permissions
     grant: Grant | None = None
     ends_s: float = 0.0  # expiry in seconds since 1970; 0 = never
     origin: WriteOrigin | None = None  # the default author of this token's writes
-    version: int = -1  # the authorizer's version when the grant was last read
+    version: int = -1  # `Authorizer._version` when `grant` was last read
 
     def left_s(self) -> float:
         return self.ends_s - time.time() if self.ends_s else math.inf
@@ -59,7 +59,7 @@ _SERVER: Final = ResolvedToken(ALL_PERMISSIONS)
 
 
 class GrantSource(Protocol):
-    """Finds the grant of a token: in the state, or in the primary datacenter."""
+    """Finds the rules of a token (its `Grant`): in the state, or in the primary datacenter."""
 
     #: Whether `find` may miss a valid token unless `prepare` is awaited first.
     needs_preparation: bool
@@ -76,7 +76,7 @@ class GrantSource(Protocol):
 
 
 class Authorizer:
-    """The authorizer of one server with access control."""
+    """Resolves tokens to permissions, with a cache, and checks queries against them."""
 
     def __init__(
         self,
@@ -109,7 +109,8 @@ class Authorizer:
             self._version += 1
 
     def resolved(self, token: str, ignores_token: bool = False) -> ResolvedToken:
-        """The current permissions of a token. Raises `TokenNotFound`, unless `ignores_token`."""
+        """Return the current permissions of a token. An unknown token raises `TokenNotFound`, or
+        gets no permissions if `ignores_token` is set."""
         # Check for a server's token first. A secondary datacenter would treat it as unknown, and
         # apply the down policy.
         if is_server_token(token) and self.server_tokens.is_valid(token):
@@ -139,7 +140,7 @@ class Authorizer:
             known.version = -1
 
     async def prepare_read(self, query: Query, token: str) -> None:
-        """`prepare` for the token that `admit` will use."""
+        """Call `prepare` for the token that the query will run with: a stored token, or `token`."""
         await self.prepare(query.captured_token(self._reader) or token, query.ignores_token)
 
     def _look_up(self, token: str) -> ResolvedToken | None:
@@ -162,7 +163,8 @@ class Authorizer:
         )
 
     def for_agent(self, grant: Grant | None) -> Grant | None:
-        """Add this server's default policy to a grant, so that no agent is more permissive."""
+        """Add this server's default policy to a token's rules before an agent receives them, so
+        that the agent allows no more than the server."""
         return grant and replace(grant, denies_by_default=self._default_policy != "allow")
 
     def admit(self, query: Query, token: str) -> ResolvedToken:

@@ -41,8 +41,8 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
         except (NoLeader, NotLeader):
             if not isinstance(call, FactsCall) or self.consensus.leader_id:
                 raise
-            # The leader is gone. Check again locally, because an operator needs this call to learn
-            # why.
+            # There is no leader, and an operator needs `FactsCall` to learn why. A second attempt
+            # checks the token against the local state.
             permissions = await self._current_permissions(call, token)
         if not (
             isinstance(call, RemoveCall) and not token and await self.is_leaving(call.server_id)

@@ -13,7 +13,8 @@ from registry.state.base import Query
 def filtered(
     query: Query, permissions: FilteringPermissions, token: str, *, is_empty: bool
 ) -> Filtered:
-    """Return whether the answer counts as filtered. The query has run with `permissions`."""
+    """Return whether to tell the client that ACLs have removed rows from the answer. The query must
+    already have run with `permissions`."""
     if is_anonymous(token):
         return Filtered.MAYBE if query.may_hide(permissions) else Filtered.NO
     is_filtered = (

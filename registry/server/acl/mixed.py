@@ -36,7 +36,7 @@ class AclModeCheck:
     def allow_stale_reads(self) -> bool:
         """Whether this follower may answer without checking tokens.
 
-        If the state has tokens, it waits for gossip to show that no other server checks them.
+        If the state has tokens, it may only once gossip shows that no other server checks them.
         """
         return (bool(self._open_ids) and not self.enforcing) or not acl_index(self._reader)
 
@@ -50,6 +50,6 @@ class AclModeCheck:
         )
 
     def validate_open(self) -> None:
-        """Raise the `denial`, if there is one."""
+        """Raise `PermissionDenied` if the cluster has tokens and another server enforces them."""
         if (error := self.denial()) is not None:
             raise error

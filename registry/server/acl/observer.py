@@ -33,7 +33,7 @@ class PermissionsObserver:
     """
 
     def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
-        """`count` is `Metrics.count`."""
+        """With `observes`, denied access is logged but allowed. `count` increments a metric."""
         self.usage = UsageLog(now_ms)
         self._observes, self._count = observes, count
         self._lock = threading.Lock()

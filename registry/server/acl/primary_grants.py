@@ -43,7 +43,10 @@ TIMEOUT_S: Final = 5.0
 
 
 class PrimaryGrants:
-    """The grants on one server. Await `refresh` before each `find`; `run` owns the lookups."""
+    """Finds the rules of tokens in a secondary datacenter, and caches the primary's answers.
+
+    Await `refresh` before each `find`. `run` must be running: it makes the calls to the primary.
+    """
 
     def __init__(
         self,

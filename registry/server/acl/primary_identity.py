@@ -52,7 +52,8 @@ class PrimaryIdentity:
             self._compare((await self._read_primary(GetOrigin(), ReadOptions())).value)
 
     async def establish(self) -> int:
-        """The leader's `validate`. It records the identity if it is the first, or was accepted.
+        """Like `validate`, but on the leader, which also records the primary's identity: at the
+        first contact, or when an operator has accepted a new identity.
 
         Returns the index of the primary's last restore. An answer with a lower index is from the
         data before that restore.

@@ -41,11 +41,11 @@ from registry.values.acl import AclReplicationStatus
 
 logger = logging.getLogger("registry.server.acl")
 
-#: Kind -> id -> hash.
+#: The content hashes of ACL records, by kind (policy, role or token) and id.
 _Hashes = dict[ReplicaKind, dict[str, bytes]]
 
 WAIT_MS: Final = 60_000
-#: The pause after a round is at least this, and at least as long as the comparison took.
+#: The pause after a round of replication is as long as the round's work took, within these limits.
 PAUSE_S_MIN: Final = 0.1
 PAUSE_S_MAX: Final = 10.0
 AFTER_FAILURE: Final = Backoff(0.2, PAUSE_S_MAX)
@@ -55,7 +55,7 @@ _BATCH_SIZES: Final[dict[ReplicaKind, int]] = {"policy": 4, "role": 32, "token":
 
 
 class AclReplication:
-    """The replication into one datacenter. `status` describes it."""
+    """Copies ACL records from the primary datacenter to this one. `status` shows the progress."""
 
     def __init__(
         self,
@@ -101,7 +101,7 @@ class AclReplication:
             await asyncio.sleep(pause_s)
 
     async def copy(self, versions: list[AclVersion]) -> bool:
-        """Make this datacenter equal to a listing of the primary.
+        """Make our ACL records match `versions`, the primary's listing of ids and hashes.
 
         Returns False if a role or token has changed since the listing. It may link a record that
         the listing lacks, so the next round must copy it.

@@ -70,7 +70,8 @@ class SecondaryAcl:
         )
 
     def is_for_primary(self, command: Command) -> bool:
-        """Whether the command must go to the primary. Raises `Rejected` if it can go nowhere."""
+        """Whether the command must be forwarded to the primary datacenter. Raises `Rejected` if it
+        creates a local token while those are disabled."""
         if not isinstance(command, AclCommand):
             return False
         if command.creates_local_token():
@@ -81,9 +82,8 @@ class SecondaryAcl:
         return await self.primary.write(command, token)
 
     def validate_local_tokens(self) -> None:
-        """Reject local tokens without replication: token lists would then come from the primary,
-        and never show them.
-        """
+        """Raise `Rejected` unless tokens are replicated. Without replication, token lists come from
+        the primary, and would never show a local token."""
         if not self._settings.replicates_tokens:
             raise Rejected("Local tokens are disabled: set acl.enable_token_replication")
 

@@ -1,4 +1,4 @@
-"""Finds the grants of tokens in the primary datacenter, and creates the built-in objects."""
+"""Looks up tokens on a server of the primary datacenter, and creates the built-in ACL objects."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _RETRY_S: Final = 5.0
 
 
 class StoredGrants:
-    """Implements `registry.server.acl.authorizer.GrantSource` in the primary datacenter.
+    """Finds the rules of a token in the local state: the `GrantSource` of the primary datacenter.
 
     The state has all tokens, once the leader has created the built-in objects.
     """
@@ -60,7 +60,7 @@ class StoredGrants:
         return False
 
     async def keep_set_up(self) -> None:
-        """Create the built-in objects, now and after each restore."""
+        """Create the built-in ACL objects if they are missing, now and after each restore."""
         while True:
             with self._machine.topics.waiting((ALL,)) as restored:
                 while self._setup.is_needed(self._machine.reader):

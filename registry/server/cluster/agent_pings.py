@@ -19,7 +19,7 @@ from registry.values.members import Member
 #: pings in a row fit into 2 s, so a frozen node fails by then even if its ping had to queue.
 PING_TIMEOUT_S, SERVER_TIMEOUT_S = 0.75, 2.0
 
-#: This many names fit into one call.
+#: The most agents in one `PingAgentsCall`.
 AGENTS_PER_CALL = 1000
 
 

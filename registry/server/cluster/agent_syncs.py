@@ -63,10 +63,10 @@ from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
 from registry.values.steering import is_drain
 
-#: How long a report waits until the leader has registered a missing node.
+#: If a reporting agent's node is not in the catalog, the answer waits this long for it to be added.
 NODE_WAIT_S = 1.0
 
-#: Most blocked records that one answer lists.
+#: The most entries in the list of records that agents could not sync to the catalog.
 LISTED_MAX = 2000
 
 #: A live agent counts as silent after this time without a report. The shorter time applies if its
@@ -92,14 +92,15 @@ class AgentSyncs:
     def __post_init__(self) -> None:
         #: Publishes the name of each agent that sends a report.
         self.reported = Publisher[str]()
-        # Makes epochs unique. The term is not enough, because a start from an old disk repeats
-        # terms.
+        # Part of each `Epoch` id, so that the id changes with every leadership. The term alone is
+        # not enough, because a start from an old disk repeats terms.
         self._run_id = uuid.uuid4().hex
         self._former_indexes = FormerIndexes(self.state)
         self._members: dict[str, Member] = {}
         #: By node: the time of its report, and the records that it could not sync.
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
-        #: By node: the time of its last report, or of the last event that calls for a new report.
+        #: By node: when its agent last sent a sync report, or else when it joined, changed or
+        #: disconnected. The agent's silence is measured from then.
         self._heard_at_s: dict[str, float] = {}
         #: The nodes whose agents have reported in this term and are still connected. The value
         #: identifies the latest call, so that the cancellation of an older call does not remove the
@@ -110,7 +111,7 @@ class AgentSyncs:
         self._term, self._term_began_s = -1, 0.0
         #: By node, the id of the last epoch in which its agent has synced.
         self._synced_in: dict[str, str] = {}
-        #: The last monotonic time at which an agent has reported its first sync in an epoch.
+        #: The monotonic time at which an agent last left the list of `unsynced_agents` by syncing.
         self.last_arrival_s = -math.inf
         #: Set when `unsynced_agents` may have changed.
         self.changed = asyncio.Event()
@@ -200,7 +201,7 @@ class AgentSyncs:
         return [name for name, each in self._members.items() if self._is_silent(each)]
 
     def unsynced_agents(self) -> list[str]:
-        """The live agents that have not synced since the last loss of data, or in this term."""
+        """The live agents that have not synced since the latest election or loss of data."""
         epoch_id = self._epoch_id()
         live = (name for name, each in self._members.items() if _must_report(each))
         return [name for name in live if self._synced_in.get(name) != epoch_id]

@@ -74,7 +74,7 @@ class HealthChange(msgspec.Struct, frozen=True):
 
 
 class AutopilotInput(msgspec.Struct, frozen=True, kw_only=True):
-    """The input of the rules, all taken at the same moment."""
+    """A snapshot of everything that autopilot bases its decisions on."""
 
     settings: AutopilotSettings
     leader_id: str
@@ -258,7 +258,7 @@ def _dead(inputs: AutopilotInput, server: Peer) -> Removal | None:
 
 @dataclass(eq=False)
 class Autopilot:
-    """Applies the rules above while this server leads. A new leader has no health history."""
+    """Promotes healthy learners and removes dead servers, while this server leads."""
 
     datacenter: str
     consensus: ClusterConsensus
@@ -268,7 +268,7 @@ class Autopilot:
     may_vote: Callable[[str], Awaitable[bool]]
     monotonic: Callable[[], float] = time.monotonic
     wall_ms: Callable[[], int] = now_ms
-    #: The settings of this server's files. A reload replaces them.
+    #: The autopilot settings in this server's config files. A reload replaces them.
     configured: AutopilotSettings = DEFAULT_SETTINGS
 
     def __post_init__(self) -> None:
@@ -287,7 +287,7 @@ class Autopilot:
         self._samples.clear()
 
     def replication_history(self) -> list[ReplicationSample]:
-        """The samples of this leadership, oldest first."""
+        """How far each follower lagged at each health check since our election, oldest first."""
         now = self.monotonic()
         return [
             ReplicationSample(int((now - at_s) * 1000), index, lags)
@@ -300,7 +300,7 @@ class Autopilot:
         self._samples.append((self.monotonic(), index, lags))
 
     def has_just_returned(self, server_id: str) -> bool:
-        """Return whether a server was absent within the stabilization time."""
+        """Whether a server missed heartbeats within the last `server_stabilization_time`."""
         wait_s = self.settings().server_stabilization_time_ns / SECOND
         return self.monotonic() < self._absent_at_s.get(server_id, -math.inf) + wait_s
 

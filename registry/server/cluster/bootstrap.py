@@ -59,7 +59,8 @@ STAGGER_S = 0.3
 #: How many times a server of a new cluster campaigns before its election timeout is over.
 CAMPAIGNS = 4
 
-#: `CAMPAIGNS` for the founder of a seeded cluster (`seeding`), whose other servers start later.
+#: Like `CAMPAIGNS`, for the one server that starts a cluster with imported data (`seeding`). It
+#: needs more attempts, because the other servers start later.
 SEEDED_CAMPAIGNS = 30
 
 
@@ -145,8 +146,8 @@ def decide(
     for server in alive:
         if server.id != own_id and (reason := _flags_error(server, expect)):
             return Conflict(reason)
-        # Compare with servers without `expect` too, because they would be in the first
-        # configuration.
+        # Compare the engine even with servers that lack `-bootstrap-expect`: they would be members
+        # of the new cluster too.
         if (answer := answers.get(server.id)) and answer.engine != engine:
             if answer.engine is None:
                 return Wait(f"{server.name} is looking for its cluster in the log engines")
@@ -290,7 +291,7 @@ class Bootstrap(Inquiry):
                 search.cancel()
         for _ in range(SEEDED_CAMPAIGNS if is_seeded(self.consensus.cluster_id) else 0):
             if self.consensus.term != SEED_TERM:
-                return  # this server is not the founder, or an election has begun
+                return  # another server has the imported data, or an election has begun
             self.consensus.campaign()
             await asyncio.sleep(STAGGER_S)
 
@@ -334,7 +335,7 @@ class Bootstrap(Inquiry):
         return True
 
     async def _is_forgotten(self, answers: Mapping[str, PeersAnswer]) -> bool:
-        """Whether the cluster treats this server as new. If not, have its old entry removed."""
+        """Have the cluster remove any earlier server with our id. Returns False if that failed."""
         if not is_former(self.consensus.server_id, self.run_id, answers.values()):
             return True
         try:

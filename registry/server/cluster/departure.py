@@ -62,7 +62,7 @@ class Departure:
         return self._is_leaving and call.server_id == self._consensus.server_id
 
     async def is_confirmed(self, server_id: str) -> bool:
-        """Whether a server wants its own removal. It is asked at its known addresses."""
+        """Ask a server, at each of its known addresses, whether it wants to be removed."""
         if server_id == self._consensus.server_id:
             return self._is_leaving
         for address in self._peers.addresses_of(server_id):

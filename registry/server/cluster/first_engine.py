@@ -1,4 +1,4 @@
-"""Finds the log engine for servers without data. An engine that holds their cluster wins.
+"""Chooses the log engine for a server without data, preferring one that has its cluster's log.
 
 A cluster may have migrated since its configuration was written, so servers that trusted the setting
 `log_engine` would start empty while their data is in another engine.

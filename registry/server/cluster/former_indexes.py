@@ -15,7 +15,8 @@ from typing import Final
 from registry.server.host import ReplicatedState
 from registry.state.cluster import FORMER_INDEX_MAX, PassFormerIndex
 
-#: Most index jumps. n agents that report in random order cause about ln(n), which is 9 for 5,000.
+#: How often the leader raises the cluster's index at most. If n agents report their indexes in
+#: random order, about ln(n) rises are needed: 9 for 5,000 agents.
 RISES_MAX: Final = 32
 
 

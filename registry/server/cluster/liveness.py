@@ -44,8 +44,8 @@ RECONNECT_S = 1.5
 #: How long an answered ping keeps a node alive: enough for its agent to change to another server.
 ANSWER_LASTS_S = 10.0
 
-#: Longest and shortest pause between reviews of absent nodes. Nodes that fail together share a
-#: review.
+#: The longest and the shortest pause between two rounds of pings to absent nodes. The shortest lets
+#: nodes that fail together be handled in one round.
 REVIEW_S, REST_S = 1.0, 0.1
 
 _RUNNING = (MemberStatus.ALIVE, MemberStatus.LEAVING)
@@ -58,7 +58,8 @@ class _Absence:
     #: The node is not declared failed before this monotonic time. `reason` says why.
     until_s: float = -math.inf
     reason: AbsenceReason = "unknown"
-    #: ALIVE while the agent answers pings, its gossip status once it counts as gone, else None.
+    #: The leader's conclusion: ALIVE while the agent answers pings, the member's gossip status once
+    #: it is declared gone, and None while undecided.
     verdict: MemberStatus | None = None
     #: Gossip is not asked to look for the member again before this time.
     next_search_s: float = -math.inf
@@ -86,7 +87,7 @@ class _Absence:
 
 @dataclass(eq=False)
 class Liveness:
-    """Tracks the nodes that gossip has lost. While this server leads, `run` decides on them."""
+    """Tracks the nodes that gossip has lost. On the leader, `run` decides which have failed."""
 
     consensus: ClusterConsensus
     pool: MemberPool
@@ -95,11 +96,11 @@ class Liveness:
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
-        #: Publishes a member when its verdict changes.
+        #: Publishes a member when the leader concludes that it is alive after all, or gone.
         self.verdicts = Publisher[Member]()
         self._absent: dict[str, _Absence] = {}
         self._own_restart_ends_s = -math.inf
-        #: No node is judged before this time, because agents may still be connecting.
+        #: No node is declared failed before this time, because agents may still be connecting.
         self._judges_from_s = -math.inf
         self._wake = asyncio.Event()
 
@@ -128,7 +129,7 @@ class Liveness:
         self._review_again(known)
 
     def set_orphans(self, orphans: Sequence[Member]) -> None:
-        """Replace the nodes that only the catalog has. Their status is REAPED."""
+        """Set the *orphans*: catalog nodes that gossip does not list. Their status is REAPED."""
         before = self._absent
         self._absent = {
             name: each
@@ -143,9 +144,9 @@ class Liveness:
             self._review_again(known)
 
     def returned_from_restart(self, grace_left_s: float) -> None:
-        """Give orphans (nodes unknown to gossip) the rest of this server's own restart grace.
+        """After our own restart, keep the nodes that gossip does not list for `grace_left_s`.
 
-        They may be restarting too, but this server has lost their announcements in its restart.
+        They may be restarting too, and this server has forgotten their announcements.
         """
         self._own_restart_ends_s = self.monotonic() + grace_left_s
 
@@ -198,7 +199,7 @@ class Liveness:
         ]
 
     async def run(self) -> None:
-        """Review the spared nodes until cancelled. Sleeps while there are none."""
+        """Keep checking the absent nodes that are not yet declared failed, until cancelled."""
         self._allow_reconnects()
         try:
             while True:
@@ -218,11 +219,11 @@ class Liveness:
                     each.verdict = None
 
     async def review(self) -> None:
-        """Ping the spared nodes that gossip has lost, and publish the verdicts that change."""
+        """Ping the absent nodes. Declare each alive if it answers, or gone if its time is up."""
         spared, began_s = self._spared(), self.monotonic()
         answering = await self.ping([each.member for each in spared if each.needs_ping(began_s)])
-        # Judge no node while the fault may be ours: a leader on a log engine may be cut off, and a
-        # single server leads before its gossip has started.
+        # Declare no node failed while the fault may be ours: a leader on a log engine may be cut
+        # off, and a single server leads before its gossip has started.
         if not (self.consensus.may_judge.is_set() and self.pool.has_started()):
             self._allow_reconnects()
         for each in spared:
@@ -245,5 +246,5 @@ class Liveness:
         return [each for each in self._absent.values() if each.is_spared]
 
     def _allow_reconnects(self) -> None:
-        """Postpone all verdicts, because agents may not have been able to reach this server."""
+        """Declare no node failed for `RECONNECT_S`: agents may have been unable to reach us."""
         self._judges_from_s = self.monotonic() + RECONNECT_S

@@ -59,7 +59,7 @@ def is_responding(follower: FollowerView | None) -> bool:
 
 @dataclass(eq=False)
 class PeerVerifier:
-    """Remembers which servers have answered. `run` asks them while this server leads."""
+    """Verifies what gossip says about a server, before the Raft configuration is changed."""
 
     hello: Hello  # the greeting of this server
     consensus: ClusterConsensus
@@ -104,7 +104,7 @@ class PeerVerifier:
         return "it has not answered yet"
 
     async def run(self) -> None:
-        """Ask the servers that gossip reports, until cancelled."""
+        """Connect to each new server that gossip reports and verify its id, until cancelled."""
         self._found.clear()
         self._waiting.clear()
         async with task_group() as group:
@@ -146,7 +146,7 @@ class PeerVerifier:
         return not is_foreign
 
     async def _identity_error(self, server_id: str, address: str) -> str | None:
-        """Return None if the server with this id answers at the address."""
+        """Connect to `address`. Returns None if `server_id` answers there, else what went wrong."""
         for number in range(TRIES):
             await asyncio.sleep(number * RETRY_S)
             try:

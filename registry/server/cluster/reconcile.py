@@ -84,8 +84,8 @@ FIRST_CLIENT_WAIT_S = 30 * 60.0
 #: If all servers were replaced, sessions get this extra time for agents to find the new servers.
 FIND_SERVERS_S = 120.0
 
-#: How many members may have unhandled events. Events beyond it are dropped, and the next pass
-#: handles those members.
+#: The most members in the queue of gossip events. Further events are dropped, and a pass over all
+#: members makes up for them.
 EVENTS_MAX = 4096
 
 #: This many client agents are handled at the same time, so that their proposals share a commit.
@@ -261,7 +261,7 @@ def raft_change(
     others = [other for other in present if other.name != server.name]
     has_own_id, has_own_name = server.id == facts.node_id, _is_self(server.name, facts)
     if server.status is MemberStatus.ALIVE:
-        # This server always owns its id, even if gossip does not show it as alive yet.
+        # Ignore another member that claims our id, even if gossip does not list us as alive yet.
         return None if has_own_id and not has_own_name else _joining(server, others, configuration)
     if not server.status.is_gone or find_server(configuration, server.id) is None:
         return None
@@ -377,8 +377,8 @@ class Reconciler:
         self._is_pass_due = False
         self._wake = asyncio.Event()
         self._is_running = False
-        self._no_client_since: float | None = None  # see `FIRST_CLIENT_WAIT_S`
-        self._awaits_switch = False  # see `_reap_orphans`
+        self._no_client_since: float | None = None  # since when no client agent is in the pool
+        self._awaits_switch = False  # whether the clients are still in a Consul cluster's pool
         self._has_refusals = False  # whether a command was refused since the last pass began
         self._too_old: set[str] = set()  # names of the servers already logged as too old
         #: The number of events that did not fit into the queue.
@@ -417,14 +417,14 @@ class Reconciler:
             self._is_running = False
 
     async def follow_restores(self) -> None:
-        """Request a pass after each restore, and when the agents have refilled the catalog."""
+        """Check all members after each restore, and when the agents have refilled the catalog."""
         while True:
             with self.machine.topics.waiting((ALL, WARM_TOPIC)) as restored:
                 await restored.event.wait()
             self.request_pass()
 
     async def _handle_events(self, until: float) -> None:
-        """Handle events until the next pass is due. A failed event brings that pass forward."""
+        """Handle gossip events until the next pass over all members: sooner if an event fails."""
         loop = asyncio.get_running_loop()
         while not self._is_pass_due and loop.time() < until:
             self._wake.clear()
@@ -464,7 +464,7 @@ class Reconciler:
         return is_done
 
     async def _reap_orphans(self) -> bool:
-        """Pass the nodes that are not members to `liveness`, and follow its verdicts.
+        """Remove the catalog nodes that gossip does not list, once `liveness` declares them gone.
 
         A new leader's pool may not have found the other members yet, and their sessions and locks
         must survive that.

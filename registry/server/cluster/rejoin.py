@@ -35,7 +35,7 @@ logger = logging.getLogger("registry.server.rejoin")
 
 
 class Promised(msgspec.Struct, frozen=True):
-    """Upper bounds of the term and log position that a server may have acknowledged.
+    """The highest term and log position that a server may have acknowledged before it lost data.
 
     See `RaftCore.resume`.
     """
@@ -50,7 +50,7 @@ def promised(
     answers: Mapping[str, PeersAnswer],
     name_of: Callable[[str], str] = str,
 ) -> Promised | str:
-    """Derive the bounds of this server's promises from the answers of the others.
+    """Work out from the other servers' answers how much this server may have acknowledged.
 
     Returns a text with the reason if the answers are not sufficient.
 
@@ -87,7 +87,7 @@ def promised(
 
 @dataclass(eq=False, kw_only=True)
 class Rejoin(Inquiry):
-    """Ends the quarantine of one server. Does nothing on servers that are not quarantined."""
+    """Lets a server that may have forgotten votes (a *quarantined* server) take part again."""
 
     #: Where this server listens.
     address: str
@@ -168,7 +168,7 @@ class Rejoin(Inquiry):
             raise Unavailable(f"gossip lists its original as alive at {' '.join(unreached)}")
 
     async def _ask_all(self) -> dict[str, PeersAnswer]:
-        """Ask at the addresses in the Raft configuration and at those in gossip."""
+        """Send `raft.peers` to all servers that Raft or gossip lists. Returns the answers by id."""
         own_id = self.consensus.server_id
         addresses = {s.address for s in self.consensus.configuration.servers if s.id != own_id}
         addresses |= {server.rpc_address for server in self._live_others()}

@@ -32,7 +32,8 @@ from registry.state.data_loss import MarkWarm
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.storage.store import Store
 
-#: The Raft term of the seeded state. It is above the other servers' term 1, so the founder wins.
+#: The Raft term of the one server that starts with data (the founder). The other servers start in
+#: term 1, so the founder wins the first election.
 SEED_TERM = 2
 
 _PREFIX = "seeded-"
@@ -43,13 +44,14 @@ def is_seeded(cluster_id: str) -> bool:
 
 
 def lacks_seed(log: DiskLog) -> bool:
-    """Whether the founder's state has not reached this server yet."""
+    """Whether the cluster started with imported data that has not reached this server yet."""
     has_state = log.last_index() > 1 or log.pending_install is not None
     return log.identity is not None and is_seeded(log.identity.cluster_id) and not has_state
 
 
 def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: IO[bytes]) -> None:
-    """Load `dump` into the founder's store by the commands of a restore. Raises `StorageError`."""
+    """Prepare the store of the server that starts with data: restore `dump` into it, and record
+    `servers` as the cluster. Raises `StorageError`."""
     machine = StateMachine(store, report=log_failure)
     digest, rows = b"", RowReader(SCHEMA.modules)
 
@@ -77,7 +79,10 @@ def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: 
 
 
 def seed_follower(store: Store, identity: ServerIdentity, servers: tuple[Peer, ...]) -> None:
-    """Store the voters and no state. If `servers` omits this server, the leader must add it."""
+    """Prepare the store of a server that will get its data from the founder: record only `servers`.
+
+    If `servers` omits this server, the leader must add it.
+    """
     bootstrap(store, Configuration(servers), identity)
     DiskLog(store).trust(TrustedStart(vote_floor=LogPosition(SEED_TERM)))
     store.sync()

@@ -37,7 +37,7 @@ _GATHER_S = 0.05
 
 
 async def warm_up(state: ReplicatedState, gossip: Gossip, syncs: AgentSyncs) -> None:
-    """End each cold period of the catalog, until cancelled."""
+    """After each loss of data, wait for the agents to sync, then mark the catalog as complete."""
     while True:
         with state.machine.topics.waiting((ALL,)) as changed:
             loss = last_loss(state.machine.reader)

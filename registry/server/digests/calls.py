@@ -61,7 +61,7 @@ class DigestAnswer(msgspec.Struct, frozen=True):
 
 
 class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
-    """Asks a server for its digests at the log mark with this id. Waits up to `WAIT_S`."""
+    """Asks a server for its table digests in the comparison with this id. Waits up to `WAIT_S`."""
 
     method = "raft.digest"
     # The same right as for a snapshot, because a digest could confirm a guessed secret.
@@ -71,7 +71,9 @@ class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
 
 
 class FindingsCall(Call[Findings], frozen=True, array_like=True):
-    """Asks a server for its findings. If `source_id` is set, it first merges that server's.
+    """Asks a server for its stored comparison results (`Findings`).
+
+    If `source_id` is set, the server first fetches and merges the results of that server.
 
     The call carries no findings: without access control anybody can send it. So a server believes
     only the answers of the servers in its configuration.

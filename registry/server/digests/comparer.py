@@ -1,4 +1,4 @@
-"""Runs comparisons on the leader, and keeps and reports their findings on every server."""
+"""The leader compares the servers' states. Every server stores and reports the results."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class _Run:
     """A comparison that is requested or running."""
 
     id: str = field(default_factory=lambda: secrets.token_hex(8))
-    #: The rows that each unfinished server has read.
+    #: Server id -> how many rows it has hashed so far, for the servers that are not done.
     rows: dict[str, int] = field(default_factory=dict)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     #: Why the comparison could not start.
@@ -77,7 +77,7 @@ class _Run:
 
 @dataclass(eq=False, kw_only=True)
 class Comparer:
-    """Runs comparisons while this server leads, and answers the other servers' calls."""
+    """Compares the servers' states while this server leads, and answers calls about the results."""
 
     consensus: ClusterConsensus
     peers: Peers
@@ -107,7 +107,7 @@ class Comparer:
         }
 
     def verdicts(self) -> list[ServerVerdict]:
-        """The verdict on each server of the configuration, as far as this server knows."""
+        """Return for each server whether its state was found equal, different, or not compared."""
         names = {each: self.consensus.name_of(each) for each in self._server_ids()}
         return verdicts(self._known, names)
 
@@ -146,7 +146,7 @@ class Comparer:
     # The leader's task
 
     async def lead(self) -> None:
-        """Compare when it is requested or due, until cancelled."""
+        """Compare the servers' states periodically and on request, until cancelled."""
         while True:
             await is_set_within(self._is_requested, self._pause_s())
             run = self._run = self._run or _Run()
@@ -217,14 +217,14 @@ class Comparer:
         await self._learn_from(self._other_ids(), FindingsCall(source_id))
 
     async def _learn_from(self, server_ids: list[str], call: FindingsCall) -> None:
-        """Learn the findings of each server that answers in time."""
+        """Fetch the comparison results of these servers, and merge those that arrive in time."""
         answers = await self.peers.ask_each(server_ids, call, limit_s=_EXCHANGE_S, token=self.token)
         for answer in answers.values():
             if not isinstance(answer, RegistryError):
                 self._learn(answer)
 
     def _learn(self, findings: Findings) -> None:
-        """Merge findings with the known ones, store them, and log what is new."""
+        """Merge comparison results into ours, store them, and log the changes."""
         before, self._known = self._known, merge(self._known, findings, self._server_ids())
         if self._known == before:
             return

@@ -18,7 +18,7 @@ from registry.storage.store import Snapshot
 from registry.storage.throttled import ThrottledReader
 
 #: After each step of hashing, pause this many times as long, to leave the CPU to requests. The
-#: pause has an upper limit, because a step may only have waited for a thread.
+#: pause is capped, because a long step may have spent its time waiting for a thread, not computing.
 _PAUSE_FACTOR: Final = 2
 _PAUSE_MAX_S: Final = 1.0
 
@@ -36,7 +36,10 @@ class _Job:
 
 
 class LocalDigests:
-    """Computes this server's digests. A new mark cancels the work for the previous mark."""
+    """Hashes this server's tables when it applies a *mark*, the log entry that starts a comparison.
+
+    A new mark cancels the work for the previous mark.
+    """
 
     def __init__(self, machine: StateMachine, on_failure: Callable[[Exception], None]) -> None:
         self._machine, self._on_failure = machine, on_failure
@@ -52,11 +55,11 @@ class LocalDigests:
         self._has_new_job.set()
 
     def index_of(self, mark_id: str) -> int:
-        """The log index of the last mark if it has this id, else 0."""
+        """The log index at which the comparison `mark_id` began; 0 unless it is the latest."""
         return self._job.index if self._job is not None and self._job.id == mark_id else 0
 
     async def run(self) -> None:
-        """Compute the digests whenever a comparison's mark is applied, until cancelled."""
+        """Hash the state for each new comparison, until cancelled."""
         while True:
             await self._has_new_job.wait()
             self._has_new_job.clear()
@@ -80,7 +83,7 @@ class LocalDigests:
             await asyncio.sleep(min(_PAUSE_MAX_S, _PAUSE_FACTOR * (time.monotonic() - began_s)))
 
     async def answer(self, mark_id: str) -> DigestAnswer:
-        """Return the digests at this mark, or the progress if they take longer than `WAIT_S`."""
+        """Return our digests for a comparison, or the progress if not done within `WAIT_S`."""
         if self._progress(mark_id).tables is None:
             await is_set_within(self._finished, WAIT_S)
         return self._progress(mark_id)

@@ -31,9 +31,9 @@ class Comparison(msgspec.Struct, frozen=True, order=True):
     #: The sort key: `index`, or higher if a recovery has made the log's indexes go back.
     number: int = 0
     id: str = ""
-    #: The log index of its mark; 0 if there was no comparison.
+    #: The log index at which the states were compared; 0 if there was no comparison.
     index: int = 0
-    #: The leader's wall clock at the mark.
+    #: When the comparison began, by the leader's wall clock.
     at_ms: int = 0
 
 
@@ -51,7 +51,7 @@ class Findings(msgspec.Struct, frozen=True):
     """What a server knows of all comparisons. The keys are the ids of servers."""
 
     last: Comparison = Comparison()
-    #: Why the last comparison has no evidence about a server.
+    #: Server id -> why the last comparison could not check that server.
     reasons: dict[str, str] = {}
     servers: dict[str, Finding] = {}
 
@@ -112,7 +112,7 @@ def merge(ours: Findings, theirs: Findings, server_ids: Collection[str]) -> Find
 
 
 def verdicts(known: Findings, names: Mapping[str, str]) -> list[ServerVerdict]:
-    """The verdict on each present server, by name. `names` has their names by id."""
+    """Return each server's comparison status, sorted by name. `names` maps server ids to names."""
     nothing = Finding(Comparison())
     if len(names) == 1:
         return [ServerVerdict(*each, "not-compared", ALONE, nothing) for each in names.items()]

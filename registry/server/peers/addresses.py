@@ -27,7 +27,7 @@ class AddressBook:
     def __init__(self, datacenter: str, stored_name: Callable[[str], str] = str) -> None:
         """`stored_name` is the fallback of `name_of` for a server that gossip has not listed."""
         self._datacenter, self._stored_name = datacenter, stored_name
-        # by id; kept after a leave while Raft still lists the server
+        # Server id -> node name. Kept after the server leaves gossip, while Raft still lists it.
         self._names: dict[str, str] = {}
         self._members: dict[str, ServerMember] = {}  # by name; without members that have left
         self._holders: dict[str, ServerMember] = {}  # server id -> the member that owns the id

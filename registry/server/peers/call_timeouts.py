@@ -17,7 +17,7 @@ _TIMERS_AFTER_S = 0.1
 
 
 class CallTimeouts:
-    """The calls of one sender that wait for an answer."""
+    """Enforces the timeouts of pending calls. Calls that are answered quickly need no timer."""
 
     def __init__(self) -> None:
         #: The time limit of each call, with its server.

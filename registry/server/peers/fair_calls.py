@@ -39,7 +39,7 @@ VITAL: Final = frozenset(
 
 
 class _Tagged(msgspec.Struct, frozen=True):
-    """Any command or query."""
+    """Decodes only the type tag of a command or query."""
 
     type: str
 
@@ -59,7 +59,8 @@ class FairTarget:
 
 
 async def continue_in_turn(request: Command | Query) -> None:
-    """Wait for a turn, so that held requests do not all resume at once. Raises `WaitedTooLong`."""
+    """Queue a request again after it has waited for consensus, so that many such requests do not
+    all resume at once. Raises `WaitedTooLong`."""
     if caller := current_caller.get():
         tag = request.__struct_config__.tag
         lane = running_lanes()[Urgency.VITAL if tag in VITAL else Urgency.USUAL]

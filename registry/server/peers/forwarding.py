@@ -49,8 +49,8 @@ MOVED_GRACE_S = 0.5
 #: lead. A change of leader ends the pause.
 RETRY_S = 0.05
 
-#: The hold time is shortened at random by up to this fraction, so that held requests do not all
-#: time out together.
+#: The time that a request waits for a leader is shortened at random by up to this fraction, so that
+#: waiting requests do not all time out together.
 _JITTER = 1 / 16
 
 
@@ -66,7 +66,7 @@ class Hold:
     def __init__(
         self, seconds: float, rng: random.Random, error: Callable[[], Unavailable] = NoLeader
     ) -> None:
-        """`error` creates the exception that is raised when the budget is used up."""
+        """`error` creates the exception that is raised once the `seconds` are used up."""
         self._error = error
         self._left_s = seconds * (1 - rng.uniform(0, _JITTER))
 
@@ -107,7 +107,7 @@ class Forwarding:
         self._timeouts = CallTimeouts()
 
     def leader_changed(self) -> None:
-        """Wake the held requests, because the leader has changed or was lost."""
+        """Wake the requests that wait for a leader, because the leader has changed or was lost."""
         self._changed.set()
         self._changed = asyncio.Event()
         if leader := self.consensus.leader_id:

@@ -46,7 +46,7 @@ class MemberPool(Protocol):
         ...
 
     def reconnect(self, member: Member) -> None:
-        """Exchange states with a failed member soon, if it answers."""
+        """Make gossip try soon to contact a failed member and exchange member lists with it."""
         ...
 
     async def force_leave(self, name: str) -> None:
@@ -81,7 +81,7 @@ class Members:
         return servers_of(self.pool.members(), self._datacenter)
 
     def cached_servers(self) -> Sequence[ServerMember]:
-        """Like `servers`, but cached, because any caller can trigger it and pools are large."""
+        """Like `servers`, but cached, so that not every RPC call scans the whole pool."""
         if self._servers is None:
             self._servers = self.servers()
         return self._servers

@@ -78,7 +78,7 @@ class Nonces:
         asyncio.get_running_loop().call_later(_NONCE_GRACE_S, self._peers.pop, nonce, None)
 
     async def vouch(self, caller: Caller, body: bytes) -> bytes:
-        """Answer an acceptor's question: one byte for yes, an empty body for no."""
+        """Tell a server whether we dialled it with this nonce: one byte for yes, none for no."""
         caller.validate_server()
         call = decode(body, VouchCall)
         return b"\x01" if self._peers.get(call.nonce) == call.acceptor else b""
@@ -96,7 +96,7 @@ class PeerAuthenticator:
         self._log_limiter = LogLimiter(_LINES_MAX, _PERIOD_S)
 
     def addresses_changed(self) -> None:
-        """Ask again at once: a server that could not be reached may have a new address."""
+        """Restart the pending identity checks now: an unreachable server may have a new address."""
         # Empty the set now: a timeout that is already expiring must not be rescheduled again.
         attempts, self._attempts = self._attempts, set()
         for attempt in attempts:
@@ -135,7 +135,7 @@ class PeerAuthenticator:
         )
 
     async def _attempt(self, hello: Hello) -> bool | None:
-        """Ask the server at its known address. Returns None if it must be asked again."""
+        """Ask the server named in `hello` whether it has dialled us. None means no answer yet."""
         with suppress(TimeoutError):  # ended by addresses_changed()
             async with asyncio.timeout(None) as attempt:
                 self._attempts.add(attempt)

@@ -181,7 +181,7 @@ class RpcTransport:
     # Called by the RPC server
 
     def receive_notice(self, caller: Caller, body: bytes) -> None:
-        """Handle one Raft message. The sender may falsely claim to be a peer."""
+        """Decode and publish one Raft message. Drop it unless its sender is the verified caller."""
         if not caller.is_identified:
             self._count_unidentified(caller)
             return

@@ -27,7 +27,8 @@ IDLE_TIMEOUT_S: Final = 30.0
 
 
 def new_handle() -> int:
-    """A handle that cannot be guessed: all callers behind a relay share one connection."""
+    """Return a random id for a cursor or dump. It must be unguessable, because all callers that one
+    server relays share a connection."""
     return 1 + secrets.randbits(62)
 
 
@@ -45,8 +46,8 @@ class ResultCursors:
     def __init__(self) -> None:
         self._cursors: dict[Caller, dict[int, _Cursor]] = {}
         self._memory = Budget(BYTES_MAX, "long answers")
-        #: How many cursors read each result. Agents that were woken by the same change share its
-        #: memory.
+        #: How many cursors read each result. Blocking reads that one change has woken share a
+        #: result, so its size is divided among their cursors.
         self._readers: Counter[int] = Counter()
 
     def open(self, caller: Caller, pages: Pages) -> int:

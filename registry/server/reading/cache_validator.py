@@ -20,8 +20,8 @@ if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.acl.authorizer import Authorizer
     from registry.server.reading.reads import Reads
 
-#: Longer prefixes are cut to this length for invalidation. A write costs one lookup for each
-#: distinct prefix length, so clients must not be able to add lengths without limit.
+#: A cached KV listing is invalidated by any write that matches this many bytes of its prefix. Each
+#: distinct prefix length costs every write a lookup, so the lengths must be limited.
 PREFIX_BYTES_MAX: Final = 64
 
 #: Stands in for every token's permissions while access control is off.

@@ -1,4 +1,4 @@
-"""The lists over the whole catalog that a server keeps: nodes, checks by state, and services."""
+"""A server's caches of the lists over the whole catalog: nodes, checks by state, and services."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class _RecordsByNode(PagedCache):
 
 
 class NodeList(_RecordsByNode):
-    """Answers `ListNodes`."""
+    """The cached list of all nodes, which answers `ListNodes`."""
 
     kind = ListNodes
     followed = (node_topic(""),)
@@ -73,7 +73,10 @@ class CheckLists(_RecordsByNode):
 
 
 class ServiceList(PagedCache):
-    """Answers `ListServices`. Each row is one service: its tags for each spelling of its name."""
+    """The cached list of all services, which answers `ListServices`.
+
+    Each row maps one service's spellings to their tags, such as `{"web": ["v1"], "Web": []}`.
+    """
 
     kind = ListServices
     followed = (instances_topic(""),)

@@ -224,7 +224,7 @@ async def compile_soon(expression: str, kind: type) -> Predicate:
     if len(expression) > _SHORT_LENGTH:
         loop = asyncio.get_running_loop()
         tree = await run_long("filter", lambda: loop.run_in_executor(_creator, _parsed, expression))
-    # Compiling a regular expression blocks the event loop, so wait for a turn.
+    # Compiling a regular expression blocks the event loop, so queue behind other heavy work.
     await take_turn(len(expression))
     return compile_expression(expression, kind, tree=tree)
 
@@ -295,7 +295,8 @@ def _text(node: Any) -> str:
 INVALID_TEXT = "invalid syntax"
 
 _LETTERS = dict(zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True))
-#: A backslash with a letter, a hexadecimal or octal code point, or something else.
+#: An escape in a quoted string, such as \n, \x41, \u0041 or \101. The empty last alternative
+#: matches an invalid escape.
 _ESCAPE = re.compile(
     r"""\\(?: ([abfnrtv\\"]) | x([0-9a-fA-F]{2}) | u([0-9a-fA-F]{4}) | U([0-9a-fA-F]{8})
         | ([0-3][0-7]{2}) | )""",

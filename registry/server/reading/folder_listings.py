@@ -22,7 +22,7 @@ from registry.storage.store import Reader
 
 
 class FolderListings(QueryCache):
-    """Answers `KvKeys` with a separator, if a key below its prefix has changed recently."""
+    """Answers `KvKeys` with a separator. It is fast if a key below the prefix changed recently."""
 
     kind = KvKeys
 

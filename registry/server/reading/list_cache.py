@@ -34,7 +34,7 @@ from registry.state.recent import Followed
 from registry.storage.store import Reader
 from registry.values.bounded_dict import BoundedDict
 
-#: The size of all lists together, in stored bytes. Objects and JSON need about 6 times as much.
+#: The size limit for all cached lists, in stored bytes. Objects and JSON need about 6 times that.
 BYTES_MAX: Final = 4 * 1024 * 1024
 
 #: Size limits of one cached list. A cached list is sent without yielding to the event loop, so
@@ -48,7 +48,7 @@ SKIPPED_READS: Final = 100
 #: Added to the size of each row and each list, for their Python objects.
 _ROW_BYTES, _LIST_BYTES = 64, 256
 
-#: Reading one changed name costs about as much as scanning this many rows.
+#: Rereading one changed key or node costs about as much as scanning this many rows.
 _ROWS_PER_CHANGE: Final = 8
 #: Up to this many changes are always applied row by row, however short the list is.
 _CHANGES_MIN: Final = 8
@@ -95,7 +95,7 @@ class SharedRows(list[Any]):
 
 
 class _CachedList:
-    """The rows of one part of the state, ordered by name.
+    """The cached rows of one key prefix or service, ordered by *name*: their key or their node.
 
     Invariant: they equal the state at index `as_of`, except for the names in `changed` and the
     names from `unread` on.
@@ -114,7 +114,7 @@ class _CachedList:
     def _clear(self) -> None:
         self.rows: list[CachedRow] = []
         self.changed: set[bytes] = set()
-        self.unread: bytes | None = b""  # None = the list was read to its end
+        self.unread: bytes | None = b""  # where to continue reading; None once the list is complete
         self.size = _LIST_BYTES + len(self.part.name)
 
     def update(self, query: _CachedQuery, machine: StateMachine, reader: Reader) -> bool:
@@ -140,7 +140,8 @@ class _CachedList:
         return len(self.rows) > ROWS_MAX or self.size > LIST_BYTES_MAX
 
     def _note_changes(self, machine: StateMachine) -> None:
-        """Add to `changed`, or start over if that is cheaper or the changes are not known."""
+        """Add the keys or nodes written since the last read to `changed`. If they are unknown or
+        too many, empty the list, so that it is read from scratch."""
         recent, part, index = machine.recent, self.part, self.as_of
         self.as_of = machine.index
         if part.kind == "service":
@@ -154,7 +155,8 @@ class _CachedList:
             self._clear()
 
     def _read_rest(self, query: _CachedQuery, reader: Reader, start: bytes) -> None:
-        self._replace(start, ())  # drop this name's rows: the last slice may have read only some
+        # Drop the rows of `start`: an interrupted read may have got only some.
+        self._replace(start, ())
         rows = self.rows
         for name, row in query.named_rows(reader, start, None):
             size = _ROW_BYTES + len(_encode(row))
@@ -209,7 +211,7 @@ class ListCache(QueryCache):
         if part is None or (cached := self._current(query, part, reader)) is None:
             return None
         rows = [each.row for each in cached]
-        # Checking a token's permissions for each row may take longer than the slice.
+        # Checking permissions for each row may be slow, so `through` enforces the time limit.
         offered = rows if permissions is ALL_PERMISSIONS else reader.through(rows)
         index, chosen = query.select(permissions, reader, offered)
         if chosen == rows:

@@ -35,21 +35,21 @@ from registry.state.pages import Pages, page_of, split_page
 from registry.state.topics import Topic
 from registry.values.bounded_dict import BoundedDict
 
-#: The size of the lists of one cache together. Their JSON needs about as much again.
+#: The size limit for all lists of one cache together. Their JSON needs about as much again.
 BYTES_MAX: Final = 32 * 1024 * 1024
 
 #: The size of a new page. After a change, the page is encoded and compressed again, which takes
 #: about a millisecond. A page is split when it has grown by half.
 PAGE_BYTES: Final = 24 * 1024
 
-#: Added to the size of each row for its name, and of each list for its Python objects.
+#: The estimated memory overhead of each row and of each list.
 _ROW_BYTES, _LIST_BYTES = 64, 512
 
 #: A list is read again from scratch if more than about half of its rows have changed. These are the
 #: bounds for that number of changes.
 _CHANGES_MIN, _CHANGES_MAX = 8, 4096
 
-#: The lower-case name of a row, and the row in MessagePack.
+#: The lower-case name of a row's node or service, and the row in MessagePack.
 NamedRow = tuple[str, bytes | msgspec.Raw]
 
 _name_of = itemgetter(0)
@@ -59,7 +59,8 @@ class CachedPage(msgspec.Struct, gc=False):
     """One version of a page. A change creates a new `CachedPage`, so `json` is never stale."""
 
     piece: bytes
-    #: The name of each row. Empty for a page that belongs to a single answer.
+    #: The node or service name of each row. Empty if the page is not cached, but built for one
+    #: answer.
     names: tuple[str, ...] = ()
     #: The page's cached JSON, with the function that rendered its rows.
     #: `registry.http.responses.long_responses` sets it.
@@ -91,7 +92,8 @@ class PagedCache(QueryCache):
     A list does not depend on the token or on filters: `answer` selects from it in each read.
     """
 
-    #: One example topic for each kind of topic that reports changes of this list's rows.
+    #: The kinds of topics that report changes to this list's rows, each given with an empty name,
+    #: such as `node_topic("")`.
     followed: ClassVar[tuple[Topic, ...]]
 
     def __init__(self, machine: StateMachine) -> None:
@@ -148,7 +150,7 @@ class PagedCache(QueryCache):
         return found
 
     def _changed_names(self, known: _Version) -> set[str] | None:
-        """Return the names changed since `known`, or None to read the whole list again."""
+        """Return the nodes or services changed since version `known`; None to reread everything."""
         if (len(known.pages) - 2) * PAGE_BYTES > 4 * known.size:
             return None  # deletions have left mostly small pages
         count_max = min(_CHANGES_MIN + known.rows // 2, _CHANGES_MAX)
@@ -164,7 +166,7 @@ def _version(key: str, index: int, pages: list[CachedPage]) -> _Version:
 def _updated(
     pages: list[CachedPage], changed: set[str], rows_of: Callable[[str], Iterable[NamedRow]]
 ) -> list[CachedPage]:
-    """The pages with new rows for the changed names. One name may have rows in several pages."""
+    """Return `pages` with the rows of the `changed` nodes or services read again by `rows_of`."""
     pages = pages or [CachedPage(page_of([]))]
     ends = [page.names[-1] for page in pages[:-1]]
     added = defaultdict[int, list[str]](list)

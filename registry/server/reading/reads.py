@@ -186,7 +186,7 @@ class Reads:
                 await self._sleep(query, token, waiter, min(rest_s, deadline - now_s()), wakes_at)
 
     def _is_ahead(self, options: ReadOptions) -> bool:
-        """Whether this server has not reached the index that the caller has."""
+        """Whether the client's `?index=` is beyond this server's state."""
         return options.min_index > max(self._machine.index, self._machine.index_floor)
 
     def _has_lost_index(self, options: ReadOptions) -> bool:
@@ -196,7 +196,10 @@ class Reads:
         return self._cold is None or self._cold.may_follow_loss()
 
     def _lag_limit(self, options: ReadOptions, lag_ends: float) -> float:
-        """Return until when a lagging follower may hold the read. After that, raise `NotLeader`."""
+        """If this follower is behind the client's index, return `lag_ends`, else infinity.
+
+        Raises `NotLeader` if it is still behind at `lag_ends`, so that the leader answers instead.
+        """
         leader_id = self._consensus.leader_id
         if self._consensus.is_leader or not (leader_id and self._is_ahead(options)):
             return math.inf
@@ -205,7 +208,8 @@ class Reads:
         return lag_ends
 
     async def _validate_waiting(self, query: Query, options: ReadOptions, token: str) -> None:
-        """Raise `TooLarge` for a large query, or if it waits for a name too long to be written."""
+        """Raise `TooLarge` if a blocking query is too large, or waits for a key or name that is too
+        long ever to be written."""
         limits.BLOCKING_READ.validate(len(encode_query(query)))
         try:
             limits.validate_sizes(query)
@@ -285,7 +289,7 @@ class Reads:
                 permissions = (
                     None if resolved is None else FilteringPermissions(resolved.permissions)
                 )
-                # read now, so that it matches the result
+                # Read this index before any await, so that it matches the result.
                 own_index = subject_index(self._reader, query)
                 found = await self._run(query, options, resolved, permissions)
                 if access is not None and type(query) is ResolveToken:
@@ -317,8 +321,8 @@ class Reads:
     async def _wait_for_own_checks(
         self, has_own_checks: asyncio.Event, query: Query, options: ReadOptions
     ) -> None:
-        # The wait needs a leader. So skip it for reads that accept any age, which must work without
-        # a leader.
+        # After a reboot, reads of health wait until the agent has updated its checks in the
+        # catalog. That needs a leader, so reads that accept data of any age do not wait.
         may_wait = options.max_stale_ms != NEVER_MS and not self._machine.freeze.is_on
         if may_wait and shows_checks(query.topics(self._reader)):
             await self.admit(options)  # the agent cannot write before there is a leader
@@ -331,7 +335,7 @@ class Reads:
         resolved: ResolvedToken | None,
         permissions: Permissions | None,
     ) -> tuple[int, Any]:
-        """Return index and value, both from the moment of this call."""
+        """Run the query on the state as it is now, and return its index and value."""
         if isinstance(query, MemoryQuery):
             if resolved is None or permissions is None:
                 return query.find(self._machine, self._consensus.cluster_id)
@@ -380,7 +384,8 @@ class Reads:
     def _is_handed_over(self, options: ReadOptions) -> bool:
         if (freeze := self._machine.freeze).stage != "handed-over":
             return False
-        # After a restart the state may be days old, with tokens that were revoked since.
+        # Consul's servers have taken over. Still allow stale reads, but not after a restart: the
+        # state may then be days old, with tokens that were revoked since.
         return _needs_leader(options) or freeze == self._freeze_at_start
 
     @property
@@ -402,7 +407,7 @@ class Reads:
 
     def _waits_while_cold(self, query: Query, options: ReadOptions) -> bool:
         if options is _SHARED:
-            return False  # subscriptions hold their updates themselves
+            return False  # a read for a view, whose subscription does the waiting
         # Agents read their own node in order to refill the catalog, so they must not wait.
         if isinstance(query, _OF_ONE_NODE):
             return options.mode == "stale" and get_node(self._machine.reader, query.node) is None

@@ -20,7 +20,7 @@ class NeededKey(msgspec.Struct):
 
     fingerprint: str
     service: str
-    #: How many rows need the key, by `SecretRows.name`.
+    #: How many rows need the key, by the name of their table.
     secrets: dict[str, int] = {}
     #: Some data keys wrapped with this key. A server that can unwrap them has the key.
     samples: list[bytes] = []
@@ -61,7 +61,8 @@ class KeyReport(msgspec.Struct, frozen=True):
 
 
 class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
-    """Makes all servers test the keys that a snapshot needs, or by default that the state needs."""
+    """Makes all servers test whether they have the keys for the stored secrets, or the keys listed
+    in `of_snapshot`."""
 
     method = "secrets-keys"
     takes_s = 10 * TRIAL_S  # longer, because the call may scan the whole store

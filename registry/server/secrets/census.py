@@ -33,13 +33,13 @@ ROWS_PER_REST_S: Final = 2000
 
 
 class KeyCensus:
-    """Counts the secrets in rows by their keys."""
+    """Counts how many stored secrets each encryption key protects."""
 
     def __init__(self) -> None:
         self._prefixes = tuple(table.prefix for table in SECRET_TABLES)
         self._keys: dict[str, NeededKey] = {}
         self.rows_read = 0
-        #: One row for each key and table, with its ciphertext.
+        #: One sample secret for each encryption key and table: (table, storage key, ciphertext).
         self._examples: list[tuple[SecretRows, bytes, bytes]] = []
 
     @property
@@ -58,7 +58,7 @@ class KeyCensus:
             self._count(table, throttle.through(rows))
 
     def are_all_needed(self, reader: Reader) -> bool:
-        """Whether the example rows are unchanged in `reader`, so that all keys are still needed."""
+        """Whether the sample secrets are unchanged, which proves that all keys are still used."""
         return all(
             (value := reader.get(row)) and table.sealed(value) == sealed
             for table, row, sealed in self._examples
@@ -86,7 +86,8 @@ class KeyCensus:
 
 
 class StateCensus:
-    """The keys that this server's state needs. A thread counts again when they may have changed."""
+    """Finds the encryption keys that this server's stored secrets need. The scan runs in a thread,
+    and its result is reused until the secrets change."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine

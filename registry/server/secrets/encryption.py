@@ -25,7 +25,7 @@ from registry.server.secrets.envelope import Envelope, decode_envelope, wrapping
 from registry.values.bounded_dict import BoundedDict
 from registry.values.quote import quote
 
-#: Values per data key. Random nonces allow 2^32 (NIST SP 800-38D).
+#: How many values one data key may encrypt. Random nonces allow 2^32 (NIST SP 800-38D).
 USES_MAX: Final = 1 << 20
 #: Most data keys that are cached in plain form. A leader creates a key at each start or reload.
 DATA_KEYS_MAX: Final = 1024
@@ -74,7 +74,8 @@ class Encryptor:
             raise SecretUnavailable(f"cannot decrypt {quote(key)}: {reason}") from error
 
     async def try_keys(self, needed: Sequence[NeededKey]) -> ServerKeys:
-        """Test which keys work, ignoring cached data keys, because a restart would drop those."""
+        """Test which of the `needed` keys this server can use. This bypasses the cache of data
+        keys, which could hide a missing key until the next restart."""
         loaded, missing = await self._loaded(), {}
         for key in needed:
             try:

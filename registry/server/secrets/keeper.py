@@ -26,14 +26,14 @@ class SecretSettings(msgspec.Struct, frozen=True):
 
 
 class SecretKeeper:
-    """The secrets of one server with access control."""
+    """Holds a server's `Encryptor`, and decrypts secrets for the tokens that may read them."""
 
     def __init__(self, settings: SecretSettings) -> None:
         self.configure(settings)
         self._decrypted = 0
 
     def configure(self, settings: SecretSettings) -> None:
-        """Drops all data keys, so that a rotated or removed key takes effect."""
+        """Apply new settings. Cached data keys are dropped, so that a key rotation takes effect."""
         from registry.server.secrets.encryption import Encryptor  # loads cryptography
 
         self.encryptor = Encryptor(settings.services, settings.service, settings.key_file)

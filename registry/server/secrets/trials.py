@@ -33,7 +33,7 @@ _NO_ACL = "secrets need access control; set acl.enabled and secrets.key_file"
 
 
 class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
-    """Asks other servers to try their secrets keys, and answers the same question."""
+    """Finds out whether this server and the others can decrypt the stored secrets."""
 
     consensus: ClusterConsensus
     state: ReplicatedState
@@ -47,7 +47,7 @@ class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
         return {KeyReportCall: self._report, TryKeysCall: self._try_keys}
 
     async def may_vote(self, server_id: str) -> bool:
-        """Whether a learner has all needed keys that the voters have. If not, the reason is logged.
+        """Whether a learner can decrypt every secret that some voter can. If not, logs why.
 
         A key that all voters have lost must not keep the cluster from replacing its servers.
         """

@@ -1,4 +1,4 @@
-"""The latest result of a query, and the steps that have led to it. It has no clock and no network.
+"""The latest result of a query, and the recent diffs (*steps*) that led to it. Does no I/O.
 
 The server remembers only the digest of each subscriber's result. So a slow subscriber costs no
 memory: it gets the steps that it has missed, or the whole result if they are forgotten.
@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from registry.server.views.messages import Piece
 from registry.server.views.rows import Content, Edit
 
-#: Most steps in a history. Their total size is also limited to the size of the result.
+#: The most diffs kept for one result. Their total size is also limited to the size of the result.
 STEPS_MAX: Final = 16
 
-#: An agent decodes a piece of this size in about a millisecond. A single row may be larger.
+#: Updates are sent in pieces of about this size, which an agent decodes in a millisecond.
 PIECE_BYTES: Final = 64 << 10
 
 #: Estimated overhead of an edit, in addition to the bytes of its row.
@@ -34,7 +34,7 @@ def size_of(edits: Iterable[Edit]) -> int:
 
 
 class History:
-    """The latest result, `content`, and an unbroken chain of the steps that led to it."""
+    """The latest result of a query (`content`), and the most recent diffs that led to it."""
 
     def __init__(self, content: Content) -> None:
         self.content = content
@@ -42,7 +42,7 @@ class History:
 
     @property
     def size(self) -> int:
-        """The bytes of the result and of the steps."""
+        """The size of the result and its diffs, in bytes."""
         return self.content.version.size + sum(step.size for step in self._steps)
 
     def advance(self, content: Content, edits: Sequence[Edit]) -> None:
@@ -53,7 +53,10 @@ class History:
             self._steps.popleft()
 
     def steps_from(self, digest: bytes) -> list[Sequence[Edit]]:
-        """The steps from the result with this digest to the latest one."""
+        """Return the diffs that turn the result with this digest into the latest result.
+
+        For an unknown digest, returns one diff that contains all rows.
+        """
         if digest == self.content.version.digest:
             return []
         steps: list[Sequence[Edit]] = []

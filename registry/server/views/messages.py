@@ -76,7 +76,7 @@ class Ended(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     view: int
     fault: Fault
-    #: The token's current terms; empty if the token is gone.
+    #: The expiry and fingerprint of the view's token; empty if the token is gone.
     terms: TokenTerms
 
 
@@ -103,7 +103,8 @@ class Updates(msgspec.Struct, frozen=True, array_like=True):
     updates: list[Update]
     has_leader: bool
     last_contact_ms: int
-    #: Whether the server's state has not reached the position of some view.
+    #: Whether this server holds back updates for some view, because its own state is too old or
+    #: incomplete.
     is_behind: bool
     #: The index of the last change of any permissions; 0 without access control.
     acl_index: int

@@ -38,12 +38,12 @@ logger = logging.getLogger("registry.server")
 
 #: How many results may be updated per loop iteration. Most updates take less than a millisecond.
 _TURNS_PER_ITERATION: Final = 4
-#: An update reads the query once for each audience, and yields to the event loop only after this
-#: time. So an agent usually gets the updates for all its tokens in one answer.
+#: Updating a result runs its query once for each distinct set of token rules. It yields to the
+#: event loop only after this time, so an agent usually gets all its updates in one answer.
 _TURN_S: Final = 0.005
 
-#: The pause after an update is its duration plus a time per follower, within these limits. So a
-#: result that changes all the time cannot take over the server.
+#: After a result is updated, the next update waits as long as this one took, plus a time for each
+#: subscribed view, within these limits. So a busy result cannot take over the server.
 PAUSE_S_MIN, PAUSE_S_MAX, _PAUSE_S_PER_FOLLOWER = 0.02, 0.5, 0.0002
 #: Longest extra pause of an expensive query (`Query.rest_factor`).
 _REST_S_MAX: Final = 30.0
@@ -59,12 +59,12 @@ class Follower(Protocol):
         """Called after the result was read again, whether or not it has changed."""
 
     def fail(self, error: RegistryError) -> None:
-        """Called when the result is no longer kept. The follower must then leave its audience."""
+        """Called when the result can no longer be updated. It must call `SharedResults.leave`."""
 
 
 @dataclass(slots=True, eq=False)
 class SharedResult:
-    """What a server knows of one query, for all permissions."""
+    """One query that agents subscribe to, with its results for tokens with different rules."""
 
     key: bytes
     query: Query
@@ -76,15 +76,15 @@ class SharedResult:
     topics: tuple[Topic, ...] = ()
     # Extra topics that the last results depend on (`Query.further_topics`).
     further_topics: dict[Topic, None] = field(default_factory=dict)
-    #: The last reads include all changes up to this index.
+    #: The log index up to which the latest results include all changes.
     as_of: int = 0
-    #: The number of writes to the query's topics: `touches` in total, `touches_read` as of the last
-    #: reads.
+    #: How many writes have touched the query's topics: `touches` in total, and `touches_read` when
+    #: the query last ran.
     touches: int = 0
     touches_read: int = -1
-    #: The update of the due audiences, and the pause after it.
+    #: The task that runs the query again and then pauses; None while idle.
     task: asyncio.Task[None] | None = None
-    #: Set to end the pause early, because a follower with new permissions waits for its rows.
+    #: Set to end the pause between updates early, because a new subscriber waits for its rows.
     is_awaited: asyncio.Event = field(default_factory=asyncio.Event)
 
     def callers(self) -> Iterator[CallerPath]:
@@ -102,35 +102,35 @@ class _Variant:
 
 @dataclass(slots=True, eq=False)
 class Audience:
-    """The followers of one result whose tokens have the same rules."""
+    """The subscribers of one query whose tokens have the same rules, and so see the same rows."""
 
     key: Hashable
     result: SharedResult
     resolved: ResolvedToken | None
-    #: Any one of the audience's tokens, used only to tell whether the audience is anonymous.
+    #: The token of one of the subscribers, used only to tell whether they are anonymous.
     token: str
     #: The value of `Query.captured_token` (a prepared query's own token) when the audience was
     #: created.
     captured: str
     memory: Claim = field(init=False)
     followers: dict[Follower, None] = field(default_factory=dict)
-    #: None until its first update.
+    #: The latest result and its recent diffs. None until the query has run.
     history: History | None = None
     #: Copies of the `SharedResult` fields, from this audience's last update.
     as_of: int = 0
     touches_read: int = -1
 
     def reaches(self, position: int) -> bool:
-        """Whether the audience has all changes up to `position`, an index already applied."""
+        """Whether our result includes all changes up to `position`, a log index already applied."""
         return self.as_of >= position or self.touches_read == self.result.touches
 
 
-#: The edits between two contents, by their digests.
+#: A cache of diffs: (digest of the old result, digest of the new result) -> edits.
 _Diffs = dict[tuple[bytes, bytes], list[Edit]]
 
 
 class SharedResults:
-    """The followed results of one server. `run` reads them."""
+    """The results of all queries that agents subscribe to here. `run` keeps them current."""
 
     def __init__(
         self, machine: StateMachine, reads: Reads, memory: Budget, recorder: Recorder
@@ -145,7 +145,7 @@ class SharedResults:
         machine.topics.indexes.append(self._by_topic)
 
     def __len__(self) -> int:
-        """The number of variants."""
+        """The number of distinct results in memory, over all queries."""
         return sum(len(result.variants) for result in self._results.values())
 
     async def run(self) -> None:
@@ -156,7 +156,7 @@ class SharedResults:
     def join(
         self, follower: Follower, query: Query, resolved: ResolvedToken | None, token: str
     ) -> Audience:
-        """Return the audience for these permissions. A new one gets its result soon."""
+        """Subscribe `follower` to the query, and return the `Audience` for its token's rules."""
         name, caller = encode_query(query), current_caller.get()
         if (result := self._results.get(name)) is None:
             result = self._results[name] = SharedResult(name, query)
@@ -235,7 +235,7 @@ class SharedResults:
             self._schedule(result)
 
     def _invalidate(self, result: SharedResult) -> None:
-        """Make all audiences due."""
+        """Mark the result as outdated for all subscribers, and update its watched topics."""
         topics = view_topics(result.query, self._machine.reader, result.further_topics)
         self._by_topic.remove(result, result.topics)
         self._by_topic.add(result, topics)
@@ -248,7 +248,7 @@ class SharedResults:
     async def _update_due(self, result: SharedResult) -> None:
         due, result.due = result.due, {}
         diffs: _Diffs = {}
-        began_s = time.perf_counter()  # this task starts with a turn already granted
+        began_s = time.perf_counter()
         for audience in due:
             if time.perf_counter() - began_s > _TURN_S:
                 self._turns.add(turn := asyncio.Event(), result.callers())
@@ -296,7 +296,7 @@ class SharedResults:
         return await content_of(found)
 
     def _advance(self, audience: Audience, content: Content, edits: list[Edit]) -> None:
-        """Move an audience to the variant with this content."""
+        """Give the audience a new result. Audiences with equal results share the rows."""
         variants, version = audience.result.variants, content.version
         _leave_variant(audience)
         if (variant := variants.get(version.digest)) is None:

@@ -34,7 +34,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class NotViewable(RegistryError):
-    """A result must not be kept, because it is too large or its query has no views."""
+    """The server keeps no view of this query: its result is too large, or its type has no views."""
 
 
 class TooLargeForView(NotViewable):

@@ -79,7 +79,8 @@ _BEHIND_S: Final = 1.0
 #: then starts again.
 LOST_S: Final = 2.0
 
-#: After a change of permissions: tokens rechecked per loop iteration, and the pause after a round.
+#: After permissions change, the views' tokens are checked again: this many per iteration of the
+#: event loop, with this pause after all are done.
 _TOKENS_PER_ITERATION, _TOKENS_PAUSE_S = 16, 0.1
 #: Most concurrent token lookups in the primary datacenter. It leaves room for ordinary requests.
 _LOOKUPS_MAX: Final = 64
@@ -94,7 +95,7 @@ class _FollowedView:
     def __init__(self, subscription: _Subscription, follow: Follow, query: Query) -> None:
         self.subscription, self.query = subscription, query
         self.id, self.token, self.caller = follow.view, follow.token, current_caller.get()
-        #: The digest and position that the agent will have after the updates sent so far.
+        #: The digest and log index of the agent's result, once it has the updates sent so far.
         self.digest, self.position = follow.digest, follow.position
         self.is_of_former_cluster = follow.is_of_former_cluster
         self.size = _VIEW_BYTES + len(follow.query) + len(follow.token) + len(follow.digest)
@@ -125,7 +126,7 @@ class _Subscription:
         self.views: dict[int, _FollowedView] = {}
         self.wake = asyncio.Event()
         self.is_closed = False
-        #: The lowest position among the views in `_behind`.
+        #: The lowest log index that a view in `_behind` waits for this server to apply.
         self.awaited_index = 0
         self._due: OrderedDict[_FollowedView, None] = OrderedDict()
         self._behind: dict[_FollowedView, None] = {}
@@ -179,7 +180,7 @@ class _Subscription:
             self._hub.results.leave(view, view.result)
             view.result = None
             if view is self._sending_view:
-                # release the rows, which the memory budget no longer counts
+                # Drop the unsent updates: their rows are no longer counted in the memory budget.
                 self._sending = iter(())
 
     def mark_due(self, view: _FollowedView) -> None:
@@ -295,7 +296,8 @@ class _Subscription:
                 self.leave_result(view)
             view.result, view.resolved, view.is_confirmed = result, resolved, False
             view.own, view.terms = own, _terms_of(own)
-            # Raise the position, so that the agent's next server cannot use older permissions.
+            # Require our current log index of any server that the agent switches to, so that it
+            # cannot serve this view with older permissions.
             view.position = hub.machine.index
         return view.result
 
@@ -417,7 +419,7 @@ class Subscriptions:
         return OwnHealth(check.status == PASSING, check.create_index, check.modify_index)
 
     def is_behind(self, view: _FollowedView) -> bool:
-        """Whether an update from this server's state could take the view back in time."""
+        """Whether this server's state may be older than the result that the agent already has."""
         if not self._reads.may_answer(_STALE):
             return True
         if self.machine.index >= view.position:
@@ -428,7 +430,7 @@ class Subscriptions:
     def is_held(self, view: _FollowedView) -> bool:
         """Whether to hold updates back because the catalog is incomplete after a loss of data.
 
-        The hold ends if the token's permissions differ from those of this server's last update.
+        Updates are not held back if the token's permissions have changed since the last update.
         """
         if not self._reads.may_lack_records(view.query):
             return False
@@ -438,7 +440,8 @@ class Subscriptions:
         return now.fingerprint() == view.own.fingerprint()
 
     def awaits_token(self, view: _FollowedView) -> bool:
-        """Whether the view keeps the result of a former cluster, because its token was lost.
+        """Whether to leave the agent's old result in place until its token is created again. This
+        applies after the servers were replaced by a new cluster, which lacks the token.
 
         The anonymous token always exists, so a token without rules counts as lost too.
         """
@@ -465,7 +468,10 @@ class Subscriptions:
     # Tokens
 
     async def _follow_permissions(self, access: Authorizer) -> None:
-        """Mark views as due when their permissions change. Agents handle expiry themselves."""
+        """Schedule updates for views whose token's permissions have changed, until cancelled.
+
+        Agents handle the expiry of tokens themselves.
+        """
         while True:
             await self._permissions_changed.wait()
             self._permissions_changed.clear()
@@ -477,7 +483,8 @@ class Subscriptions:
                 await asyncio.sleep(_TOKENS_PAUSE_S)
 
     async def _follow_primary(self, access: Authorizer) -> None:
-        """Recheck tokens in the primary. A separate task, so that it delays no local change."""
+        """Periodically check the views' tokens in the primary datacenter. This is a separate task,
+        so that a slow primary does not delay the reaction to local ACL changes."""
         while True:
             await asyncio.sleep(access.recheck_s)
             tokens = list(self.by_token)

@@ -31,7 +31,7 @@ class Authorization(msgspec.Struct, frozen=True):
     consensus: Consensus
     state: ReplicatedState
     authorizer: Authorizer
-    #: None in the primary datacenter.
+    #: The link to the primary datacenter; None in the primary itself.
     primary: SecondaryAcl | None
 
     async def run(self, write: Write, proceed: Proceed) -> Any:
@@ -52,8 +52,9 @@ class Authorization(msgspec.Struct, frozen=True):
         permissions, command = resolved.permissions, _with_origin(write.command, resolved)
         checked = CheckedPermissions(permissions) if command.is_contested else None
         command.authorize(checked or permissions, self.state.machine.reader)
-        # Ask `apply` to check again even if no permission was needed now, because the state may
-        # change. Only a transaction that just writes keys can skip this.
+        # Pass on the checked permissions, so that `apply` can refuse the command if it needs others
+        # by then. That matters even if it needs none now, except for a transaction that only writes
+        # keys.
         writes = checked.writes if checked else None
         if not writes and type(command) is Txn:
             writes = None

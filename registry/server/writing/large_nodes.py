@@ -23,8 +23,9 @@ from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL
 from registry.values.session import Session
 
-#: A command with fewer parts than this is not split. The parts of a larger command are proposed in
-#: groups of this size, because a whole group may be applied in one iteration of the event loop.
+#: Removing a node takes one small command per service, check and session if there are more than
+#: this many. They are proposed in groups of this size, because a whole group may be applied in one
+#: iteration of the event loop.
 GROUP_MAX: Final = 32
 
 #: When sizing a group, this many locks count as one service, because removing them takes as long.

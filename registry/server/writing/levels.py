@@ -48,7 +48,8 @@ class FeatureLevels:
             self.validate(need)  # an older server may have joined meanwhile
 
     def validate(self, need: Need) -> None:
-        """Raise `ServerTooOld` if this server lacks the level. The leader checks all servers."""
+        """Raise `ServerTooOld` if this server lacks the needed feature level. The leader also
+        checks all other servers."""
         level = need.level
         # Check our own level from the code, not from gossip. A forged tag could otherwise admit a
         # level that no version has, which would stop all servers.

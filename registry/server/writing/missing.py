@@ -14,7 +14,7 @@ from registry.state.base import NeededStep
 def refusing_steps(
     needed: Iterable[NeededStep], steps: Iterable[WriteStep], node_name: str
 ) -> list[WriteStep]:
-    """Return a step that raises `Rejected` in place of each needed step that is missing."""
+    """For each `needed` write step that `steps` lacks, return a step that refuses its commands."""
     names = {step.name for step in steps}
     return [
         WriteStep(f"missing {need.name}", need.commands, partial(_refuse, need.feature, node_name))

@@ -67,14 +67,14 @@ class Proposer:
     async def propose(self, command: Command, checked: set[str] | None = None) -> Any:
         """Propose once, as the leader; raises `NotLeader` on other servers.
 
-        `checked` are the permissions for `Rechecked`.
+        `checked` are the permissions that were verified for the command (see `Rechecked`).
 
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
         not all servers know. In both cases nothing was proposed. Raises `NoLeader` if frozen.
         """
         began_s = time.perf_counter()
         if self._machine.freeze.is_on and type(command) is not SetFreeze:
-            raise NoLeader(FROZEN.reason)  # retries must not fill the log
+            raise NoLeader(FROZEN.reason)  # refuse early, or clients' retries would fill the log
         if (need := needed_level(command)).level > 1:
             await self._levels.admit(command, need, self.propose)
         if isinstance(command, _NODE_COMMANDS) and self._consensus.is_leader:
@@ -106,7 +106,7 @@ class Proposer:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
         self._levels.validate(needed_level(command))
         command = command.stamped(time.time_ns() // 1_000_000)
-        self._encode(command, None)  # raises what a proposal would
+        self._encode(command, None)  # only to raise the size and range errors of a real write
         machine = self._machine
         result = command.apply(Transaction(machine.reader, machine.index + 1, command.now_ms))
         is_refused = isinstance(result, Refused) or (
@@ -117,7 +117,7 @@ class Proposer:
     def _encode(self, command: Command, checked: set[str] | None) -> bytes:
         """Return the data of the entry. Raises `OutOfRange` and `TooLarge`."""
         entry = command
-        # Without any ACL data in the state, there is nothing to check again.
+        # Have the permissions checked again at apply time, unless the state has no ACL data.
         if checked is not None and acl_index(self._machine.reader):
             entry = Rechecked.around(command, checked)
         data = encode_command(entry)

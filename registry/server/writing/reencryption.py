@@ -17,8 +17,8 @@ from registry.state.reencryption import NewCiphertext, Reencrypt
 from registry.state.secret_rows import SECRET_TABLES
 from registry.storage.store import Reader, prefix_stop
 
-#: Limits of one command, to keep the event loop responsive. The last row may go over the byte
-#: limit.
+#: The most rows and bytes that one `Reencrypt` command handles, to keep the event loop responsive.
+#: The last row may go over the byte limit.
 ROWS_MAX: Final = 128
 _BYTES_MAX: Final = 128 << 10
 
@@ -48,7 +48,8 @@ async def _run(
 
 
 def _next_secrets(reader: Reader, start: bytes) -> tuple[list[tuple[bytes, bytes, bytes]], bytes]:
-    """The row, key and ciphertext of the next secrets, and the first row that was not visited."""
+    """Return the next batch of secrets from `start` on, each as (storage key, name, ciphertext),
+    and the storage key at which to continue, which is empty at the end."""
     found: list[tuple[bytes, bytes, bytes]] = []
     rows = size = 0
     for table in SECRET_TABLES:

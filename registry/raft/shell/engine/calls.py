@@ -50,7 +50,7 @@ _CHECK_LEASES = 3
 
 
 class EngineCalls:
-    """Follows or leads through the engine until the next migration.
+    """Makes a server's calls to the log engine, as follower or leader, until the next migration.
 
     The Raft loop calls `stepped` after each of its steps.
     """
@@ -68,7 +68,8 @@ class EngineCalls:
         self._segment = segment = core.config.segment
         tick_s = parts.settings.tick_ms / 1000
         self._lease_s = core.engine_lease_ticks * tick_s
-        # The timeout of one call: half of `patience_ticks`, so that a leader can retry once.
+        # A call times out after half the time for which a leader waits for the engine before it
+        # resigns, so the leader can retry once.
         limit_s = core.patience_ticks * tick_s / 2
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
@@ -82,7 +83,8 @@ class EngineCalls:
             lambda: inbox.submit(core.request_sync),
         )
         self._holder_name = new_holder_name(parts)
-        #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
+        #: Index and checksum of the last entry known to be both in our log and in the engine's.
+        #: Index 0 means that the logs must be compared first.
         self._last = 0, 0
         self._alarms: dict[Callable[[], object], Callable[[], object]] = {}  # condition -> action
         #: Set when the settings of the engine may have changed.
@@ -131,7 +133,7 @@ class EngineCalls:
             self._alarms.pop(condition)()
 
     async def _follow_reloads(self) -> None:
-        """After a reload, retry the new settings until they work.
+        """After a config reload, reconnect to the engine with the new settings, until that works.
 
         The settings may have a new password that the database does not accept yet.
         """
@@ -195,7 +197,7 @@ class EngineCalls:
                     self._alarms.pop(is_due, None)
 
     async def _read(self) -> int:
-        """Copy the next entries and return their number; 0 means that the log has no more."""
+        """Copy the next entries from the engine to our log. Returns how many; 0 at the end."""
         await self._until(lambda: self._core.takes_entries)
         index = self._core.last_index
         try:
@@ -342,7 +344,8 @@ class EngineCalls:
                 await self._in_step(lambda: self._core.resign("lease-lost"))
                 return
             await self._in_step(holder.renewed)
-            # Report health only if no append waits: a full engine still renews leases.
+            # A renewal shows that the engine works only if no append is pending: an engine that is
+            # out of space still renews leases.
             if not holder.uncommitted:
                 self._health.succeeded()
             await asyncio.sleep(self._lease_s / _RENEWALS)

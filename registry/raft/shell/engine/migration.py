@@ -16,7 +16,8 @@ from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.backoff import Backoff
 
-#: The timeout of each call. The first call also loads the plugin's libraries and may create tables.
+#: The timeout of each call to the engine. The first call also loads the plugin's libraries and may
+#: create tables.
 LIMIT_S = 5.0
 
 _POLLING = Backoff(0.02, 0.5)

@@ -24,7 +24,8 @@ _KINDS = {kind.value: kind for kind in EntryKind}
 
 
 def first_record(name: str) -> bytes:
-    """The record at position 1. It proves that a server has found the right database."""
+    """Return the first record of the log `name`. Reading it back proves that a server has found the
+    right database."""
     return zlib.crc32(name.encode()).to_bytes(_CRC_BYTES) + name.encode()
 
 
@@ -37,12 +38,12 @@ def is_gap(record: bytes) -> bool:
 
 
 def term_of(record: bytes) -> int:
-    """The term of an entry record or a gap record."""
+    """Return the term in a record's header."""
     return int(_HEADER.unpack_from(record, _CRC_BYTES)[1])
 
 
 def encode_gap(places: Iterable[tuple[int, int]], checksum: int) -> list[bytes]:
-    """One gap record for each index and term."""
+    """Encode a placeholder (gap record) for each lost entry, given as (index, term)."""
     records = []
     for index, term in places:
         payload = _HEADER.pack(index, term, _GAP)

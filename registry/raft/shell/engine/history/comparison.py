@@ -42,11 +42,11 @@ class Comparison:
         self._engine, self._generations = engine, generations
         self._segment = core.config.segment
         self.offset = self._segment.seal.index - 1  # log index = engine position + offset
-        self.end = 0  # the result of the last `find_end`
+        self.end = 0  # the engine's last position, as `find_end` last found it
         core.differs_from_engine = disk.engine_notes.is_diverged
 
     async def compare(self, index: int) -> int:
-        """See `History.compare`."""
+        """Compare our log up to `index` with the engine's; see `History.compare`."""
         position = index - self.offset
         if not (found := await self._records_up_to(position)):
             end, _ = await self.find_end(position)
@@ -85,7 +85,7 @@ class Comparison:
         return found[: position - first + 1]
 
     async def _agrees(self, position: int, found: Sequence[bytes]) -> bool:
-        """Whether the local log agrees with the records that end at this position."""
+        """Whether the local log matches `found`, the engine's records up to `position`."""
         if len(found) == position:
             await self._engine.validate_exists()
             found = found[1:]

@@ -66,11 +66,11 @@ class Generations:
             self._sync()
 
     def matched(self) -> None:
-        """Record that the present generation has all entries of this server."""
+        """Record on disk that the engine has all our entries as of its latest failover."""
         self._disk.note(replace(self._disk.engine_notes, matched_generation=self._present))
 
     async def validate(self) -> None:
-        """Raise `EngineUnavailable` if the engine is a former primary."""
+        """Raise `EngineUnavailable` if we reach a database that a failover has replaced."""
         if not (count := (await self._engine.describe()).generation):
             return
         item, version = await self._engine.get_json(_KEY, _Stored)
@@ -87,7 +87,7 @@ class Generations:
             await self._engine.put_json(_KEY, _Stored(found, count), version=version)
 
     async def begin(self) -> None:
-        """Give an empty database the next generation, before it receives the log."""
+        """Before an empty database is filled, give it a failover count above all earlier ones."""
         if count := (await self._engine.describe()).generation:
             await self._engine.put_json(_KEY, _Stored(self.highest + 1, count))
 

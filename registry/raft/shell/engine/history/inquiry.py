@@ -20,8 +20,8 @@ from registry.raft.shell.engine.history.generations import Generations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 
-#: How many times a question is sent. A deadline would not do: it could expire during a pause of
-#: this process.
+#: How often a `LogQuestion` is sent to a silent server. Attempts are counted instead of time,
+#: because a deadline could expire while this process is paused.
 _ROUNDS = 8
 
 _CHALLENGE_KEY = "challenge"
@@ -61,7 +61,7 @@ class Inquiry:
         return [each.id for each in self._core.configuration.servers if each.id != self._core.id]
 
     async def ask(self, *, with_challenge: bool = False) -> list[LogReport]:
-        """Return the reports of the servers that answer in time.
+        """Ask the other servers where their logs end, and return the replies that arrive in time.
 
         With `with_challenge`, a random number is written to the engine first, and only servers that
         can read it answer. That proves that they use the same database.
@@ -127,7 +127,8 @@ class Inquiry:
         self._parts.transport.send([report])
 
     async def answer_challenges(self) -> None:
-        """Answer each challenge whose number we can read from our engine, until cancelled."""
+        """Prove to asking servers that we share their database, until cancelled: reply only if the
+        number in their question is also stored in our engine."""
         while True:
             await self._challenged.wait()
             self._challenged.clear()

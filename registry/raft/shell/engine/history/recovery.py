@@ -62,7 +62,7 @@ class History:
         self.inquiry = Inquiry(core, parts, engine, self.generations, lease_s / 2)
         self._doubts = 0
         self._compared_at = 0  # `_doubts + _health.failures` at the last comparison
-        self._spare = 0, 0  # a generation, and the term up to which its epochs are skipped
+        self._spare = 0, 0  # (failover count, highest term that must not be used after it)
         self._is_refusing = False
         self.stepped()
 
@@ -152,7 +152,8 @@ class History:
         return self.generations.since_failover_s < _GRACE_LEASES * self._lease_s
 
     async def may_lead(self, holder: str, epoch: int) -> bool:
-        """Ask the other servers whether it is safe to lead. We hold the lease and the whole log."""
+        """Ask the other servers whether it is safe to lead. The caller holds the engine's lease,
+        and has read the engine's whole log."""
         generation = self.generations.highest
         if (
             await self._engine.claim(holder, self._lease_s) != epoch

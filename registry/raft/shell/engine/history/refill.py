@@ -13,7 +13,8 @@ from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY
 
 logger = logging.getLogger("registry.raft")
 
-#: Trim the log whenever this many gap records were written, so that they cannot fill the engine.
+#: While writing placeholders for compacted entries (gap records), trim the engine's log after this
+#: many, so that they cannot fill the engine.
 _GAP_RECORDS_MAX = 1 << 16
 
 
@@ -35,8 +36,8 @@ class Refill:
         while self._offset + end < log.last_index:
             batch = self._records_after(end, checksum)
             if records.is_gap(batch[0]) and not has_gap:
-                # With a gap in the log, the stored snapshot is useless. The next leader replaces
-                # it.
+                # The engine's log will lack entries after its snapshot, which makes the snapshot
+                # useless. The next leader stores a new one.
                 await self._engine.delete(MANIFEST_KEY)
                 has_gap = True
             await self._engine.append(self._epoch, end + 1, batch)
@@ -55,7 +56,7 @@ class Refill:
             )
 
     def _records_after(self, end: int, checksum: int) -> list[bytes]:
-        """The next batch of records. Each entry that we have compacted is sent as a gap record."""
+        """Encode our next entries after position `end`. Compacted entries become placeholders."""
         log, index = self._core.log, self._offset + end + 1
         if not end:
             return [records.first_record(self._core.config.segment.name)]

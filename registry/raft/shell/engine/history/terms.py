@@ -17,12 +17,12 @@ from registry.raft.shell.engine.connection import LogConnection
 
 _KEY = "terms"
 
-#: The most positions that are stored. Each leadership adds two or three.
+#: The most term boundaries (first or last entries) to store. Each leadership adds two or three.
 _POSITIONS_MAX = 512
 
 
 async def store_terms(engine: LogConnection, log: RaftLog, epoch: int, pause_s: float) -> None:
-    """Add our log's term boundaries to the item `terms`. Retries every `pause_s` on failure."""
+    """Store in the engine where our log's terms begin and end. Retries every `pause_s`."""
     own = _boundaries(log)
     while True:
         with suppress(EngineUnavailable):  # the lease renewals report an outage

@@ -49,7 +49,7 @@ class Connectivity:
         self._lease_s = parts.seconds(core.engine_lease_ticks)
         self._process = f"{parts.rng.getrandbits(64):016x}"
         self._survey = Survey(engine, self._lease_s)
-        self._is_blind = False  # whether reading the other servers' presence has failed
+        self._is_blind = False  # whether the last attempt to read the engine failed
         self._lacks_majority = asyncio.Event()
         self._was_cut_off = False
         self.contacts = Contacts()
@@ -78,7 +78,8 @@ class Connectivity:
             self.contacts.next_round()
 
     async def use_engine(self) -> None:
-        """Keep our presence item fresh, and watch the other servers'. Needs a valid binding."""
+        """Show in the engine that this server is alive, and watch there which others are. Call it
+        only while this server may use the log (`ownership.bindings`)."""
         async with task_group() as group:
             group.create_task(announce(self._engine, self._lease_s, self.own))
             await self._watch_engine()

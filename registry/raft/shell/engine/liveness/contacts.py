@@ -43,7 +43,11 @@ def reaches_majority(own: Presence, voters: Collection[str]) -> bool:
 def standing(
     own: Presence, voters: Collection[str], alive: Iterable[Presence], *, is_complete: bool
 ) -> Standing:
-    """Rate the connectivity of `own`. `alive` and `is_complete` come from a `Survey`."""
+    """Rate how well this server (`own`) is connected to the voters.
+
+    `alive` lists the servers that still write to the engine, and `is_complete` says that all other
+    servers are known to be dead.
+    """
     if reaches_majority(own, voters):
         return Standing.CONNECTED
 
@@ -52,7 +56,8 @@ def standing(
 
     others = {each.id: each for each in alive if each.id in voters and each.id != own.id}
     unreached = [each for each in others.values() if each.id not in own.reaches]
-    # If only we get answers in gossip, then the unreached servers are the ones that are cut off.
+    # If agents answer our gossip probes but none answers the servers that we cannot reach, then
+    # those servers are cut off, not we.
     is_only_side = own.has_gossip and not any(each.has_gossip for each in unreached)
     if 1 + rank(own)[0] > len(unreached) or is_only_side:
         return Standing.CONNECTED if is_complete else Standing.UNKNOWN
@@ -90,7 +95,8 @@ class Contacts:
         return self._outranked_rounds >= _OUTRANKED_ROUNDS
 
     def probed(self, peer: str, *, hears_us: bool) -> bool:
-        """Record a received probe. Returns True for a new contact, which we answer at once."""
+        """Record a probe from `peer`. Returns whether to probe back at once, because contact in
+        both directions is not established yet."""
         is_new = not (hears_us and self.hears(peer))
         self._heard[peer] = self._round, hears_us
         return is_new

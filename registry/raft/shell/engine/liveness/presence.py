@@ -28,7 +28,7 @@ SILENT_LEASES = 3
 
 
 class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What one process of a server says about itself. Stored as JSON."""
+    """The status that a running server keeps writing to the engine, as JSON."""
 
     id: str
     #: A random id of this process. It differs after a restart, and on a copy of the server.
@@ -44,7 +44,7 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 async def announce(engine: LogConnection, lease_s: float, own: Callable[[], Presence]) -> None:
-    """Rewrite this process's presence item until cancelled, ignoring failed writes."""
+    """Keep writing `own()` to the engine as a sign of life, until cancelled. Ignores failures."""
     while True:
         with suppress(EngineUnavailable):
             presence = own()
@@ -60,7 +60,8 @@ class _Sighting:
 
 
 class Survey:
-    """Watches the servers' presence items to see which still change. Call `look` repeatedly."""
+    """Finds out which servers are alive: those whose `Presence` in the engine keeps changing. Call
+    `look` repeatedly."""
 
     def __init__(self, engine: LogConnection, lease_s: float) -> None:
         self._engine, self._silence_s = engine, SILENT_LEASES * lease_s
@@ -73,7 +74,7 @@ class Survey:
         self._dead: list[str] = []
 
     async def look(self) -> None:
-        """Read the items once.
+        """Read the servers' `Presence` items once, and update `alive` and `is_complete`.
 
         On `EngineUnavailable` the survey starts over, because the outage may have kept live servers
         from writing.
@@ -111,8 +112,8 @@ class Survey:
         """
         for looks in itertools.count(1):
             await self.look()
-            # Require several looks before calling a process dead, not just elapsed time. Whatever
-            # stalled this reader may have stalled the writers too.
+            # Require several reads before calling a process dead, not just elapsed time. A stall
+            # that delayed this reader may have delayed the writers too.
             is_sure = self.is_complete and (looks > _LOOKS or not self._dead)
             if is_sure or any(map(is_enough, self.alive)):
                 return
@@ -129,7 +130,7 @@ async def living_servers(
     lease_s: float,
     is_enough: Callable[[Presence], bool] = lambda _: False,
 ) -> list[Presence]:
-    """The processes that are alive in this log. See `Survey.finish`."""
+    """Return the server processes that still use this log. This takes a while (`Survey.finish`)."""
     survey = Survey(engine, lease_s)
     await survey.finish(is_enough)
     return survey.alive

@@ -41,13 +41,13 @@ logger = logging.getLogger("registry.raft")
 
 OWNER_KEY, _BINDINGS = "owner", "bindings/"
 
-#: A server checks its binding every `_RENEWAL_LEASES` lease periods. While it has no valid binding,
-#: it checks `_LOOKS` times per period.
+#: A server checks that it may use the log (its `Binding`) every `_RENEWAL_LEASES` lease periods.
+#: While it may not, it checks `_LOOKS` times per period.
 _RENEWAL_LEASES, _LOOKS = 2, 8
 
 _CAUSE = "binding"
 
-#: A term above all real terms. An owner with this term locks out all former servers.
+#: A term above all real terms. A takeover with this term locks all former servers out of the log.
 FINAL_TERM = 1 << 62
 
 _EARLIER_MAX = 64
@@ -63,7 +63,7 @@ class Binding(msgspec.Struct, frozen=True):
 
 
 class Mismatch(enum.Enum):
-    """Why a server does not match its binding."""
+    """How a server differs from the `Binding` that the engine stores for its id."""
 
     REPLACED = "other servers have taken over the cluster's log"
     COPY = "its data directory is a copy or an older state, or a copy has taken its place"
@@ -82,10 +82,10 @@ _REMEDY = (
 def mismatch(
     own: Binding, stored: Binding | None, owner: Owner | None, server_id: str, cluster_id: str
 ) -> Mismatch | None:
-    """Compare a server with its binding.
+    """Return how this server (`own`) differs from the engine's record for its id, or None.
 
-    A copied data directory is recognized by its different birth time. A cloned disk has the same
-    birth time, but lacks the entries that the original has received since.
+    A copied data directory is recognized by its different creation time. A cloned disk has the same
+    creation time, but lacks the entries that the original has received since.
     """
     if owner is not None and owner.cluster_id != cluster_id:
         return Mismatch.REPLACED
@@ -105,7 +105,7 @@ def succeeding(former: Owner | None, owner: Owner) -> Owner:
 
 
 def is_outdated(stored: Owner | None, known: Owner | None) -> bool:
-    """Whether the owner `stored` in the engine is older than the owner `known` to this server."""
+    """Whether the takeover record `stored` in the engine is older than `known`, from our disk."""
     return known is not None and (stored is None or stored.id in known.earlier)
 
 
@@ -119,7 +119,8 @@ def own_binding(parts: ShellParts, owner: Owner | None, index: int) -> Binding:
 
 
 class BindingKeeper:
-    """Checks and renews this server's binding, and stops serving if it no longer matches."""
+    """Keeps checking that the engine assigns our server id to this data directory (`Binding`). If
+    it does not, this server stops serving."""
 
     def __init__(
         self,
@@ -133,7 +134,7 @@ class BindingKeeper:
         """`sync` starts a sync of the disk."""
         self._engine, self._parts, self._core, self._health = engine, parts, core, health
         self._lease_s = parts.seconds(core.engine_lease_ticks)
-        self._survey: Survey | None = None  # watches the other servers while we have no binding
+        self._survey: Survey | None = None  # looks for another process with our id
         #: Up to two signs of life from another process with our id. One alone proves nothing: it
         #: may be a delayed write from our own previous run.
         self._duplicate_signs: list[Presence] = []
@@ -142,7 +143,7 @@ class BindingKeeper:
         self._lost = asyncio.Event()
 
     async def take(self) -> None:
-        """Return once this server has its binding."""
+        """Wait until this server may use the log: the engine's `Binding` for our id matches us."""
         while True:
             try:
                 if await self.renew():
@@ -153,13 +154,16 @@ class BindingKeeper:
             await asyncio.sleep(self._lease_s / _LOOKS)
 
     async def keep(self) -> None:
-        """Return once this server has lost its binding."""
+        """Renew our `Binding` periodically. Returns once this server may no longer use the log."""
         while not await is_set_within(self._lost, _RENEWAL_LEASES * self._lease_s):
             with suppress(EngineUnavailable):  # other calls report the outage
                 await self.renew()
 
     async def renew(self) -> bool:
-        """Check and update our binding; return whether we hold it. Raises `EngineUnavailable`."""
+        """Check and update the engine's record of this server (its `Binding`).
+
+        Returns whether this server may use the log. Raises `EngineUnavailable`.
+        """
         core, key = self._core, binding_key(self._core.id)
         owner, _ = await self._engine.get_json(OWNER_KEY, Owner)
         stored, version = await self._engine.get_json(key, Binding)
@@ -170,14 +174,14 @@ class BindingKeeper:
         if is_outdated(owner, notes.owner) and not (notes.is_replaced and self._has_other_leader):
             owner = notes.owner
         if owner and owner == notes.owner and not (stored and stored.owner_term == owner.term):
-            stored = None  # the takeover voided the binding; `notes` says if it also replaced us
+            stored = None  # ignore a binding from before the takeover
             self._mismatch = Mismatch.REPLACED if notes.is_replaced else self._mismatch
         own = own_binding(self._parts, owner, core.durable_index)
         found = mismatch(own, stored, owner, core.id, core.config.cluster_id)
         if stored is None:  # emptying the database must not clear an earlier mismatch
             found = found or self._mismatch
         if found is not None or own != stored:
-            await self._generations.validate()  # a former primary has outdated bindings
+            await self._generations.validate()  # raises if a failover has replaced this database
         found = self._mismatch = found and await self._judge(found, owner, stored)
         self._note(owner, is_replaced=found is Mismatch.REPLACED)
         if found is not None:
@@ -206,7 +210,10 @@ class BindingKeeper:
     async def _judge(
         self, found: Mismatch, owner: Owner | None, stored: Binding | None
     ) -> Mismatch | None:
-        """Decide whether a mismatch stands. None means that we may take the binding anyway."""
+        """Decide whether this server may use the log despite the mismatch `found`.
+
+        Returns None if so, and otherwise the mismatch to report.
+        """
         core = self._core
         self._survey = survey = self._survey or Survey(self._engine, self._lease_s)
         await survey.look()
@@ -230,7 +237,7 @@ class BindingKeeper:
         if found is Mismatch.COPY and is_elsewhere and self._parts.log.engine_notes.was_bound:
             return found
         # If a leader elected after the last takeover sends us heartbeats, we are the real server:
-        # that leader has a valid binding, and talks to only one process for each id.
+        # that leader has passed this check itself, and talks to only one process for each id.
         is_led = self._has_other_leader and core.term > (owner.term if owner else 0)
         return None if is_led or (found is Mismatch.MOVED and survey.is_complete) else found
 

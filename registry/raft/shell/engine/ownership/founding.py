@@ -45,14 +45,15 @@ logger = logging.getLogger("registry.raft")
 #: servers restart.
 STRANGER_LEASES = 5
 
-#: The item with the cluster ids of recent strangers, so that they stay strangers after a restart.
+#: The key under which the engine stores the cluster ids of strangers (see above), and how many it
+#: keeps. So strangers do not take over after their own restart either.
 _STRANGERS_KEY, _STRANGERS_MAX = "strangers", 64
 
 _RETRIES_PER_LEASE = 4
 
 
 class TakeoverWaits(EngineUnavailable):
-    """The engine works, but its log may belong to other servers."""
+    """New servers must not take over the engine's log yet: other servers may still own it."""
 
     def __str__(self) -> str:
         return f"this new server does not take over the log in {self.engine}: {self.reason}"
@@ -80,7 +81,10 @@ class Founding:
         self._has_found_log = False
 
     async def run(self, health: EngineHealth, append: Callable[[Seal], Awaitable[None]]) -> None:
-        """Return when this server has a log, or no longer leads. `append` commits a seal."""
+        """Try to create or take over a log until that succeeds or this server stops leading.
+
+        `append` commits the entry that migrates the cluster to a newly created log.
+        """
         core, term = self._core, self._core.term
         while core.role is RaftRole.LEADER and core.term == term and not core.is_sealed:
             try:
@@ -116,7 +120,10 @@ class Founding:
         await takeover.perform(manifest.meta.configuration.segment, manifest, servers)
 
     async def _find_or_create(self) -> bool:
-        """Take over the log under our name, or create a log. Returns whether to append `_seal`."""
+        """Take over the log registered under our cluster's name, or create a log if there is none.
+
+        Returns True for a created log, to which the caller must migrate by appending `_seal`.
+        """
         async with aclosing(ClusterName(self._parts, self._engine, LIMIT_S)) as name:
             record = await name.read()
             if record is not None and self._seal is not None and record.log == self._seal.name:

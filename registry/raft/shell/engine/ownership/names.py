@@ -88,7 +88,8 @@ async def is_in_use(engine: LogConnection) -> bool:
 
 
 class ClusterName:
-    """Reads and writes the record of our cluster's name in one engine. Use it with `aclosing`."""
+    """Reads and writes the engine's record that maps our cluster's name to a log. Use it with
+    `aclosing`."""
 
     def __init__(self, parts: ShellParts, engine: str, limit_s: float) -> None:
         self._parts, self._engine, self._limit_s = parts, engine, limit_s
@@ -113,7 +114,8 @@ class ClusterName:
             raise self._names.error(f'another server has just taken the name "{self.text}"')
 
     async def conflict(self, record: NameRecord | None, cluster_id: str) -> str:
-        """Why a cluster with its own data must not take the name from `record`; "" if it may."""
+        """Return an error text if `record` assigns our name to another cluster's log that is still
+        in use, and "" otherwise."""
         if record is None or record.cluster_id == cluster_id:
             return ""
         async with self.connect(record.log) as engine:

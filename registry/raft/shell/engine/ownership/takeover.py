@@ -88,9 +88,10 @@ class Takeover(msgspec.Struct, frozen=True):
     async def perform(
         self, segment: Segment, manifest: Manifest | None, successors: tuple[Peer, ...] = ()
     ) -> Owner:
-        """Make `successors` the log's servers.
+        """Take over the log, and make `successors` the cluster's servers.
 
-        If it is empty, ensure that this server is a voter.
+        Without `successors`, the servers stay the same if this server is a voter. Otherwise it
+        becomes the only server.
         """
         # Read most of the log before claiming the lease, because reading may outlast the lease.
         end = await self.read_unsealed(manifest) if manifest else None

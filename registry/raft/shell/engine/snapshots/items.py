@@ -30,8 +30,8 @@ T = TypeVar("T")
 MANIFEST_KEY = "snapshot"
 PIECES = "pieces/"
 
-#: The size of a piece before compression. It is kept small because appends wait while the engine
-#: syncs a piece.
+#: A snapshot is stored in pieces of this size, before compression. They are small because appends
+#: wait while the engine syncs a piece.
 _PIECE_BYTES = 512 << 10
 
 
@@ -71,7 +71,7 @@ async def read_manifest(engine: LogConnection) -> Manifest | None:
 
 
 async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
-    """Whether the engine has all pieces, and the log from the snapshot's last entry on.
+    """Whether the engine has all pieces of the snapshot, and the log from its last entry on.
 
     A failover may lose pieces, or bring back an old manifest whose later entries are trimmed.
     """

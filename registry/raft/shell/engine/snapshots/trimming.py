@@ -37,8 +37,9 @@ from registry.values.recorder import timed
 
 logger = logging.getLogger("registry.raft")
 
-#: Store a new snapshot only once the entries since the last one add up to its size divided by this
-#: factor. So the cost of snapshots is proportional to the writes, however large the state is.
+#: Store a new snapshot only once the bytes appended since the last one reach
+#: `snapshot size / _AMPLIFICATION_MAX`. So the cost of snapshots is proportional to the writes,
+#: however large the state is.
 _AMPLIFICATION_MAX = 2
 
 #: A cluster counts as new if it had at most this many entries when it moved to the engine.
@@ -81,7 +82,7 @@ class Trimming:
             self.may_append.set()
 
     async def run(self, health: EngineHealth) -> None:
-        """Work until cancelled. Failed calls are repeated without end, and shown in `health`."""
+        """Store snapshots and trim until cancelled. Failures are shown in `health`, and retried."""
         try:
             await self._work(health)
         finally:
@@ -143,8 +144,8 @@ class Trimming:
         await self._delete_pieces_but(stored)
         settings = self._parts.settings
         tail = self._parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
-        # Keep the entries that a slow server lacks, but none from before the previous snapshot. A
-        # server may still be loading that snapshot.
+        # Keep the entries that the slowest server lacks, but only back to the previous snapshot,
+        # which a server may still be loading.
         index = min(stored.meta.index, tail, max(self._holder.slowest_index(), self._former_index))
         # Keep one more entry, which a server needs to compare its log.
         to = stored.position - (stored.meta.index - index) - 1
@@ -175,10 +176,8 @@ class Trimming:
         return is_urgent() or (is_long and log.bytes_written >= worthwhile)
 
     async def _store(self) -> bool:
-        """Store a snapshot of the applied state.
-
-        False if we lost the lease or the log is sealed.
-        """
+        """Store a snapshot of the applied state. Returns False if we have lost the lease, or the
+        cluster is migrating away from this log."""
         engine, parts = self._engine, self._parts
         former = await engine.get(MANIFEST_KEY)
         # Failed attempts leave pieces, which must not fill the engine.
