@@ -10,7 +10,7 @@ __version__ = "0.9.0"
 #: The Consul version whose API this program implements. Clients parse it from `build` tags.
 COMPATIBLE_VERSION = "1.8.4"
 
-#: Names this program wherever Consul names the commit that it was built from.
+#: The value that we report in the fields where Consul reports its git commit.
 REVISION = f"registry-{__version__}"
 
 

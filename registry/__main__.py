@@ -4,7 +4,10 @@ import sys
 
 
 def main() -> int:
-    """Run the command line. No signal during its imports causes a traceback, or kills an agent."""
+    """Run the command line.
+
+    During the imports, Ctrl-C exits without a traceback, and an agent's signals are deferred.
+    """
     try:
         if sys.argv[1:2] == ["agent"] and sys.platform != "win32":
             import signal

@@ -61,13 +61,13 @@ def load() -> dict[str, object]:
 
 
 def from_all_features(hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs) -> list[R]:
-    """Like `Plugins.from_features`, whatever a configuration disables."""
+    """Call a hook in every built-in feature, even in features that the configuration disables."""
     functions = (each for plugin in load().values() for each in hook.functions_in(plugin))
     return [function(*args, **kwargs) for function in functions]
 
 
 def register_state() -> None:
-    """Add the state of all features to the schema. Call it before any state is opened or read."""
+    """Register all features' tables and commands. Call it before any state is opened or read."""
     # Imported here, so that an agent opens its ports before it loads the state machine.
     from registry.state.machine import SCHEMA
 

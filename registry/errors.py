@@ -56,7 +56,7 @@ class PermissionDenied(Rejected):
 
     @property
     def decision(self) -> Decision | None:
-        """The decision behind the error, or None if it is not about one permission."""
+        """The ACL decision behind the denial, or None if no single permission is the cause."""
         permission = Permission(self.resource, self.name, self.access)
         return (
             Decision(permission, False, self.accessor, self.rule, self.policy)
@@ -73,7 +73,7 @@ class TokenNotFound(PermissionDenied):
 
 
 class OperationsDenied(PermissionDenied):
-    """Operations of a transaction are not allowed. The decision is about the first of them."""
+    """Some operations of a transaction are not allowed. `decision` explains the first denial."""
 
     def __init__(self, positions: Sequence[int], decision: Decision | None) -> None:
         self.positions = " ".join(map(str, positions))
@@ -101,7 +101,7 @@ class SessionInvalid(Rejected):
 
 
 class CommandRefused(Rejected):
-    """A plugin's request was refused. `kind` is that of `state.base.Refused`."""
+    """A write, usually by a plugin, was refused. `kind` is as in `state.base.Refused`."""
 
     def __init__(self, reason: str, kind: str) -> None:
         self.kind = kind
@@ -109,7 +109,7 @@ class CommandRefused(Rejected):
 
 
 class TransactionFailed(CommandRefused):
-    """Nothing was changed. `reasons` has the failed operations by their position."""
+    """A transaction failed and changed nothing. `reasons` maps operation positions to errors."""
 
     def __init__(self, reasons: Mapping[int, str]) -> None:
         self.reasons = reasons
@@ -139,7 +139,7 @@ class Unavailable(RegistryError):
 
 
 class CatalogCold(Unavailable):
-    """The servers have lost data, and the catalog may still lack what the agents know."""
+    """The servers have lost data, and the agents have not yet registered their services again."""
 
     def __init__(self) -> None:
         super().__init__("the servers wait until the agents have synced their services; try again")
@@ -298,7 +298,11 @@ class Corrupt(StorageError):
 
 
 class DamagedStore(Corrupt):
-    """A server's data is lost. The remedy keeps the agent's keys, tokens and registrations."""
+    """A server's store is damaged or missing.
+
+    The message advises moving only the store away, which keeps the agent's keys, tokens and
+    registrations.
+    """
 
     def __init__(self, files: object, reason: str, store: object = "`store`") -> None:
         super().__init__(
@@ -338,8 +342,8 @@ class OtherFormat(StorageError):
     """An earlier build or a newer version wrote the data, and this version would misread it."""
 
 
-#: Longer messages are cut. They may quote a request, and escaping takes a microsecond per
-#: character.
+#: Error messages are cut to this length. They may quote a large request, and escaping takes a
+#: microsecond per character.
 _LINE_CHARACTERS_MAX = 8192
 
 
@@ -352,13 +356,14 @@ def closest_name(name: str, known: Iterable[str]) -> str:
 
     names = {folded(each): each for each in known}
     close = difflib.get_close_matches(folded(name), names, 1, 0.7)
-    letters = sorted(folded(name))  # difflib misses swapped letters in short names
+    # Also match anagrams, because difflib misses swapped letters in short names.
+    letters = sorted(folded(name))
     close += [each for each in names if sorted(each) == letters]
     return names[close[0]] if close else ""
 
 
 def did_you_mean(name: str) -> str:
-    """Return the end of an error message that suggests `name`; "" for ""."""
+    """Return "; did you mean NAME?" to append to an error, or "" if `name` is empty."""
     return f"; did you mean {name}?" if name else ""
 
 
@@ -384,7 +389,7 @@ class ConfigError(RegistryError):
 
     @property
     def errors(self) -> Sequence[ConfigError]:
-        """The single errors that this one consists of."""
+        """The individual errors: just this error, unless it is a `ConfigErrors`."""
         return (self,)
 
     def text(self) -> str:

@@ -118,9 +118,9 @@ class CheckField(msgspec.Struct, frozen=True):
     kind: Literal[
         "string", "bool", "int", "duration", "strings", "map", "header", "any", "ints"
     ] = "string"
-    file_names: tuple[str, ...] = ()  # further names in files, in lower case
-    http_names: tuple[str, ...] = ()  # further names over HTTP, in lower case
-    api_name: str = ""  # its spelling in the API's document; "": derived from `name`
+    file_names: tuple[str, ...] = ()  # aliases in configuration files, in lower case
+    http_names: tuple[str, ...] = ()  # aliases in HTTP requests, in lower case
+    api_name: str = ""  # the spelling in the OpenAPI document; by default derived from `name`
 
 
 class CheckType(msgspec.Struct, frozen=True, kw_only=True):
@@ -186,9 +186,9 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class EngineDescription(msgspec.Struct, frozen=True, kw_only=True):
-    """The place where an engine keeps a log at present."""
+    """Which host an engine currently stores a log on, and any risks of its set-up."""
 
-    #: For messages, without credentials: "db1.example:5432".
+    #: The host to show in messages, without credentials, such as "db1.example:5432".
     host: str = ""
     #: Grows when a standby is promoted, so a former primary has a lower one; 0 if unknown.
     generation: int = 0
@@ -282,7 +282,7 @@ class ExternalLog(Protocol):
         ...
 
     async def close(self) -> None:
-        """Release connections and tasks. The claim stays."""
+        """Release connections and tasks. This does not give up the claim."""
         ...
 
 
@@ -367,7 +367,7 @@ class SourcedService(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
-    id: str = ""  # "": the name
+    id: str = ""  # defaults to `name`
     address: str = ""
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     tags: tuple[str, ...] = ()
@@ -717,7 +717,6 @@ class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
     needs: RequiredPermission = MANAGEMENT_ONLY
 
     def __post_init__(self) -> None:
-        """Raise `ValueError` with one sentence if a field is invalid."""
         slug: object = self.slug
         if not (isinstance(slug, str) and re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)*", slug)):
             raise ValueError(f"slug {self.slug!r} is not lower-case letters, digits and dashes")
@@ -897,7 +896,7 @@ class RolloutInstance(msgspec.Struct, frozen=True, kw_only=True):
     node: str
     id: str
     service: str
-    address: str  # its own, or that of its node
+    address: str  # the instance's address, or else its node's
     port: int = 0
     tags: tuple[str, ...] = ()
     meta: dict[str, str] = {}
@@ -909,14 +908,14 @@ class RolloutStep(msgspec.Struct, frozen=True, kw_only=True):
 
     release: int
     application: str
-    step: int  # from 1
+    step: int  # the number of this step, starting at 1
     steps: int
     instances: tuple[RolloutInstance, ...]  # all that have the release so far; never empty
-    # Healthy instances that get it later; none in the last step.
+    # The healthy instances that get the release later. Empty in the last step.
     others: tuple[RolloutInstance, ...]
     began_ms: int  # before this time, no instance had the release
-    since_ms: int  # since when `instances` run the release, unless they joined during the bake
-    is_baked: bool  # whether the bake is over, so that a pass counts
+    since_ms: int  # when `instances` began to run the release, except any that joined later
+    is_baked: bool  # whether the step's observation time is over, so that "pass" counts
 
 
 class StepVerdict(msgspec.Struct, frozen=True):

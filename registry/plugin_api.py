@@ -106,7 +106,7 @@ class Result(msgspec.Struct, Generic[T], frozen=True):
     index: int  # at least 1; any later change of the value has a higher one
     known_leader: bool = True
     last_contact_ms: int = 0  # the age of a stale or cached value; 0 while it is current
-    filtered: Filtered = Filtered.NO  # whether the permissions of a token have removed anything
+    filtered: Filtered = Filtered.NO  # whether ACLs have hidden part of the value
 
 
 class Read(Generic[T]):
@@ -153,7 +153,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     key: str
     value: bytes = b""
     flags: int = 0
-    session: str = ""  # the holder of the lock
+    session: str = ""  # the id of the session that has locked the key
     lock_index: int = 0
     create_index: int = 0
     modify_index: int = 0
@@ -183,8 +183,8 @@ class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
     term: int
     state_bytes: int
     cluster_id: str = ""  # of the cluster that saved it
-    origin: str = ""  # the id of the cluster in which its data began; a restore keeps it
-    needed_keys: bytes = b""  # opaque, for `Snapshots.keys_error`
+    origin: str = ""  # the id of the cluster that first created the data; a restore keeps it
+    needed_keys: bytes = b""  # opaque; tells `Snapshots.keys_error` which keys its secrets need
 
 
 class AgentCertificate(msgspec.Struct, frozen=True, kw_only=True):
@@ -193,7 +193,7 @@ class AgentCertificate(msgspec.Struct, frozen=True, kw_only=True):
     certificate: str
     authority: str  # the authority that has signed the certificate
     server_authorities: tuple[str, ...]  # the authorities in `ca_file` and `ca_path`
-    verify_server_hostname: bool  # whether the servers' certificates have the name of servers
+    verify_server_hostname: bool  # whether the agent must check the name in a server's certificate
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
@@ -201,7 +201,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
 
     body: bytes
     release: int
-    digest: str  # of the file, or of the values; it does not depend on the format
+    digest: str  # a hash of the file or of the values; the same for all formats
     has_secrets: bool = False  # whether the body reveals a secret
     repository: str = ""  # the repository from which the files come
 
@@ -236,10 +236,10 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReleasedApplication(msgspec.Struct, frozen=True):
-    """An application that a release concerns."""
+    """An application that a release changes, with the state of its rollout."""
 
     name: str
-    release: int  # in a plan, 0 stands for the new release
+    release: int  # the release number; in the result of `plan`, 0 means the new release
     state: str  # such as "waiting", "running", "applied" or "untried"
     reason: str
 
@@ -255,7 +255,7 @@ class StoppedApplication(msgspec.Struct, frozen=True):
 class ReleaseResult(msgspec.Struct, frozen=True, kw_only=True):
     """What a release does, or would do."""
 
-    number: int  # 0 in a plan, and if no release was made
+    number: int  # the release number; 0 from `plan`, or if no release was made
     has_changes: bool
     applications: Sequence[ReleasedApplication]
     stopped: Sequence[StoppedApplication]
@@ -265,7 +265,7 @@ class ReleaseResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """One change, or the last of `count`, as in `/v1/timeline`.
+    """An entry of `/v1/timeline`. If `count` changes were merged into it, it shows the last.
 
     An entry of the kind "release" has `release` and `application`. Its `action` is one of:
 
@@ -298,7 +298,7 @@ class TimelineEntries(msgspec.Struct, frozen=True):
     """A part of the timeline."""
 
     entries: Sequence[TimelineEntry]  # oldest first
-    cursor: str  # the next read's `after`; it also moves past entries that are left out
+    cursor: str  # pass it as `after` to read on; it also skips entries that were filtered out
 
 
 class Keys(Protocol):
@@ -355,7 +355,7 @@ class PluginStore(Protocol):
         ...
 
     async def delete(self, key: str, *, cas: int | None = None) -> bool:
-        """Delete a key if it exists. Returns False like `put`."""
+        """Delete a key if it exists. Returns False if `cas` is not its modify index."""
         ...
 
 
@@ -410,7 +410,7 @@ class Health(Protocol):
         tags: Sequence[str] = (),
         node_meta: Mapping[str, str] | None = None,
     ) -> Read[Sequence[InstanceHealth]]:
-        """The instances that have all `tags`. Raises `PermissionDenied` for a hidden service."""
+        """The instances with all `tags`. Raises `PermissionDenied` without "read" on `name`."""
         ...
 
     def instances(self, *, shared: bool = False) -> Read[Sequence[InstanceHealth]]:
@@ -445,7 +445,7 @@ class Drains(Protocol):
         ...
 
     async def put(self, drain: Drain, *, force: bool = False) -> None:
-        """Set the drain of a target. A drain with a label never replaces an operator's.
+        """Set the drain of a target. A drain with a label never replaces an operator's drain.
 
         Without `force`, raises `CommandRefused` if a service would lose its last healthy instance.
         """
@@ -559,7 +559,10 @@ class Snapshots(Protocol):
         ...
 
     async def keys_error(self, snapshot: SnapshotInfo) -> str:
-        """Name the keys that voters lack to decrypt a verified snapshot's secrets, or return ""."""
+        """Check that the voters can decrypt a verified snapshot's secrets.
+
+        Returns a message that names the missing keys, or "" if none are missing.
+        """
         ...
 
 
@@ -578,9 +581,10 @@ class Certificates(Protocol):
         dns_names: Sequence[str] = (),
         addresses: Sequence[str] = (),
     ) -> AgentCertificate:
-        """Sign an ECDSA key in PEM form for 72 hours. It needs "write" on the node.
+        """Issue a client agent's certificate, valid for 72 hours. Needs "write" on the node.
 
-        Raises `Rejected` for the DNS names of servers.
+        `public_key` is an ECDSA key in PEM form. Raises `Rejected` if `dns_names` has a name that
+        is reserved for servers.
         """
         ...
 
@@ -634,7 +638,10 @@ class Configurations(Protocol):
         ...
 
     def reports(self, app: str) -> Read[Sequence[InstanceReport]]:
-        """The reports about an application. Each needs "read" on its node and on its service."""
+        """The configuration that each instance of an application has reported.
+
+        Each report needs "read" on its node and on its service.
+        """
         ...
 
 
@@ -662,12 +669,12 @@ class Releases(Protocol):
 
 
 class Timeline(Protocol):
-    """What has changed in the last week. An entry needs "read" on all that it is about."""
+    """The changes of the last week. Reading an entry needs "read" on each object that it names."""
 
     def read(
         self, *, after: str = "", kinds: Sequence[str] = (), limit: int = 100
     ) -> Read[TimelineEntries]:
-        """The first entries after a cursor or an entry's id; without one, the newest entries.
+        """Up to `limit` entries that follow `after`, a cursor or entry id. Without it, the newest.
 
         Cursors and ids are the same on all servers. So a leader task that keeps its cursor in
         `context.store` sees each entry at least once, even across elections.

@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 MASK = "hidden"
 
-#: Replaces the errors of parsers: they quote a part of the URL, which may be a part of a password.
+#: The message to show instead of a URL parser's own error, which may quote part of a password.
 INVALID_URL = "invalid URL: check its host and port, and escape special characters in a password"
 
 _CAMEL = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
@@ -34,14 +34,15 @@ _JUDGED_MAX = 1024
 
 _PARAMETER = re.compile(r"[?&;#]([\w.%\[\]-]{1,64}+)=")
 _VALUE_IN_URL = re.compile(r"[^&#]*")
-#: In a text, a colon or a comma before a space does not belong to the URL. Nor does the backslash
-#: of an escaped quote.
+#: Matches a parameter's value in a URL within other text. It stops before a colon or comma that is
+#: followed by a space, and before an escaped quote.
 _VALUE_IN_TEXT = re.compile(r"""(?:[^&#\s"<>:,\\]++|[:,](?=\S)|\\\\|\\(?!"))*+""")
 _ESCAPED_URL_WITH_USER = re.compile(
     r"https?%3A%2F%2F(?:(?!%2F)[^&?;#\s]){1,256}?%40", re.IGNORECASE
 )
 
-#: The second form has no port after the colon: it is a password with an unescaped `/`, `?` or `#`.
+#: Matches the `user:password@` of a URL. The second alternative covers a password with an unescaped
+#: `/`, `?` or `#`, which it recognizes because no port number follows the colon.
 _USER_IN_URL = re.compile(
     r"\A(\s*+(?:[A-Za-z][\w+.-]*+:/++|//)?+)(?:[^/?#]*|[^/?#:\[]*+:(?!\d++/).*)@", re.DOTALL
 )
@@ -51,14 +52,14 @@ _USER_IN_TEXT = re.compile(
 
 
 def redact_url(url: str, mask: str = MASK, secret_names: Container[str] = ()) -> str:
-    """Return a URL without its credentials. It may be invalid, or lack its scheme."""
+    """Hide the credentials in a URL. The input may be an invalid URL, or lack its scheme."""
     if "@" in url:
         url = _USER_IN_URL.sub(rf"\1{mask}@", url)
     return _without_secrets(url, _VALUE_IN_URL, mask, secret_names)
 
 
 def redact_urls(text: str, mask: str = MASK) -> str:
-    """Return a text in which each URL is as `redact_url` shows it. Takes linear time."""
+    """Hide the credentials of all URLs in a text. Takes linear time."""
     return _without_secrets(text, _VALUE_IN_TEXT, mask, ())
 
 

@@ -97,7 +97,7 @@ class IsolatedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
             return message
 
         async def send_part(message: Message) -> None:
-            limit.reschedule(None)  # a slow client is not the plugin's failure
+            limit.reschedule(None)  # stop the timer: a slow client is not the plugin's fault
             await send(message)
             limit.reschedule(loop.time() + self.limit_s)
 

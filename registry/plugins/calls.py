@@ -22,12 +22,12 @@ ANSWER_LIMIT_S = 10.0
 
 
 def encode_message(value: object) -> bytes:
-    """Raises `TooLarge`, and `TypeError` for a value that MessagePack cannot hold."""
+    """Encode a value as MessagePack. Raises `TooLarge`, or `TypeError` for an unsupported type."""
     return _bounded(msgspec.msgpack.encode(value))
 
 
 def decode_message(message: bytes, kind: Any) -> Any:
-    """Raises `TooLarge`, and `Rejected` if the message is not of this type."""
+    """Decode MessagePack as the type `kind`. Raises `TooLarge`, or `Rejected` if it is invalid."""
     try:
         return msgspec.msgpack.decode(_bounded(message), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -1,4 +1,4 @@
-"""All plugins of this process, and the contributions of all of them together."""
+"""Loads the plugins, and collects what their hooks contribute: check types, routes and so on."""
 
 from __future__ import annotations
 
@@ -70,13 +70,13 @@ class Plugins:
         self._contributions: dict[type, list[Any]] = {}
         #: The types of contributions that were requested so far. `configure` collects them again.
         self._used_kinds: list[type] = []
-        #: The isolated contributions of a plugin to a hook; by hook and plugin.
+        #: (hook, plugin) -> what the hook returned, wrapped to run in the plugin's threads.
         self._isolated_items: dict[tuple[str, str], list[Any]] = {}
         #: Increases when contributions change because settings were added or removed.
         self.generation = 0
         #: The names of plugins that the agent must not start without.
         self._required: Sequence[str] = ()
-        #: None until the configuration was read.
+        #: Each plugin's settings, by plugin name. None until the configuration has been read.
         self._settings: dict[str, msgspec.Struct] | None = None
 
     @classmethod
@@ -89,11 +89,11 @@ class Plugins:
     ) -> Plugins:
         """Find and load all plugins that `selection` wants. The others are not even imported.
 
-        `builtins` are the built-in plugins by name, if the caller needs them. They come first,
-        and only `selection.disable` leaves one out.
+        `builtins` are the built-in plugins by name. They are loaded first, and only
+        `selection.disable` can exclude them.
 
         Raises `ConfigError` if a plugin directory does not exist, or if the selection names an
-        unknown plugin. A plugin that cannot be loaded raises nothing.
+        unknown plugin. If a plugin fails to load, the error is only recorded.
         """
         plugins = cls()
         wanted = selection or PluginSelection()
@@ -481,7 +481,8 @@ class Plugins:
         """All plugins as JSON data for `GET /v1/agent/plugins`, in the order of loading.
 
         `Settings` is null if a plugin has no settings, or if it lacks settings that it needs. In
-        the second case `Configured` is false. Disabled plugins come last, if they are wanted.
+        the second case `Configured` is false. Disabled plugins come last, and only with
+        `with_disabled`.
         """
         redacted = self.redacted_settings()
         records = self._records | self._disabled if with_disabled else self._records
@@ -506,7 +507,10 @@ class Plugins:
         return list(self._contributions[kind])
 
     def _gather(self, kind: type[T]) -> list[T]:
-        """Join the isolated contributions. A plugin is asked again only when it is reconfigured."""
+        """Collect all plugins' contributions of one type, wrap them, and reject duplicate names.
+
+        A plugin's hook is called again only after its settings were removed and added back.
+        """
         hook, isolate, name_format = isolation.RULES[kind]
         owners: dict[str, str] = {}
         collected: list[T] = []

@@ -16,7 +16,6 @@ import msgspec
 
 from registry.errors import ConfigError
 
-#: The entry point group of plugins.
 GROUP = "registry"
 
 #: The `source` of an installed plugin.
@@ -55,7 +54,8 @@ def installed_copies(directories: Sequence[Path]) -> tuple[str, ...]:
     """The names of the installed plugins whose modules are also in the directories."""
     modules = {each.name for each in in_directories(directories)}
     names = {point.name for point in entry_points(group=GROUP) if point.module in modules}
-    # If both copies have the same name, disabling that name would disable both.
+    # The caller disables these names. Omit a name that the copy in the directory has too, or both
+    # copies would be disabled.
     return tuple(sorted(names - modules))
 
 

@@ -75,7 +75,6 @@ class IsolatedFrontEnd(FrontEnd, frozen=True, kw_only=True, eq=False):
         await self._call(self.serving.configure, self.record.context, limit_s=START_LIMIT_S)
 
     async def stop(self) -> None:
-        """Drain the server, and then stop it."""
         await self._call(self.serving.drain, limit_s=DRAIN_LIMIT_S)
         await self._call(self.serving.stop, limit_s=STOP_LIMIT_S)
 

@@ -88,9 +88,9 @@ DELIVERY_LIMIT_S = 60.0
 
 
 def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> StorageEngine:
-    """Reports errors while opening the store, and an unusable store, as errors of the plugin.
+    """Wrap a storage engine's `open`, so that a failure is recorded as an error of the plugin.
 
-    Everything else is not wrapped: a storage engine that the configuration selects is trusted like
+    The store itself is not wrapped: a storage engine that the configuration selects is trusted like
     the core, and runs where the store is used.
     """
 
@@ -113,7 +113,7 @@ def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> St
 
 
 def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:
-    """Make `open` async; the caller limits its time. The opened log is trusted, and not wrapped."""
+    """Wrap a log engine's `open` as an async call without a timeout. The log is not wrapped."""
     wrong_settings = (ValueError, OSError)
     return replace(
         engine,
@@ -148,7 +148,7 @@ class _Factory(msgspec.Struct, frozen=True):
     hook: str
 
     def now(self, definition: Any) -> Any:
-        """Block until the object exists: for threads without an event loop."""
+        """Call `create` and block until it returns. For threads without an event loop."""
         try:
             made = self.record.call_now(self.hook, self._try, definition, limit_s=CREATE_LIMIT_S)
         except PluginError as error:
@@ -156,7 +156,7 @@ class _Factory(msgspec.Struct, frozen=True):
         return self._checked(made)
 
     async def soon(self, definition: Any) -> Any:
-        """Wait for the object on the agent's event loop."""
+        """Call `create` without blocking the agent's event loop."""
         try:
             made = await self.record.call_isolated(
                 self.hook, self._try, definition, limit_s=CREATE_LIMIT_S
@@ -229,7 +229,7 @@ class IsolatedRunner:
         return self._checked(await self._call(runner.run))
 
     async def _call(self, method: Callable[..., Any], *arguments: Any) -> Any:
-        """Raises only `RegistryError`, whose text becomes the output of the check."""
+        """Call the runner. Errors become a `RegistryError`, whose text is the check's output."""
         try:
             return await self._record.call(
                 self._hook, method, *arguments, limit_s=None, allowed_errors=(Exception,)
@@ -390,7 +390,7 @@ def isolate_panel(panel: UiPanel, record: PluginRecord, hook: str) -> UiPanel:
 
 
 def isolate_command(command: CliCommand, record: PluginRecord, hook: str) -> CliCommand:
-    """Counts the calls. There is no time limit: a command runs in its own process."""
+    """Wrap a CLI command to count its calls. It has no time limit, as it runs outside the agent."""
 
     def run(arguments: Any) -> int:
         record.calls += 1
@@ -404,7 +404,7 @@ class HookRule(NamedTuple):
 
     hook: str
     isolate: Callable[[Any, PluginRecord, str], Any]
-    #: Formats the name that must be unique among the contributions of this type.
+    #: A format string for a contribution's name. Two contributions must not have the same name.
     name: str = "{item.name}"
 
 

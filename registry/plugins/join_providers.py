@@ -40,8 +40,11 @@ def provider_named(name: str, providers: Iterable[DiscoveryProvider]) -> Discove
 def isolate_provider(
     given: DiscoveryProvider, record: PluginRecord, hook: str
 ) -> DiscoveryProvider:
-    """Makes `discover` async. Both functions return lists of texts, or raise `DiscoveryFailed`
-    or a `RegistryError`. No error contains the credentials among the arguments."""
+    """Wrap a discovery provider, and make its `discover` async.
+
+    `validate` and `discover` then return lists of strings, or raise `DiscoveryFailed` or a
+    `RegistryError`. Credentials in the arguments are removed from error messages.
+    """
 
     def validate(arguments: Mapping[str, str]) -> list[str]:
         call = partial(_texts, given.validate, arguments)

@@ -13,7 +13,7 @@ from registry.plugins.record import ISOLATED_CALLS_MAX, PluginRecord
 
 #: Time limit for one verdict.
 JUDGE_LIMIT_S = 30.0
-#: The characters of a reason that are kept.
+#: The reason of a verdict is truncated to this many characters.
 REASON_MAX = 160
 
 

@@ -69,10 +69,11 @@ class AgentFacts(msgspec.Struct, frozen=True):
     #: Functions that return `context.api` and `context.store` for a plugin's name.
     api_of: Callable[[str], Api]
     store_of: Callable[[str], PluginStore]
-    #: The parent of the plugins' data directories. None: their data ends with the agent.
+    #: The agent's data directory. If None, plugins get temporary directories.
     data_dir: Path | None
     recorder: Recorder
-    #: Takes a plugin's name, its handler, a request and a token. Runs on the agent's event loop.
+    #: Sends a plugin's call to its handler, given the plugin's name, the handler, the request and a
+    #: token. Runs on the agent's event loop.
     send_call: SendCall
     http: HttpRelay
 

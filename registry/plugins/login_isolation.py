@@ -39,7 +39,7 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
             # Hide the reason: it may quote the configuration, and the client is not logged in.
             raise LoginRefused("the auth method has failed; see the log of the leader") from error
 
-    # Not through the circuit breaker: a faulty probe must not pause logins.
+    # Call `probe` without the circuit breaker, so that its failures cannot pause logins.
     probe = kind.probe and partial(
         record.call, hook, kind.probe, limit_s=LOGIN_LIMIT_S, allowed_errors=(LoginRefused,)
     )

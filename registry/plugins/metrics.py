@@ -78,7 +78,7 @@ class BufferedMetrics:
             raise ValueError(f"{name} is a {self._kinds[_exported(name)]}, not a {kind}")
         if not self._is_flush_due:
             self._is_flush_due = True
-            with suppress(RuntimeError):  # the agent has ended
+            with suppress(RuntimeError):  # the agent's event loop is closed
                 self._agent_loop.call_soon_threadsafe(self._flush)
         if series not in self._series and len(self._series) >= SERIES_MAX:
             self._dropped += 1

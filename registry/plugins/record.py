@@ -46,9 +46,9 @@ PAUSE_S = 30.0
 PAUSE_S_MAX = 600.0
 
 
-#: How many isolated calls of one plugin run at once; further calls wait for a slot. Without this
-#: limit, many writers at once would exceed the limit of the plugin's threads. That would count as a
-#: failure of a validator, and their writes could pass unchecked.
+#: How many `call_isolated` calls of one plugin run at once; further calls wait for a slot. Without
+#: this limit, many writers at once would exceed the limit of the plugin's threads. That would count
+#: as a failure of a validator, and their writes could pass unchecked.
 ISOLATED_CALLS_MAX = OUTSTANDING_MAX // 8
 
 #: How many requests the routes of one plugin serve at once. The limit is shared fairly among
@@ -108,14 +108,14 @@ class TaskStatus(msgspec.Struct, eq=False):
     """A supervised task, for the report."""
 
     name: str
-    is_running: bool = True  # False in the pause before a restart
+    is_running: bool = True  # False while it waits to be restarted
     failures: int = 0
     last_error: str = ""
 
 
 @dataclass(slots=True, eq=False)
 class PluginRecord:
-    """One plugin, including plugins that could not be loaded."""
+    """The state, errors and call statistics of one plugin, even if it failed to load."""
 
     name: str
     source: str  # "builtin", "entry point" or the file
@@ -149,7 +149,7 @@ class PluginRecord:
         self.threads = PluginThreads(self.name)
 
     def begin_start(self) -> None:
-        """Make requests wait for this start, instead of using the context of an earlier start."""
+        """Mark the plugin as starting, so that requests wait instead of using an old context."""
         self._last_context = None
         self._start_ended.clear()
 
@@ -281,7 +281,7 @@ class PluginRecord:
         limit_s: float | None,
         waits: bool = False,
     ) -> Any:
-        """Like `call`, for a route. Raises `Overloaded` if its client has more than its share."""
+        """Like `call`, for a client's request. Raises `Overloaded` if the client has too many."""
         call = partial(self.call, hook, function, *arguments, limit_s=limit_s, waits=waits)
         if waits:
             return await self._waiting.run(current_caller.get(), 1, call)

@@ -1,7 +1,7 @@
 """The settings of plugins for reports, with secrets hidden.
 
 A field is secret if its type says so (`registry.hooks.Secret`), or if its name sounds like a secret
-and its value is not a number. URLs are shown by `registry.redaction`.
+and its value is not a number. `registry.redaction` hides the secrets in URLs.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Isolates key services. The text of an exception may quote a data key, so only its type is
-reported."""
+"""Wraps the key services of plugins, so that their failures cannot harm the agent.
+
+If `wrap` fails, only the exception's type is reported, because its text may quote the data key.
+"""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ HOOK = "registry_service_sources"
 #: Most services that one source may list.
 SERVICES_MAX = 4096
 
-#: Most skipped services that a report names, and most characters for each.
+#: An error about skipped services lists at most this many, each cut to this many characters.
 REPORTED_MAX = 5
 REPORTED_CHARACTERS_MAX = 200
 
@@ -35,15 +35,15 @@ START_LIMIT_S = 10.0
 
 
 class ServiceLists(Protocol):
-    """The services of this node by source. Call it on the agent's event loop."""
+    """The services that each source has registered on this node. Use it on the agent's loop."""
 
     async def listed(self, source: str) -> list[SourcedService]: ...
     async def replace(
         self, source: str, services: Sequence[SourcedService], unchanged: Collection[str]
     ) -> list[str]:
-        """Apply a new list, but leave the services with the ids `unchanged` as they are.
+        """Replace a source's services, except for the ids in `unchanged`, which stay as they are.
 
-        Returns a line for each skipped service. Raises `StorageError`.
+        Returns an error message for each skipped service. Raises `StorageError`.
         """
         ...
 
@@ -99,7 +99,7 @@ class SourceRunner:
             logger.warning("service source did not start source=%s", source.name)
 
     async def _follow(self, source: IsolatedSource, context: PluginContext) -> None:
-        """Runs on the plugin's event loop."""
+        """Pass each list that the source yields to the agent. Runs on the plugin's event loop."""
         current = await self._on_agent_loop(self._lists.listed(source.name))
         async for services in source.watch(context, current):
             await self._on_agent_loop(self._replace(source, *_validated(services)))

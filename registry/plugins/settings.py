@@ -19,7 +19,6 @@ from msgspec import inspect
 
 from registry.errors import ConfigError
 
-#: The key of the settings in a configuration file.
 SETTINGS_KEY = "plugins.settings"
 
 

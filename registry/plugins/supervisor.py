@@ -77,7 +77,7 @@ class Supervisor:
 
     def _on_agent_loop(self, function: Callable[..., object], *arguments: object) -> None:
         """Run a function on the agent's event loop, because the metrics are not thread-safe."""
-        with suppress(RuntimeError):  # the agent has ended
+        with suppress(RuntimeError):  # the agent's event loop is closed
             self._agent_loop.call_soon_threadsafe(function, *arguments)
 
 

@@ -31,7 +31,7 @@ IDLE_S = 1.0
 #: Most running or queued calls per plugin, so that calls cannot pile up behind a hanging plugin.
 OUTSTANDING_MAX = 1024
 
-#: A separate limit for calls that mostly wait, such as long polls.
+#: The limit for calls that mostly wait, such as long polls. They do not count as outstanding.
 WAITING_MAX = 8192
 
 #: How long `close` waits for the plugin's event loop to end.
@@ -75,8 +75,8 @@ class PluginThreads:
     ) -> Future[Any]:
         """Call a function on the plugin's event loop, and await its result if it is awaitable.
 
-        Cancelling the future cancels the call. Raises `Overloaded` like `submit`. A call that
-        `waits` has a limit of its own.
+        Cancelling the future cancels the call. Raises `Overloaded` like `submit`. With `waits`, the
+        limit is `WAITING_MAX`.
         """
         loop = self.loop()
         self._admit(waits)
@@ -163,7 +163,7 @@ class PluginThreads:
                 self._idle += 1
 
     def _next_job(self) -> Callable[[], None] | None:
-        """Wait for a call. None ends the worker."""
+        """Wait for the next call. Returns None if this worker should exit."""
         while True:
             with suppress(queue.Empty):
                 return self._jobs.get(timeout=IDLE_S)

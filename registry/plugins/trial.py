@@ -19,13 +19,17 @@ _CONFIGURE_LIMIT_S = 5.0
 
 
 def try_out(plugins: Plugins) -> None:
-    """Collect all contributions, then try engines, commands and settings types without an agent."""
+    """Exercise the plugins without an agent, and record their errors.
+
+    This collects all contributions, validates the default settings, opens each storage engine, and
+    builds each command's parser.
+    """
     plugins.collect_all()
     plugins.validated_settings({})
     for hook, try_one in ((_ENGINES, _open), (_COMMANDS, _configure)):
         for record in plugins.records(hook):
             if record.source == BUILTIN:
-                continue  # built-in features need no trial
+                continue
             for contribution in plugins.contributions_of(hook, record):
                 try:
                     try_one(contribution, record)

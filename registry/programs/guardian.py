@@ -55,7 +55,7 @@ def send(channel: socket.socket, *message: object) -> None:
 
 
 class Guardian:
-    """Starts one program, and later ends it with all its descendants. `Program` has the options."""
+    """Starts one program, and later ends it with all its descendants. See `Program` for options."""
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
@@ -74,7 +74,7 @@ class Guardian:
         self._early = messages[1:]
 
     def run(self, streams: list[int]) -> None:
-        """Return when the program and its descendants have ended."""
+        """Run the program, and return when it and all its descendants have ended."""
         if now() >= self._term_at:
             send(self._channel, "ended", -signal.SIGTERM, True)
             return
@@ -102,7 +102,7 @@ class Guardian:
         self._pid = os.fork()
         if self._pid == 0:
             _exec(self._job, streams, errors_in_child)
-        # Signals to the command's process group, such as SIGKILL and SIGSTOP, must not reach us.
+        # Leave the command's process group, so that a SIGKILL or SIGSTOP for that group misses us.
         os.setsid()
         self._session = session if self._job["shares_terminal"] else self._pid
         for descriptor in (errors_in_child, *streams):

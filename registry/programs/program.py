@@ -51,7 +51,7 @@ class Program:
         on_start: Callable[[], object] = lambda: None,
         on_end: Callable[[], object] = lambda: None,
     ) -> None:
-        """Raises `OSError` if this process is out of file descriptors or threads."""
+        """Start the program. Raises `OSError` if we are out of file descriptors or threads."""
         if sys.platform == "win32":
             raise OSError(errno.ENOSYS, "running programs is not supported on Windows")
         #: Whether the deadline has stopped the program.
@@ -92,7 +92,7 @@ class Program:
             raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from error
 
     def wait(self) -> int:
-        """Return the exit status; negative: the signal that ended the program.
+        """Wait for the program to end. Returns its exit status, or -N if signal N ended it.
 
         Raises `OSError` if the program could not be started.
         """
@@ -108,7 +108,7 @@ class Program:
     def set_deadline(self, term_at: float, kill_at: float) -> None:
         """Schedule SIGTERM and SIGKILL, on the clock `guardian.now`.
 
-        Works even if we are paused.
+        The guardian sends the signals, so this works even if this process is paused.
         """
         self._send("deadline", term_at, kill_at)
 
@@ -185,7 +185,7 @@ class Program:
 
 
 def start_error(words: Sequence[str], error: OSError) -> str:
-    """Why a program cannot be started, in the wording that existing scripts expect."""
+    """Return the message for a program that cannot start, worded as existing scripts expect."""
     if "/" not in words[0] and isinstance(error, FileNotFoundError):
         return f'exec: "{words[0]}": executable file not found in $PATH'
     return f"fork/exec {words[0]}: {(error.strerror or str(error)).lower()}"
@@ -194,7 +194,7 @@ def start_error(words: Sequence[str], error: OSError) -> str:
 def _directory() -> str:
     try:
         return os.getcwd()
-    except OSError:  # it was deleted
+    except OSError:  # the working directory was deleted
         return "."
 
 

@@ -1,4 +1,4 @@
-"""The parent of all scripts of an agent's checks. This file runs as a script, without packages.
+"""The helper process that runs an agent's check scripts. It imports only the standard library.
 
 Each script has a process group of its own. The reaper kills that group when the script exits, when
 the agent asks for it, and when the agent's socket closes.
@@ -30,7 +30,7 @@ if sys.platform != "win32":  # this module is also imported on Windows
     import fcntl
     import resource
 
-#: One read empties a pipe, because Linux lets no pipe grow beyond this size.
+#: The size of each read. One read empties a pipe, because Linux limits pipes to this size.
 READ_BYTES = 1 << 20
 
 _LENGTH_BYTES = 4

@@ -28,7 +28,7 @@ from registry.storage.store import Batch, Staged
 # binary searches, and a million keys need only a few thousand pages.
 _PAGE_KEYS_MAX = 512
 
-# Staged pages get an epoch that no view has, so they are copied before their first change.
+# The epoch of staged pages. No store has this epoch, so they are copied before their first change.
 _STAGED_EPOCH = -1
 
 
@@ -81,7 +81,7 @@ class _Pages:
         if at < len(page.keys):
             pages = [*pages, _Page(self.epoch, page.keys[at:], page.values[at:])]
             del page.keys[at:], page.values[at:]
-        # Only the first page may be empty.
+        # Replace the old page if it is now empty, unless it is the first page, which may be empty.
         begin = number if number and not page.keys else number + 1
         self.firsts[begin : number + 1] = [each.keys[0] for each in pages]
         self.pages[begin : number + 1] = pages
@@ -123,7 +123,7 @@ class _Pages:
         if start >= stop:
             return
         low = bisect_right(self.firsts, start) - 1
-        high = bisect_left(self.firsts, stop) - 1  # the last page with keys of the range
+        high = bisect_left(self.firsts, stop) - 1  # the last page that overlaps the range
         if high > low:
             self._cut(high, 0, bisect_left(self.pages[high].keys, stop))
             del self.firsts[low + 1 : high], self.pages[low + 1 : high]
@@ -180,7 +180,7 @@ class _View:
 
 
 class _StagedPages:
-    """Staged pages, which no view includes yet."""
+    """The pages that `stage` has built, until `replace` inserts them into the store."""
 
     def __init__(self) -> None:
         self.pages: list[_Page] = []
@@ -237,7 +237,8 @@ class MemoryStore(_View):
             return
         view = self._open()
         start, stop = staged.pages[0].keys[0], staged.pages[-1].keys[-1] + b"\x00"
-        left = list(self.scan(start, stop))  # keys that `before` did not delete: very few
+        # Save the few keys in this range that `before` did not delete, to put them back below.
+        left = list(self.scan(start, stop))
         view.delete_range(start, stop)
         view.insert(staged.pages)
         staged.discard()

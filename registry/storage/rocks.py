@@ -97,8 +97,9 @@ _OPEN_FILES_MAX = 256
 # memtable is written out as a table, in which they are indexed.
 _RANGE_DELETIONS_MAX = 64
 
-# A snapshot's scan reads in batches (*runs*) of these sizes. Each run costs a seek (4 µs), and each
-# unused pair 0.4 µs. The first run is short, because many callers need only a few pairs.
+# A snapshot's scan reads in batches: the pairs in the first batch, and the maximum pairs and bytes
+# in later ones. Each batch costs a seek (4 µs), and each unused pair 0.4 µs. The first batch is
+# small, because many callers need only a few pairs.
 _FIRST_RUN_PAIRS, _RUN_PAIRS_MAX, _RUN_BYTES_MAX = 8, 128, MIB
 
 # After this number of pairs, a scan without a limit changes to a faster iterator. The change costs
@@ -277,7 +278,7 @@ class _Opening(msgspec.Struct, frozen=True):
         reached = end.reached if isinstance(end, Tear) else end
         suspects += logs
         if reached == in_tables:
-            suspects.append(self.directory / "*.log")  # a log may be missing; its name is unknown
+            suspects.append(self.directory / "*.log")  # a whole log file may be missing
         if isinstance(end, Tear):
             self._cut(end, logs, suspects)
         elif reached < (self.synced or 0):
@@ -359,7 +360,6 @@ def _read_every_block(database: Rdict) -> None:
 
 
 def _seek(cursor: RdictIter, start: bytes, stop: bytes | None, reverse: bool) -> None:
-    """Move the cursor to the first pair of a scan."""
     if not reverse:
         cursor.seek(start)
     elif stop is None:
@@ -522,7 +522,10 @@ class RocksStore:
         return store
 
     def resize_caches(self, size_bytes: int) -> None:
-        """See `CachingStore`. Memtables only shrink, because larger ones delay a restart."""
+        """Set the size of the block cache, and shrink the memtables if it is small.
+
+        Memtables are never enlarged, because that would slow down a restart.
+        """
         self._cache.set_capacity(size_bytes)
         if (buffer_bytes := size_bytes // 4) < _WRITE_BUFFER_BYTES:
             try:
@@ -558,7 +561,7 @@ class RocksStore:
             _seek(cursor, start, stop, reverse)
             valid, key, value = cursor.valid, cursor.key, cursor.value
             step = cursor.prev if reverse else cursor.next
-            left = limit or 0  # without a limit it counts down from 0, one step per pair
+            left = limit or 0  # the pairs still allowed; without a limit, minus the pairs yielded
             while valid():
                 found = key()
                 if reverse and found < start:
@@ -705,7 +708,10 @@ class RocksStore:
             raise StorageError(f"data directory {self.directory}: opened for reading only")
 
     def _failed(self, error: Exception) -> StorageError:
-        """Remember a failed write or sync: later writes would leave a gap in the log (R-8)."""
+        """Record a failed write or sync, so that all later ones fail too.
+
+        A later write that succeeded would leave a gap in the log (R-8).
+        """
         self._failure = self._translated(error)
         return self._failure
 
@@ -721,6 +727,6 @@ class RocksStore:
             return error
         translated = translate(error, self.directory)
         if isinstance(translated, Corrupt) and ".sst" in str(error):
-            # Makes the next write stop this server, so that another takes over.
+            # A table is damaged. Fail the next write, which stops this server.
             self._failure = translated
         return translated

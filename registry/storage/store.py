@@ -26,7 +26,6 @@ class Batch:
     PUT, DELETE, DELETE_RANGE = 0, 1, 2
 
     def __init__(self) -> None:
-        #: `(kind, key or start, value or stop or b"")` in the order of the calls.
         self.operations: list[tuple[int, bytes, bytes]] = []
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -111,9 +110,11 @@ class Store(Reader, Protocol):
         ...
 
     def stage(self, pairs: Iterable[tuple[bytes, bytes]]) -> Staged:
-        """Write pairs aside, with strictly ascending keys, so that `replace` can add any number of
-        them within milliseconds. Blocks; callable from any thread. Readers do not see the pairs,
-        and they are lost when the store is closed.
+        """Prepare a bulk load: store the pairs separately, so that `replace` can add them quickly.
+
+        The keys must be strictly ascending. `replace` then takes milliseconds for any number of
+        pairs. Readers do not see staged pairs, and they are lost when the store is closed. Blocks;
+        callable from any thread.
 
         Raises `DiskFull` or `StorageError`, also for keys out of order. The store stays usable.
         """

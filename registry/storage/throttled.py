@@ -1,4 +1,4 @@
-"""Reads a snapshot in a thread, and leaves most of the time to the event loop."""
+"""Slows down a thread's reads of a snapshot, so that the event loop gets most of the CPU time."""
 
 from __future__ import annotations
 
@@ -36,7 +36,6 @@ class ThrottledReader:
         return self.through(pairs)
 
     def through(self, rows: Iterable[T]) -> Iterator[T]:
-        """Yield the rows, with pauses."""
         return self.throttle.through(rows)
 
 

@@ -77,7 +77,7 @@ class SyncedFile:
     """
 
     def __init__(self, directory: Path) -> None:
-        """Raises `BlockingIOError` if another process holds the lock."""
+        """Open and lock the file. Raises `BlockingIOError` if another process holds the lock."""
         path = directory / SYNCED_FILE
         self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -94,10 +94,7 @@ class SyncedFile:
         os.pwrite(self._file, raw + zlib.crc32(raw).to_bytes(4, "big"), 0)
 
     def begin(self, directory: Path) -> None:
-        """Initialize the file with 0 if it has no valid number.
-
-        Call this once the store is open.
-        """
+        """Initialize the file with 0 if it has no valid number. Call it once the store is open."""
         if self.number is None:
             self.note(0)
             os.fsync(self._file)
@@ -113,7 +110,10 @@ class SyncedFile:
 
     @classmethod
     def read(cls, directory: Path) -> int | None:
-        """The number, read without the lock; None if it is missing or damaged."""
+        """Read the synced sequence number without locking.
+
+        None if the file is missing or damaged.
+        """
         try:
             return cls.parse((directory / SYNCED_FILE).read_bytes())
         except FileNotFoundError:

@@ -43,8 +43,7 @@ class Host:
 
 
 class AgentCluster:
-    """`servers` agents named server1, server2, … that form a cluster, and `clients` named client1,
-    ….
+    """A cluster of agent processes, named server1, server2, … and client1, client2, ….
 
     Entering the context starts all agents and waits until they agree on a leader and see each other
     alive; leaving it kills them. `config` and `arguments` apply to every agent,
@@ -83,7 +82,6 @@ class AgentCluster:
         self._write_joining()
 
     def _write_joining(self) -> None:
-        """Write the addresses of the servers to join into the configuration of every agent."""
         joining = {
             "retry_join": [f"{each.address}:{each.ports['serf_lan']}" for each in self.servers],
             "retry_interval": "1s",
@@ -138,7 +136,6 @@ class AgentCluster:
         return [server for server in self.servers if server is not leader and server.is_running]
 
     def kill(self) -> None:
-        """Send SIGKILL to all running agents."""
         for agent in self.agents:
             agent.kill()
 

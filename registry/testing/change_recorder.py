@@ -49,10 +49,7 @@ class ChangeRecorder:
     def wait_for(
         self, fits: Callable[[Sequence[Change]], bool], what: str = "", *, seconds: float = 20.0
     ) -> list[Change]:
-        """Wait until `fits(changes)` is true and return the changes.
-
-        Raises AssertionError on timeout.
-        """
+        """Wait until `fits(changes)`, and return the changes. Raises AssertionError on timeout."""
         with self._grown:
             if not self._grown.wait_for(lambda: fits(self.changes), seconds):
                 latest = [(each.index, each.kind, each.key) for each in self.changes[-20:]]

@@ -13,7 +13,7 @@ from registry.http.dispatch.routing import Router
 
 
 class Handlers:
-    """Route tables of handlers on a facade."""
+    """Sends requests straight to the handlers in the given route tables, without a socket."""
 
     def __init__(self, facade: AgentFacade, *tables: Routes) -> None:
         self.facade = facade

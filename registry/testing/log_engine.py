@@ -36,7 +36,8 @@ _PATIENCE_S = 20.0  # time limit for an expected event, generous for busy machin
 #: Delays after which calls are cancelled, chosen to hit each stage from connecting to answering.
 _CANCEL_AFTER_S = (0, 0.0002, 0.001, 0.002, 0.004, 0.008, 0.016)
 
-#: Opens the test's log as one more server would. An optional name suffix selects a different log.
+#: A function that opens another connection to the test's log, as another server would. An optional
+#: name suffix selects a different log.
 Connect = Callable[..., ExternalLog]
 
 

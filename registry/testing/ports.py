@@ -51,7 +51,6 @@ def free_ports(number: int, address: str = "127.0.0.1") -> list[int]:
 
 @contextmanager
 def _locked_counter() -> Iterator[TextIO]:
-    """Lock the file that holds the last used port, and open it."""
     path = Path(tempfile.gettempdir()) / f"registry-testing-ports-{os.getuid()}"
     with path.open("a+") as file:
         fcntl.flock(file, fcntl.LOCK_EX)

@@ -42,7 +42,7 @@ def wait_until(
 
 
 def _environment() -> dict[str, str]:
-    """Return the agent's environment. Its bytecode cache is on, which halves the start time."""
+    """Return the environment for an agent process. It enables .pyc files, for a faster start."""
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     if environment.pop("PYTHONDONTWRITEBYTECODE", ""):
         cache = Path(tempfile.gettempdir(), f"registry-bytecode-{os.getuid()}")
@@ -168,7 +168,10 @@ class AgentProcess:
         return self._end(signal.SIGTERM)
 
     def stop_for_restart(self) -> int:
-        """Send SIGUSR2 and return the exit status. The node stays for `restart_grace`."""
+        """Send SIGUSR2 and return the exit status.
+
+        The node stays in the cluster for `restart_grace`.
+        """
         return self._end(signal.SIGUSR2)
 
     def run(self, *words: str, status: int = 0) -> str:

@@ -1,4 +1,4 @@
-"""An HTTP API server on a free port, on a facade with parts chosen by the test."""
+"""Runs the HTTP API on a free port, backed by an `AgentFacade` with fake parts."""
 
 from __future__ import annotations
 

@@ -37,8 +37,8 @@ from registry.testing.storage_writer import check_whole
 from registry.values.format import FORMAT
 
 #: The sizes of keys and values that the contract tests. The key is far longer than the HTTP API
-#: accepts, and the value has the default of `limits.kv_max_value_size`. The state adds far less
-#: than `EXTRA_BYTES` to either.
+#: accepts, and the value has the default of `limits.kv_max_value_size`. `EXTRA_BYTES` leaves ample
+#: room for the state machine's encoding.
 KEY_BYTES_MAX, VALUE_BYTES_MAX, EXTRA_BYTES = 1 << 20, 512 << 10, 1 << 10
 
 KEYS = [b"a", b"a\x00", b"a\x00b", b"ab", b"b", b"b\xff", b"c", b"\xff", b"\xff\xff"]
@@ -479,7 +479,8 @@ class StoreContract:
         )
         assert process.stdout is not None
         with process:
-            # After the n-th acknowledgement, the writer is in the middle of later writes.
+            # Kill the writer after a random number of acknowledgements, in the middle of later
+            # writes.
             lines = list(islice(process.stdout, rng.randint(1, 120)))
             process.send_signal(signal.SIGKILL)
             lines += process.stdout.readlines()

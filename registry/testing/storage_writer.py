@@ -64,7 +64,6 @@ class CrashWriter:
         self.changed = threading.Condition()
 
     def run(self) -> None:
-        """Write until killed."""
         threading.Thread(target=self.acknowledge, daemon=True).start()
         while True:
             self.store.write(numbered_batch(self.written + 1))

@@ -15,10 +15,10 @@ T = TypeVar("T")
 
 
 class Lifespan(Generic[T]):
-    """Keeps configuration `name` current and service `name` registered while an application runs.
+    """An ASGI lifespan that registers the service `name`, and keeps its configuration current.
 
-    Without `into` it reads no configuration. `client` makes the `Registry` at each start. The other
-    options are those of `Registry.service`.
+    `into` is the type of the configuration; without it, no configuration is read. `client` creates
+    the `Registry` at each startup. The other options are those of `Registry.service`.
     """
 
     @overload
@@ -73,12 +73,12 @@ class Lifespan(Generic[T]):
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
         name, options = self.service.name, self._options.copy()
-        # Under a server, wait for the port, which opens after the lifespan has started. A test
-        # client never opens it.
+        # A web server opens its port only after the lifespan has started, so keep the instance
+        # critical until then. Do not wait under a test client, which never opens the port.
         options.setdefault("wait_for_port", bool(self.service.port) and is_under_server())
         try:
             async with self._client() as self._registry:
-                # The configuration comes first: an instance that cannot start gets no traffic.
+                # Load the configuration before registering. If that fails, no traffic arrives.
                 if self._into is not None:
                     self._registry._expect(self.service)
                     self._config = await self._registry.config(

@@ -22,7 +22,7 @@ from .timing import Duration, seconds
 
 T = TypeVar("T")
 
-#: How long the first use after a fork waits for the changes since the fork.
+#: After a fork, how long the child's first call waits for its configurations to be read again.
 CATCH_UP_S = 2.0
 
 
@@ -45,8 +45,9 @@ class ConfigOptions(TypedDict, total=False):
 class Registry:
     """The client of one agent, for one event loop. Use it in `async with`.
 
-    `address` and `token` are by default those of the environment. A call retries for `timeout`
-    while the agent is away or has no leader. `cache_dir` keeps the last good configurations.
+    `address` and `token` default to the environment variables. A call retries for `timeout` while
+    the agent is unreachable or has no leader. The last good configurations are saved in
+    `cache_dir`.
     """
 
     def __init__(
@@ -62,7 +63,7 @@ class Registry:
         self._tasks, self._turns = Tasks(), Turns()
         self._catalog = Catalog(self._connection, self._tasks)
         self._instances: dict[str, str] = {}  # the id of our own instance, by service name
-        self._expected: set[str] = set()  # ids that this process has not registered yet
+        self._expected: set[str] = set()  # ids of instances that are not registered yet
         self._followers: dict[tuple[Wanted, type[Any], bool], Follower[Any]] = {}
         self._checked: set[Registration] = set()  # registrations with a `check` function
         self._follows = True  # False for a client that closes right after one read
@@ -81,11 +82,11 @@ class Registry:
             await self._connection.close()
 
     async def _after_fork(self) -> None:
-        """Continue on this event loop, in the child of a fork."""
+        """In a forked child, reconnect and restart the watches on the current event loop."""
         for part in (self._connection, self._tasks, self._catalog):
             part.after_fork()
         self._turns, self._checked = Turns(), set()
-        # The parent process checks these instances and reports for them.
+        # Send no release reports for the inherited instances: the parent process sends them.
         self._expected.update(self._instances.values())
         if reads := [each.after_fork(self._expected) for each in self._followers.values()]:
             await asyncio.wait(reads, timeout=CATCH_UP_S)
@@ -94,7 +95,8 @@ class Registry:
     async def service(self, name: str, **options: Unpack[ServiceOptions]) -> AsyncIterator[Service]:
         """Keep an instance of a service registered during the block; `Service` has the options.
 
-        Raises `Refused`. If the agent is away, the block starts, and the registration follows.
+        Raises `Refused`. If the agent is unreachable, the block starts anyway, and the registration
+        is retried in the background.
         """
         registration = self._registration(Service(name, **options))
         with registration.leaving_first():
@@ -122,7 +124,7 @@ class Registry:
                 self._checked.discard(registration)
 
     async def _report_crash(self, service: Service, error: Exception) -> None:
-        """Report a crash as the rejection of a release that is being rolled out.
+        """If the application crashed on a canary release, report that it rejects the release.
 
         Otherwise the rollout would take the deregistration for a scale-down, and try another
         instance.
@@ -136,7 +138,7 @@ class Registry:
         return [each.check_now() for each in self._checked]
 
     def _expect(self, service: Service) -> None:
-        """Hold back this instance's reports until it is registered, and its check has run."""
+        """Delay this instance's release reports until it is registered and its check has run."""
         self._expected.add(service.id)
 
     def _on_registered(self, service: Service) -> None:
@@ -183,7 +185,8 @@ class Registry:
         source = Source(self._connection, wanted, into, file, follows=self._follows)
         reports = wanted.instance not in self._expected
         follower = await start_following(source, self._tasks, self._check_services, reports=reports)
-        if not wanted.instance and wanted.app in self._instances:  # it registered meanwhile
+        # The service may have been registered during the first read.
+        if not wanted.instance and wanted.app in self._instances:
             follower.follow_as(self._instances[wanted.app])
         return follower
 

@@ -22,7 +22,8 @@ T = TypeVar("T")
 #: The status for a configuration that cannot be merged, or written as JSON.
 _BROKEN = 422
 
-#: How often a report is repeated, since a restore or the removal of the node silently drops it.
+#: How often an instance reports its release again. Restoring a snapshot or removing the node
+#: deletes the previous report without notice.
 REPEAT_S = 60.0
 
 #: How long a failing program keeps trying to report its failure.
@@ -48,7 +49,8 @@ class Status(NamedTuple):
     error: str = ""
     digest: str = ""  # of the configuration in use
     rejected: int | None = None  # the release that `error` is about
-    # The error's type; only `kind` and `setting` are sent to the agent, never `error`.
+    # The error's type, and the setting that caused it. The agent gets only these two fields,
+    # because the text in `error` may quote a secret.
     kind: str = ""
     setting: str = ""
 
@@ -114,7 +116,7 @@ class Source(Generic[T]):
 
     def watch(self, instance: str) -> Watch:
         parameters = {"profile": ",".join(self.wanted.profiles) or None}
-        # The read must not count as a report, because `report` sends a more exact report.
+        # Keep the agent from inferring our release from this read: `report` sends it explicitly.
         parameters |= {"instance": instance or None, "report": "false"}
         return Watch(self.connection, self.path, parameters, [_BROKEN], self.freshness)
 
@@ -148,7 +150,7 @@ class Source(Generic[T]):
         return None
 
     async def report(self, instance: str, status: Status) -> None:
-        """Tell the agent what an instance runs. Raises `Unavailable` and `Refused`."""
+        """Report which release an instance uses. Raises `Unavailable` and `Refused`."""
         if instance:
             profiles = [name for each in self.wanted.profiles for name in each.split(",") if name]
             body = {"Instance": instance, "Release": status.release or 0, "Error": status.kind}
@@ -160,9 +162,10 @@ class Source(Generic[T]):
 
 
 def last_good_of(directory: Path | None, wanted: Wanted, into: type[T]) -> LastGood:
-    """Return the file of a configuration.
+    """Return the cache file for the last good version of a configuration.
 
-    Its name has neither the instance's id nor the agent's address: a new container changes both.
+    The file name does not depend on the instance's id or the agent's address, because both change
+    when a container is replaced.
     """
     return LastGood(directory, wanted.app, [",".join(wanted.profiles), name_of(into)])
 
@@ -184,10 +187,10 @@ def _document_of(response: httpx.Response) -> Document:
 async def start_following(
     source: Source[T], tasks: Tasks, start_checks: StartChecks, *, reports: bool
 ) -> Follower[T]:
-    """Read the first configuration from the agent, or else from disk.
+    """Load a configuration from the agent or else from disk, and start watching it for changes.
 
-    A refusal is raised even if the disk has a copy, because the token may have been revoked.
-    Without `reports`, the first report waits for `Follower.follow_as`.
+    `Refused` is raised even if the disk has a copy, because the token may have been revoked. If
+    `reports` is False, the release in use is not reported until `Follower.follow_as` is called.
     """
     instance = source.wanted.instance
     watch, stored = source.watch(instance), await asyncio.to_thread(source.stored)
@@ -207,7 +210,7 @@ async def start_following(
 
 
 class Follower(Generic[T]):
-    """Keeps `config` current from its construction until the client closes."""
+    """Watches one configuration, updates `config`, and reports the release in use to the agent."""
 
     def __init__(
         self,
@@ -221,10 +224,10 @@ class Follower(Generic[T]):
         reports: bool,
     ) -> None:
         self._source, self._tasks, self._start_checks = source, tasks, start_checks
-        self._checks: list[asyncio.Event] = []  # the checks that were started for the newest value
+        self._checks: list[asyncio.Event] = []  # set as each health check has run on the new value
         self._document, self._instance = document, source.wanted.instance
         self._value = Latest(value)
-        self._sending = asyncio.Lock()  # no earlier report may overtake a rejection
+        self._sending = asyncio.Lock()  # keeps the reports in order
         self._status = Latest(
             Status(document.release, digest=document.digest).with_problem(problem)
         )
@@ -237,7 +240,7 @@ class Follower(Generic[T]):
         self._running = self._start(watch, source.wanted.instance if reports else "")
 
     def follow_as(self, instance: str) -> None:
-        """Read the configuration again, and report it as this instance from now on."""
+        """Restart the watch and the release reports, on behalf of the service instance given."""
         for task in self._running:
             task.cancel()
         self._instance = instance
@@ -255,7 +258,7 @@ class Follower(Generic[T]):
         return first_read
 
     async def reject_canary(self, instance: str, kind: str) -> None:
-        """Report a rejection, if this instance runs a release that is being rolled out."""
+        """If `instance` runs a canary release, report that it rejects that release."""
         if instance == self._instance and (used := self._document).is_canary:
             status = Status(used.release, digest=used.digest, rejected=used.release, kind=kind)
             with suppress(RegistryError, TimeoutError):
@@ -314,8 +317,8 @@ class Follower(Generic[T]):
         """Report the newest status, with retries, and return it."""
         attempt = 0
         while True:
-            # Wait for the new checks, so that no heartbeat after the report is about the old
-            # configuration.
+            # Report only after the health checks have run with the new configuration. Otherwise an
+            # outdated check result could be credited to the new release.
             while running := [each for each in self._checks if not each.is_set()]:
                 await running[0].wait()
             status, attempt = self._reportable.value, attempt + 1

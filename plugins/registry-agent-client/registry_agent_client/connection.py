@@ -20,12 +20,13 @@ from .timing import api_duration, now, pause
 
 T = TypeVar("T")
 
-#: Query parameters. None leaves one out, "" is a flag, and a tuple repeats it.
+#: Query parameters. The value None omits a parameter, "" sends it as a flag, and a tuple sends it
+#: once for each item.
 Parameters = Mapping[str, str | int | tuple[str, ...] | None]
 
-#: The time for one answer. An agent without a leader holds a request for 7 s.
+#: The timeout of one request. It exceeds the 7 s for which an agent waits for a leader.
 ANSWER_S = 10.0
-#: The wait of a blocking read. It also limits how long an outage goes unnoticed.
+#: The `wait` parameter of a blocking read. It also limits how long an outage goes unnoticed.
 WAIT_S = 30.0
 #: The time limit for the cleanup at the end of a `with` block. If the cleanup fails, the session or
 #: check expires by its TTL.
@@ -34,7 +35,7 @@ CLEANUP_S = 5.0
 #: address.
 REQUESTS_MAX = 16
 
-#: The API gives these permanent errors the status 500.
+#: Texts of errors that are not worth a retry, although the API returns them with status 500.
 _PERMANENT = ("Invalid Session TTL", "No path to datacenter")
 _NOT_MODIFIED, _FORBIDDEN = 304, 403
 _NO_LEADER = "the agent has no contact with a leader"
@@ -75,9 +76,10 @@ class Connection:
             raise Forked
 
     def after_fork(self) -> None:
-        """Create a new pool.
+        """Create a new connection pool in a forked child.
 
-        Reuse the TLS context, since a worker may be unable to read the files.
+        The TLS context is reused, since the child may lack the permission to read the certificate
+        files.
         """
         forks.inherited.append(self._transport)
         self._create_pool()
@@ -203,7 +205,7 @@ class Freshness:
 
     @property
     def error(self) -> str:
-        """Why the answer may be outdated, or "". It also notices a watch that has stopped."""
+        """Why the answer may be outdated: a failed read or a long silence. "" if it is current."""
         self._connection.validate_process()
         if self._connection.is_closed:
             return "the client is closed"
@@ -243,9 +245,10 @@ class Watch:
         self._connection, self._path = connection, path
         self._parameters, self._accept = parameters, accept
         self._index = 0
-        # The last answer. Sending its ETag keeps unrelated writes from ending a blocking read.
+        # The ETag and body of the last response. With the ETag, the agent keeps blocking until the
+        # body really changes.
         self._etag, self._body = "", b""
-        self._failures = 0  # reads since the last blocking one that succeeded
+        self._failures = 0  # failed reads since the last successful blocking read; sets the backoff
         self._has_failed, self._asked_s = False, 0.0
         self._outage = Outage(f"follow {path}")
 
@@ -260,7 +263,7 @@ class Watch:
     async def next(self) -> httpx.Response:
         """Return the next answer, which may be unchanged. Raises `Unavailable` or `Refused`.
 
-        After an error, the next call pauses first, and then reads without waiting.
+        After an error, the next call backs off, and then makes a non-blocking read.
         """
         if self._has_failed:
             await pause(self._failures, at_least_s=self._asked_s)
@@ -289,7 +292,7 @@ class Watch:
         self._outage.end()
         found = index_of(response)
         self._index = found if found >= index else 0
-        # An early answer without news counts as a failure, or the loop would spin.
+        # If a blocking read returns early with the same index, back off to avoid a busy loop.
         self._has_failed = found == index and now() - started < self.freshness.wait_s / 2
         if index and not self._has_failed:
             self._failures = 0
@@ -312,7 +315,10 @@ async def blocking_read(
     accept: Container[int] = (),
     etag: str = "",
 ) -> httpx.Response:
-    """Read once the index is above `index`, or after `wait_s`. The index 0 does not wait."""
+    """GET `path`, blocking until its index exceeds `index` or `wait_s` passes.
+
+    If `index` is 0, the read does not block.
+    """
     if not index:
         return await connection.send("GET", path, parameters, accept=accept)
     waiting = {**parameters, "index": index, "wait": api_duration(wait_s)}
@@ -323,7 +329,7 @@ async def blocking_read(
 
 
 class Outage:
-    """Logs the first error of a series of attempts, and their recovery."""
+    """Logs when a repeated action starts to fail and when it works again, but not every retry."""
 
     def __init__(self, action: str) -> None:
         self._action = action
@@ -342,7 +348,6 @@ class Outage:
 
 
 def status_error(response: httpx.Response) -> RegistryError:
-    """Return the error for a response with an error status."""
     status, reason = response.status_code, response.text.strip()[:500]
     text = f"the agent answered {status}: {reason or response.reason_phrase}"
     if status == 429 or (status >= 500 and reason == "No cluster leader"):
@@ -355,7 +360,7 @@ def status_error(response: httpx.Response) -> RegistryError:
 
 
 def index_of(response: httpx.Response) -> int:
-    """Return the index to wait from; 0 if the response has none."""
+    """Return the `X-Consul-Index` header for the next blocking read, or 0 if it is missing."""
     index = response.headers.get("x-consul-index", "")
     return max(1, int(index)) if index.isdecimal() else 0
 
@@ -369,7 +374,7 @@ def decode(response: httpx.Response, shape: type[T]) -> T:
 
 
 def path_of(base: str, name: str) -> str:
-    """Return the path of a key or another name. Raises `ValueError` if no URL can address it."""
+    """Return `base/name` with the name escaped. Raises `ValueError` if no URL can address it."""
     *folders, last = name.split("/")
     if not name or "" in folders or {".", ".."} & {*folders, last}:
         raise ValueError(f"invalid name {name!r}: no part between slashes may be empty, . or ..")

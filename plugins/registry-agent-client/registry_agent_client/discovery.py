@@ -17,11 +17,11 @@ from .errors import NoInstance, RegistryError, Unavailable
 from .tasks import Latest, Tasks
 from .timing import Duration, seconds
 
-#: The most services that are followed. Each needs a connection, and an agent allows 200 per
-#: address.
+#: The maximum number of services watched at once. Each watch needs a connection, and an agent
+#: allows 200 per address.
 FOLLOWED_MAX = 64
-#: The wait of a blocking read. It is short so that an outage shows early. The agent's cache
-#: answers, so the servers get no extra load.
+#: The `wait` parameter of a blocking read. It is short so that an outage shows early. The agent's
+#: cache answers, so the servers get no extra load.
 WAIT_S = 10.0
 
 
@@ -37,7 +37,7 @@ class Instance(msgspec.Struct, frozen=True):
     weight: int
     #: The worst status of its checks: "passing", "warning" or "critical".
     status: str = "passing"
-    #: It is only listed because too few instances of its service are healthy.
+    #: True if the instance is unhealthy, but listed anyway because too few others are healthy.
     fails_open: bool = False
 
     def url(self, path: str = "", *, scheme: str = "http") -> str:
@@ -94,7 +94,10 @@ class _Row(msgspec.Struct, rename="pascal"):
 
 
 def _instances_of(response: httpx.Response) -> tuple[Instance, ...]:
-    """Return the instances that get traffic. Filter here too, since Consul ignores `?prefer`."""
+    """Return the instances in a response that may get traffic.
+
+    Critical instances are filtered out here, because a Consul agent ignores `?prefer`.
+    """
     return tuple(
         each
         for each in (row.instance() for row in decode(response, list[_Row]))
@@ -155,7 +158,7 @@ class Catalog:
             watch.freshness.failed(error)
         self._inherited.pop(query, None)
         if query in self._followed:
-            return  # another caller was faster
+            return  # a concurrent call has already started a watch
         task = self._tasks.start(_update(instances, watch))
         self._followed[query] = _Followed(instances, watch.freshness, task)
         if len(self._followed) > FOLLOWED_MAX:
@@ -193,7 +196,7 @@ class Discovery:
         return (await self._catalog.instances(self._query)).value
 
     async def pick(self, *, wait: Duration = 0) -> Instance:
-        """Return a random instance, by weight. Raises `NoInstance` if there is none for `wait`."""
+        """Return a random instance, by weight. Raises `NoInstance` if none appears in `wait`."""
         wait_s, found = seconds(wait), await self._catalog.instances(self._query)
         if not found.value:
             with suppress(TimeoutError):

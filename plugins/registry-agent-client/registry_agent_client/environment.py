@@ -41,7 +41,7 @@ def parse_address(address: str) -> tuple[str, str | None]:
 
 
 class Credentials:
-    """The token and the password of requests. A given token wins over the environment."""
+    """The ACL token and basic authentication of requests. `token` overrides the environment."""
 
     def __init__(self, token: str) -> None:
         self._file = "" if token else variable("HTTP_TOKEN_FILE")
@@ -80,7 +80,6 @@ def _valid(token: str) -> str:
 
 
 def tls_context(url: str) -> ssl.SSLContext:
-    """Return the TLS settings for an agent at `url`."""
     if not url.startswith("https:"):
         # Plain HTTP does not use the context, so load no CAs.
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

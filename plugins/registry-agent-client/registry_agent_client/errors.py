@@ -12,7 +12,7 @@ class Unavailable(RegistryError):
 class NotApplied(Unavailable):
     """The request is known to have had no effect, so even a write can be repeated."""
 
-    #: The pause that the agent has asked for.
+    #: The `Retry-After` header of the agent's response, or 0.
     retry_after_s = 0.0
 
 

@@ -1,4 +1,4 @@
-"""What a fork means for a client.
+"""Makes the client safe to use in a process that forks.
 
 A child has copies of the client's objects, but not its thread, and it shares the sockets with its
 parent. `SyncRegistry` resumes at its first use in the child, with a new thread and new connections;
@@ -14,11 +14,11 @@ import os
 import threading
 from contextlib import suppress
 
-#: How long a fork waits for the thread of a client.
+#: How long a fork waits for each client's event loop to pause.
 PAUSE_S = 1.0
 
-#: The parent's tasks and connections. If the child freed them, their cleanup would run, and would
-#: remove the sockets from the selector that both processes share.
+#: Keeps the parent's tasks and connections alive in a forked child. If they were garbage collected,
+#: their cleanup would remove the sockets from the selector that both processes share.
 inherited: list[object] = []
 
 #: The event loops of the clients' threads, by thread id.

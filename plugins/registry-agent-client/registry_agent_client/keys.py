@@ -17,7 +17,7 @@ KV = "/v1/kv"
 
 
 class Entry(msgspec.Struct, frozen=True, rename="pascal"):
-    """A key with its value. `session` holds its lock; "" if none does."""
+    """A key with its value. `session` is the id of the session that has locked the key, or ""."""
 
     key: str
     modify_index: int
@@ -71,7 +71,11 @@ class Keys:
     async def put(
         self, key: str, value: str | bytes, *, cas: int | None = None, flags: int = 0
     ) -> bool:
-        """Write a key. Returns False if `cas` is not its `modify_index`; 0 stands for a new key."""
+        """Write a key, and return whether it was written.
+
+        With `cas`, the key is written only if that is its `modify_index`. With `cas=0`, it is
+        written only if it does not exist.
+        """
         body = value.encode() if isinstance(value, str) else value
         if not isinstance(body, bytes):
             raise TypeError(f"a value must be str or bytes, not {type(value).__name__}")

@@ -16,7 +16,7 @@ from .tasks import logger
 
 
 class Document(msgspec.Struct, frozen=True):
-    """A configuration as the agent sent it, in JSON. `release` is None before the first one."""
+    """A configuration as the agent sent it, in JSON. `release` is None before any release."""
 
     body: bytes
     release: int | None
@@ -25,9 +25,10 @@ class Document(msgspec.Struct, frozen=True):
 
 
 class LastGood:
-    """The file of one configuration. Its methods block, and only log their failures.
+    """The cache file of one configuration. Its methods block, and log errors instead of raising.
 
-    `directory` may be None for the default. `identity` is whatever else selects the configuration.
+    `directory` may be None for the default. The file name is derived from `app` and `identity`,
+    which holds the profiles and the name of the target type.
     """
 
     def __init__(self, directory: Path | None, app: str, identity: object) -> None:
@@ -56,7 +57,10 @@ class LastGood:
 
 
 def cache_path(directory: Path | None, name: str, identity: object, suffix: str) -> Path:
-    """Return the path of a file. Raises `RuntimeError` if it needs a missing home directory."""
+    """Return the cache file `NAME-HASH.SUFFIX`, where the hash covers `name` and `identity`.
+
+    Raises `RuntimeError` if no cache directory is set and the home directory is unknown.
+    """
     digest = hashlib.sha256(msgspec.json.encode([name, identity])).hexdigest()[:16]
     file = f"{quote(name, safe='')[:100]}-{digest}{suffix}"
     if chosen := directory or os.environ.get("REGISTRY_CACHE_DIR"):

@@ -42,9 +42,10 @@ LOCK_FLAGS = 3304740253564472344
 DEFAULT_TTL = "15s"
 #: The longest lock delay that servers apply.
 TTL_MAX_S = 60
-#: The fraction of the TTL for which we rely on a renewal. The rest lets the block stop in time.
+#: After a renewal, the lock counts as held for this fraction of the TTL. The remainder gives the
+#: application time to stop before the session can expire.
 SAFE_PART = 11 / 15
-#: A holder renews often, so that most of the TTL is left for an election.
+#: Renew often, so that most of the TTL is still left when the servers start a leader election.
 RENEWALS_PER_TTL = 15
 
 _CONSISTENT = {"consistent": ""}
@@ -82,8 +83,8 @@ class Lock:
 
     def __init__(self, name: str, fence: int, why_lost: Callable[[], str]) -> None:
         self.name = name
-        #: Greater than the number of every earlier holder. Send it with each write, so that the
-        #: receiver can reject the late writes of an earlier holder.
+        #: The fencing token, which is greater than that of every earlier holder. Send it with each
+        #: write, so that the receiver can reject the late writes of an earlier holder.
         self.fence = fence
         self._why_lost = why_lost
 
@@ -98,7 +99,7 @@ class Lock:
 
 
 class Contender:
-    """Acquires a lock once, and guards it. Calls `on_lost` on the event loop if it is lost."""
+    """Acquires a lock and keeps renewing it. Calls `on_lost` on the event loop if it is lost."""
 
     def __init__(
         self,
@@ -164,7 +165,10 @@ class Contender:
                 await pause(failures, deadline - now())
 
     async def _try_to_acquire(self, deadline: float) -> bool:
-        """Acquire the lock, or wait for a change, but for less time than the session lasts."""
+        """Try once to acquire the lock, and return whether that succeeded.
+
+        If the lock is taken, first wait for its key to change, for at most a third of the TTL.
+        """
         session = self._session
         if not (session.id and await session.renew()):
             await session.create()
@@ -181,7 +185,7 @@ class Contender:
             raise self._timeout()
         if entry and entry.session:
             await self._read(index, min(session.ttl_s / 3, left_s))
-        else:  # poll, since the end of a lock delay wakes no read
+        else:  # the lock delay is in effect, and its end wakes no blocking read, so poll
             await asyncio.sleep(min(session.ttl_s / RENEWALS_PER_TTL, left_s))
         return False
 
@@ -219,7 +223,7 @@ class Contender:
                 self._lose(self._why_lost() or "the client was closed")
 
     async def _renew(self) -> None:
-        with suppress(RegistryError):  # a failed renewal matters only at the deadline
+        with suppress(RegistryError):  # the lock stays valid until `safe_until`
             if not await self._session.renew():
                 self._lose("its session has ended")
 

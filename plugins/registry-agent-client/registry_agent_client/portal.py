@@ -114,9 +114,9 @@ class Portal:
 
     @contextmanager
     def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        """Run the block inside an async context manager, which cannot suppress its exception.
+        """Use an async context manager in a synchronous `with` block.
 
-        Only the process that has entered the manager leaves it.
+        The manager cannot suppress the block's exception. A forked child does not call `__aexit__`.
         """
 
         def leave(error: Exception | None) -> None:
@@ -129,7 +129,7 @@ class Portal:
         try:
             yield entered
         except BaseException as error:
-            # Keep the exception in this thread: a KeyboardInterrupt would end the event loop.
+            # Pass on only the exception's type: a KeyboardInterrupt would stop the event loop.
             leave(BlockFailed(type(error)))
             raise
         leave(None)
@@ -145,4 +145,7 @@ class Portal:
 
 
 class BlockFailed(Exception):
-    """Replaces a synchronous block's exception on the event loop. It carries only the type."""
+    """Tells the event loop that a synchronous `with` block raised.
+
+    `args[0]` is the error's type.
+    """

@@ -1,4 +1,4 @@
-"""Tells on which ports this process listens. Only Linux shows that.
+"""Finds the ports on which this process listens. This works only on Linux.
 
 Connecting to the port would not be reliable: it may reach the previous process, or miss a port that
 is mapped.
@@ -15,21 +15,21 @@ from contextlib import suppress
 from .tasks import logger
 from .timing import now
 
-#: After this time, any open port counts. Behind a proxy or a port mapping, a process listens on
-#: another port than it registers.
+#: How long to wait for the registered port to open, before any listening port is accepted. Behind a
+#: proxy or a port mapping, a process listens on a different port than it registers.
 OTHER_PORT_S = 5.0
 #: The ports are polled, because a web server does not tell its application when it listens.
 POLL_S = 0.1
 
 
 def listening() -> set[int] | None:
-    """Return the ports, with 0 for a Unix socket. None if the system does not show them."""
+    """Return this process's listening ports, with 0 for a Unix socket, or None if unknown."""
     if sys.platform != "linux" or not os.path.isdir("/proc/self/fd"):
         return None
     ports = set()
     with suppress(OSError):  # the process may be out of file descriptors
         for name in os.listdir("/proc/self/fd"):
-            # With SOCK_NONBLOCK, Python leaves the mode of the descriptor alone.
+            # Wrap the descriptor. SOCK_NONBLOCK keeps Python from changing its blocking mode.
             with suppress(OSError):
                 found = socket.SocketType(-1, socket.SOCK_NONBLOCK, 0, int(name))
                 try:
@@ -41,7 +41,7 @@ def listening() -> set[int] | None:
 
 
 async def wait_until_open(port: int) -> None:
-    """Wait until this process listens on `port`; after `OTHER_PORT_S`, on any."""
+    """Wait until this process listens on `port`. After `OTHER_PORT_S`, any port will do."""
     deadline, has_warned = now() + OTHER_PORT_S, False
     while (ports := await asyncio.to_thread(listening)) is not None:
         if port in ports or (ports and now() > deadline):

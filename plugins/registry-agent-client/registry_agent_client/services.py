@@ -29,11 +29,12 @@ HealthCheck = Callable[[], bool | Awaitable[bool]]
 #: Two heartbeats in a row may fail before the TTL expires.
 HEARTBEATS_PER_TTL = 3
 
-#: The longest interval, even with a long TTL, because a rollout waits for a heartbeat.
+#: The maximum time between heartbeats, even with a long TTL, since rollouts wait for a heartbeat.
 HEARTBEAT_S_MAX = 30.0
 
-#: Without servers, a Consul agent applies a heartbeat at once, but may not answer before the TTL is
-#: over. So the client waits for only one heartbeat interval. This is the lower bound of that wait.
+#: The minimum timeout of a heartbeat or registration request. The usual timeout is one heartbeat
+#: interval, because a Consul agent without servers applies a heartbeat at once, but may not respond
+#: before the TTL has expired.
 WRITE_S_MIN = 1.0
 
 _NOTES_PREFIX = "Registration "
@@ -127,9 +128,9 @@ class Registration:
         return self._next_beat
 
     def leaving_first(self) -> AbstractContextManager[None]:
-        """Deregister before a signal stops the program.
+        """Return a context manager in which SIGTERM deregisters the service before it takes effect.
 
-        Enter it around `kept`, in the application's thread.
+        Enter it in the application's thread, before entering `kept()`.
         """
         if self.service.drain is None:
             return nullcontext()
@@ -147,9 +148,9 @@ class Registration:
 
     @asynccontextmanager
     async def kept(self) -> AsyncIterator[None]:
-        """Register, and send heartbeats during the block. Raises `Refused`.
+        """Keep the service registered and send heartbeats during the block. Raises `Refused`.
 
-        The last process of the instance deregisters it.
+        If several worker processes share the instance, only the last to leave deregisters it.
         """
         pid = os.getpid()
         try:
@@ -165,11 +166,12 @@ class Registration:
             if not self.service.wait_for_port:
                 await self._worker.join(CLEANUP_S)
                 await self._beat()
-            # If the check exists, leave it alone: another process may be serving.
+            # Register as critical until the port opens, unless the instance is registered already:
+            # another worker may be serving it.
             elif await self._registered_notes() is None:
                 await self._register("critical")
         except Unavailable as error:
-            self._outage.begin(error)  # an application can start while its agent is away
+            self._outage.begin(error)  # let the application start while the agent is down
 
     async def _beat_forever(self) -> None:
         if self.service.wait_for_port:
@@ -208,7 +210,8 @@ class Registration:
     async def _update(self, update: dict[str, str]) -> bool:
         """Send a heartbeat. Returns False if the agent may have lost the check.
 
-        Any error status can mean that, because the status for an unknown check differs by version.
+        Every error status is treated that way, because agent versions differ in the status that
+        they return for an unknown check.
         """
         try:
             await self._connection.send(
@@ -271,7 +274,7 @@ class Registration:
 
     async def _registered_notes(self) -> str | None:
         """Return the notes of the check at the agent, or None if it has no such check."""
-        # The filter language has no portable way to quote every id.
+        # Filter by id only if it can be quoted for every agent version. Otherwise read all checks.
         is_plain = self._check_id.isprintable() and "`" not in self._check_id
         wanted = {"filter": f"CheckID == `{self._check_id}`" if is_plain else None}
         response = await self._connection.send("GET", "/v1/agent/checks", wanted)
@@ -295,7 +298,7 @@ class Registration:
             logger.warning("cannot deregister the service %s: %s", self.service.id, reason)
 
     async def _is_own(self) -> bool:
-        """Return False if another process has taken over the id; True if the check is missing."""
+        """Whether the registration is still ours, and no other process has taken over the id."""
         notes = await self._registered_notes() or ""
         return notes == self._notes if notes.startswith(_NOTES_PREFIX) else self._has_registered
 

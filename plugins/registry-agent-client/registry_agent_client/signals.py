@@ -20,16 +20,19 @@ from typing import NamedTuple
 
 
 class Leaver(NamedTuple):
-    """Deregisters an instance. Any thread may call `start`; a signal waits at most `limit_s`."""
+    """The shutdown step of one service instance.
+
+    `start` begins the deregistration, from any thread. SIGTERM is delayed by at most `limit_s`.
+    """
 
     start: Callable[[], Future[None] | None]
     limit_s: float
 
 
 def is_under_server() -> bool:
-    """Whether SIGTERM has a handler in this thread.
+    """Guess whether the application runs in a real web server, and not under a test client.
 
-    A web server sets one; a test client does not.
+    A web server runs it in the main thread, and installs a SIGTERM handler.
     """
     handler = signal.getsignal(signal.SIGTERM)
     if isinstance(handler, _Handler):
@@ -81,12 +84,13 @@ class _Handler:
         if is_own and not self._has_begun:
             self._has_begun, can_hold = True, not _is_event_loop(self.former)
             self._held = number if can_hold else None
-            # `threading` takes locks and waits, which a signal handler must not do.
+            # Use `_thread`, because `threading` takes locks, which a signal handler must not do.
             _thread.start_new_thread(self._leave, ())
             if can_hold:
                 return
         elif is_own and self._held and number == signal.SIGTERM:
-            return  # a worker gets SIGTERM twice: with its group, and from its parent
+            # Ignore the repeat: a worker gets SIGTERM with its process group and from its parent.
+            return
         self._held = None
         self._pass_on(number, frame)
 
@@ -114,7 +118,10 @@ class _Handler:
 
 
 def _is_event_loop(handler: object) -> bool:
-    """Whether an event loop handles the signal. It is woken by a pipe, which we cannot delay."""
+    """Whether `handler` belongs to asyncio or uvloop.
+
+    These learn of a signal through a wakeup pipe, so the signal cannot be delayed.
+    """
     is_uvloop = isinstance(getattr(handler, "__self__", None), asyncio.AbstractEventLoop)
     return is_uvloop or getattr(handler, "__module__", "") == "asyncio.unix_events"
 

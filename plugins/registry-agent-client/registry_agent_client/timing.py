@@ -30,19 +30,19 @@ def seconds(duration: Duration) -> float:
 
 
 def api_duration(duration_s: float) -> str:
-    """Return a duration as the API takes it. It is never 0, which would select a default."""
+    """Format a duration like "1500ms". The minimum is "1ms", since the API reads 0 as unset."""
     return f"{max(1, round(duration_s * 1000))}ms"
 
 
 def now() -> float:
-    """Return the clock of deadlines. On Linux it also runs while the machine is suspended."""
+    """Return the monotonic time in seconds. On Linux it includes time spent suspended."""
     if hasattr(time, "CLOCK_BOOTTIME"):
         return time.clock_gettime(time.CLOCK_BOOTTIME)
     return time.monotonic()
 
 
 async def pause(failures: int, limit_s: float = PAUSE_MAX_S, at_least_s: float = 0) -> None:
-    """Sleep after some failures in a row. The time is random, so that clients spread out."""
+    """Sleep before a retry, with exponential backoff and jitter."""
     longest_s = min(PAUSE_FIRST_S * 2 ** min(failures - 1, 16), PAUSE_MAX_S)
     longest_s = max(longest_s, 2 * min(at_least_s, limit_s))
     await asyncio.sleep(min(random.uniform(longest_s / 2, longest_s), limit_s))

@@ -28,7 +28,7 @@ class Worker:
     def __init__(self, directory: Path | None, address: str, instance: str) -> None:
         self._name = directory, instance, address
         self._file: tuple[Path, int] | None = None
-        #: An id that is shared by exactly the processes that use the same lock file.
+        #: Identifies the group of workers: processes with the same lock file have the same value.
         self.group = uuid.uuid4().hex
 
     async def join(self, limit_s: float) -> None:
@@ -58,7 +58,7 @@ class Worker:
 
     @contextmanager
     def leaving(self) -> Iterator[bool]:
-        """Yield whether this process is the last one. Use it once."""
+        """Release the shared lock, and yield whether this is the last worker. Call it only once."""
         if sys.platform == "win32" or self._file is None:
             yield True
             return

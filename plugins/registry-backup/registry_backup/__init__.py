@@ -128,7 +128,10 @@ def registry_http_routes() -> list[HttpRoute]:
         return Response(msgspec.json.encode(report), media_type="application/json")
 
     async def back_up(request: Request) -> Response:
-        """Make the leader begin a backup. Its `TimeMs` is at least that of this response."""
+        """Make the leader begin a backup.
+
+        The backup's `TimeMs` will be at least the `TimeMs` in this response.
+        """
         time_ms = await _ask_leader(BACK_UP, request)
         return Response(msgspec.json.encode({"TimeMs": time_ms}), media_type="application/json")
 

@@ -25,7 +25,7 @@ def warning(text: str, remedy: str) -> Finding:
 
 
 def schedule_findings(status: Status, interval_s: float, now_ms: int) -> list[Finding]:
-    """The problems that the status shows, without a look at the file."""
+    """Return warnings if the last backup failed, is missing or is overdue. Reads no file."""
     found, last = [], status.last
     if failure := status.failure:
         text = f"The last backup failed on {failure.node}: {failure.error}."
@@ -39,12 +39,11 @@ def schedule_findings(status: Status, interval_s: float, now_ms: int) -> list[Fi
 
 
 class Checker:
-    """Reads snapshots in tasks that outlast their callers, since a large one takes long."""
+    """Verifies snapshot files in background tasks, since a large file can outlast a request."""
 
     def __init__(self, context: PluginContext) -> None:
         self._context = context
-        #: The last file that was read (with its size and times), and the result: its info or an
-        #: error.
+        #: Caches the last verification: the file's `_version_of`, and its info or the error text.
         self._known: tuple[object, SnapshotInfo | str] = (None, "")
         self._reading: asyncio.Task[None] | None = None
         self._restoring: asyncio.Task[Verdict] | None = None
@@ -64,7 +63,10 @@ class Checker:
         ]
 
     async def restore(self, file: str, *, is_new: bool) -> Verdict | None:
-        """Begin a trial restore, or join the current one. Returns None if it is still running."""
+        """Test restoring `file`, or wait for the test in progress.
+
+        Returns None if there is no result within `WAIT_S`. Only `is_new` repeats a finished test.
+        """
         if self._restoring is None or (is_new and self._restoring.done()):
             self._restoring = self._context.tasks.create_task(self._restore(file), name="restore")
         done, _ = await asyncio.wait([self._restoring], timeout=WAIT_S)

@@ -32,7 +32,7 @@ class Directory:
         self._partial = re.compile(rf"\.{name}\.term-(\d+)\.partial")
 
     def partial_path(self, term: int) -> Path:
-        """The file that the leader of a term writes, until it is verified."""
+        """Return the temporary path at which the leader of `term` writes a snapshot."""
         return self._path / f".{self._datacenter}.term-{term}.partial"
 
     def create_partial(self, term: int) -> BinaryIO:

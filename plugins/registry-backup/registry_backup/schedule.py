@@ -31,7 +31,7 @@ ERROR_CHARACTERS_MAX = 500
 
 
 class Schedule:
-    """The backups of one agent."""
+    """Makes the scheduled backups while this agent is the leader, and reports on them."""
 
     def __init__(self, context: PluginContext) -> None:
         self.context = context
@@ -44,8 +44,8 @@ class Schedule:
         #: Whether to retry a failed backup at once, because the settings or the leader have
         #: changed.
         self._may_retry = False
-        #: A failure that could not be written to the store, keyed by the stored status's modify
-        #: index at that time.
+        #: A backup failure that could not be written to the store. The key is the modify index of
+        #: the stored status, so that the failure is ignored once that status changes.
         self._unstored: dict[int, Failure] = {}
 
     def request_backup(self) -> int:
@@ -64,7 +64,7 @@ class Schedule:
         return Report(last=status.last, failure=status.failure, next_time_ms=due_ms)
 
     async def inspect(self) -> Report:
-        """Check the files, and return the report."""
+        """Return the report, including any problems found in the last backup's file."""
         report = await self.report()
         if report.last is None or report.failure:
             return report
@@ -79,12 +79,13 @@ class Schedule:
     async def findings(self) -> list[Finding]:
         status, _ = await self._read()
         found = schedule_findings(status, self.context.settings.interval_s, _now_ms())
-        if status.last is None or self._is_saving:  # a new leader may lack the last file
+        # Skip the file check during a backup: a new leader may not have the previous file.
+        if status.last is None or self._is_saving:
             return found
         return found + await self._checker.findings(status.last.file)
 
     async def verify(self, *, is_new: bool) -> Verdict | None:
-        """Restore the last backup on trial. Returns None while that is running."""
+        """Test restoring the last backup. Returns None while the test is still running."""
         status, _ = await self._read()
         if status.last is None:
             raise Rejected("there is no backup yet; see `registry backup status`")
@@ -93,7 +94,7 @@ class Schedule:
     async def lead(self, term: int) -> None:
         """Make backups until cancelled."""
         self._may_retry = self.is_leading = True
-        self._own_file = ""  # other leaders may have written since
+        self._own_file = ""  # other leaders may have made newer backups
         following = self.context.tasks.supervise(self._follow_status, name="follow status")
         try:
             while True:
@@ -117,7 +118,8 @@ class Schedule:
         now_ms = _now_ms()
         left_ms = status.due_ms(settings.interval_s, now_ms) - now_ms
         is_urgent = self._is_requested or (self._may_retry and status.failure is not None)
-        # Count an early backup as extra: a clock jump or a restore can make it due too soon.
+        # A clock jump or a restore can make a backup due too soon. Mark such a backup as "extra",
+        # so that it does not push regular backups out of the directory.
         is_early = time.monotonic() - self._regular_s < settings.interval_s / 2
         is_extra = is_early or (left_ms > 0 and status.failure is None)
         self._is_requested = self._may_retry = False
@@ -137,10 +139,10 @@ class Schedule:
             self._is_saving = False
 
     async def _is_outdated(self, status: Status, directory: Directory) -> bool:
-        """Whether the newest file in the directory is not the last recorded backup.
+        """Whether a backup is needed because the directory's newest file is not the last backup.
 
-        An operator would restore the newest file. But the last backup may be on a server that is
-        gone. And after a restore, the newest file may hold the empty state from before the restore.
+        An operator would restore the newest file, so it must be current. It is outdated if another
+        server made the last backup on its own disk, or if the cluster has been restored since.
         """
         if status.last is None or status.failure or status.last.file == self._own_file:
             return False

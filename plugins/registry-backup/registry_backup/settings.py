@@ -15,7 +15,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     directory: str
     interval_s: Annotated[float, msgspec.Meta(ge=1, le=_YEAR_S)] = 3600.0
-    #: How many snapshots of a series stay in the directory.
+    #: How many snapshots to keep. Scheduled and extra backups are counted separately, per cluster.
     keep: Annotated[int, msgspec.Meta(ge=1)] = 24
 
     def __post_init__(self) -> None:

@@ -1,4 +1,4 @@
-"""The outcome of the last backups. It is replicated, and the schedule follows from it."""
+"""The replicated record of the last backup and failure, which determines the next due time."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ RETRY_S = 60.0
 
 
 class Backup(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """A verified snapshot. `time_ms` is when it was begun, since 1970."""
+    """A verified snapshot. `time_ms` is the Unix time at which the backup began."""
 
     time_ms: int
     node: str
@@ -51,5 +51,5 @@ class Report(Status, frozen=True, kw_only=True, rename="pascal"):
     """The body of `GET /v1/backup`."""
 
     next_time_ms: int
-    #: The findings of `registry status`, if the last attempt succeeded.
+    #: Warnings about the last backup, as in `registry status`. Empty if `failure` is set.
     problems: tuple[str, ...] = ()

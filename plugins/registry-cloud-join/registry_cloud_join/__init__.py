@@ -13,7 +13,7 @@ __version__ = "0.9.0"
 
 @hookimpl
 def registry_discovery_providers() -> list[DiscoveryProvider]:
-    from . import aws, azure, gce, k8s  # imported here: only `provider=` needs them
+    from . import aws, azure, gce, k8s  # lazy import: only joining by `provider=` needs them
 
     return [
         DiscoveryProvider(name=name, discover=module.discover, validate=module.validate)

@@ -108,6 +108,6 @@ def _credential(arguments: Arguments) -> Any:
     own = [os.environ.get(f"AZURE_{name}") for name in ("TENANT_ID", "CLIENT_ID", "CLIENT_SECRET")]
     for client in (given, own):
         if all(client):
-            # Instance discovery asks the public cloud, which other clouds may not reach.
+            # Turn off instance discovery: it calls public Azure, which may be unreachable.
             return ClientSecretCredential(*client, disable_instance_discovery=True, **LIMITS)
     return ManagedIdentityCredential(client_id=os.environ.get("AZURE_CLIENT_ID"), **LIMITS)

@@ -16,7 +16,7 @@ Arguments = Mapping[str, str]
 TIMEOUT_S = 10
 #: A short timeout is enough: the metadata service is on the machine itself, if it exists.
 METADATA_TIMEOUT_S = 2
-#: An API that never ends its list must not keep a thread for ever.
+#: The maximum number of pages read, so that an endless listing cannot occupy a thread forever.
 PAGES_MAX = 200
 
 
@@ -54,7 +54,10 @@ def fails_with(remedy: str) -> Iterator[None]:
 
 
 def pages(read: Callable[[str], Any], next_of: Callable[[Any], str | None]) -> Iterator[Any]:
-    """Yield all pages of a list. `read` receives "", and then what `next_of` found in a page."""
+    """Yield all pages of a paginated list.
+
+    `read` fetches the page for a token, starting with "". `next_of` extracts the next page's token.
+    """
     token = ""
     for _ in range(PAGES_MAX):
         yield (page := read(token))

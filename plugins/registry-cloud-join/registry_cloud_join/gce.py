@@ -98,7 +98,6 @@ def _instance_pages(arguments: Arguments) -> Iterator[Any]:
 
 
 def _credentials(arguments: Arguments) -> tuple[Any, str | None]:
-    """The credentials, and the project that they belong to."""
     import google.auth
     from google.oauth2.service_account import Credentials
 

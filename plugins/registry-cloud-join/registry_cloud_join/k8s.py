@@ -71,8 +71,9 @@ def _load_file(path: str, configuration: Any) -> None:
 def _selected_pods(configuration: Any, arguments: Arguments) -> list[Any]:
     """Return the pods that match the selectors.
 
-    Without a namespace, Consul's manual says that all are searched, but existing set-ups rely on
-    "default". So other namespaces count only if "default" has no matching pod, ready or not.
+    Without the `namespace` argument, "default" is searched first, because existing setups rely on
+    that. If it has no matching pod, ready or not, all namespaces are searched, as Consul's manual
+    says.
     """
     namespace = quote(arguments.get("namespace", "default"), safe="")
     try:

@@ -11,7 +11,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: Whether Consul's clients are served. It has no default, so merely installing the package does
     #: not turn the bridge on.
     bridge: bool
-    #: Further authorities of client certificates: the roots of the old servers' `auto_encrypt`.
+    #: A file with extra CAs to trust for client certificates: the roots with which the former
+    #: Consul servers signed for `auto_encrypt`.
     client_ca_file: str = ""
 
     def __post_init__(self) -> None:

@@ -21,7 +21,7 @@ class State(msgspec.Struct, rename="pascal"):
 class Config(msgspec.Struct, rename="pascal"):
     env: list[str] | None = None
     labels: dict[str, str] | None = None
-    exposed_ports: dict[str, object] | None = None  # by "80/tcp"
+    exposed_ports: dict[str, object] | None = None  # keys look like "80/tcp"
 
 
 class Binding(msgspec.Struct, rename="pascal"):
@@ -35,7 +35,7 @@ class Network(msgspec.Struct):
 
 
 class NetworkSettings(msgspec.Struct, rename="pascal"):
-    ports: dict[str, list[Binding] | None] | None = None  # by "80/tcp"
+    ports: dict[str, list[Binding] | None] | None = None  # keys look like "80/tcp"
     networks: dict[str, Network] | None = None
 
 

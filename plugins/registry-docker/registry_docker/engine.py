@@ -1,4 +1,4 @@
-"""Follows Docker's events, and keeps the instances of the running containers.
+"""Watches Docker's events, and maintains the list of service instances in running containers.
 
 After each event its container is read again, so repeated and late events do no harm. Each
 container is read in a task of its own: Docker can hang on one container and answer for the others.
@@ -24,7 +24,8 @@ from .container import Container
 from .instances import id_prefix, instances_of
 from .settings import Settings
 
-#: The time limit of a request, and for reading all containers before the first list.
+#: The timeout of a request to Docker. At startup, it also limits the wait for slow containers
+#: before the others are registered.
 TIMEOUT_S = 10.0
 RECONNECT, REREAD = Backoff(0.1, 1.0), Backoff(0.1, 30.0)
 
@@ -41,7 +42,7 @@ _FILTERS = {
 
 
 class Entry(NamedTuple):
-    """An instance. If two have the same id, the agent keeps the first of the list."""
+    """A service instance with its sort keys. Of two with the same id, the agent keeps the first."""
 
     #: Whether a label sets the id. Such entries sort last, so that a label cannot steal another
     #: container's default id.
@@ -80,7 +81,10 @@ class Follower:
             await self._changed.wait()
 
     async def _run(self) -> None:
-        """Follow Docker. Reconnect here, because the supervisor's restart may take a minute."""
+        """Watch Docker's events, and reconnect after errors.
+
+        Leaving that to the task's supervisor could delay the reconnect by a minute.
+        """
         settings: Settings = self._context.settings
         async with _client(settings.host) as docker:
             for retries in count():
@@ -137,7 +141,8 @@ class Follower:
             async for event in _json_lines(events):
                 actor = event["Actor"]
                 if event["Type"] == "container":
-                    if event["Action"] == "die":  # do not ask Docker, which may be shutting down
+                    # Deregister at once: if Docker is shutting down, the read below gets no answer.
+                    if event["Action"] == "die":
                         self._put(actor["ID"], [])
                     start_reading(actor["ID"])
                 elif container_id := actor["Attributes"].get("container"):

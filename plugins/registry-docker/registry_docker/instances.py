@@ -20,10 +20,12 @@ from registry.values.durations import parse_duration
 from .container import Container
 from .settings import Settings
 
-#: The most instances of one container, so that a range of ports leaves room for other containers.
+#: The maximum number of instances per container, so that a container with a large port range cannot
+#: use up the limit that all containers share.
 INSTANCES_MAX = 64
 
-#: A redirect passes and is not followed, or a container could make the agent read any URL.
+#: The HTTP statuses with which a check passes. Redirects pass without being followed, because a
+#: container could otherwise make the agent fetch any URL.
 _PASSING_CODES = (*range(200, 209), *range(300, 309))
 
 _LABEL = re.compile(r"SERVICE_(?:([0-9]{1,5})_)?(.+)")
@@ -45,12 +47,15 @@ class Endpoint(NamedTuple):
 
 
 def id_prefix(container: Container, node: str) -> str:
-    """The beginning of the id of each instance that has no `SERVICE_ID`."""
+    """Return "NODE:CONTAINER:", which starts the id of each instance without `SERVICE_ID`."""
     return f"{node}:{container.name.removeprefix('/')}:"
 
 
 def instances_of(container: Container, settings: Settings, node: str) -> list[SourcedService]:
-    """An instance for each port that has a name. Raises `ValueError` if none can be made."""
+    """Return a service instance for each port to which the labels give a service name.
+
+    Raises `ValueError` if a labelled container cannot be registered, for example without a port.
+    """
     by_port = _options(container)
     common = by_port.pop(None, {})
     is_named = any(each.get("name") for each in (common, *by_port.values()))
@@ -74,10 +79,7 @@ def instances_of(container: Container, settings: Settings, node: str) -> list[So
 
 
 def _options(container: Container) -> dict[int | None, Options]:
-    """Return the options by port, with None for all ports.
-
-    Labels override environment variables.
-    """
+    """Return the `SERVICE_*` options by port (None: all ports). Labels override variables."""
     variables = (each.partition("=")[::2] for each in container.config.env or ())
     found: dict[int | None, Options] = {}
     for name, value in (*variables, *(container.config.labels or {}).items()):

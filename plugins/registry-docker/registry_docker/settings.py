@@ -17,9 +17,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     host: str
     #: Register each container's own address and ports, instead of its published ports.
     internal: bool = False
-    #: With `internal`, the network of that address; "": the container's first, by name.
+    #: With `internal`, the Docker network whose address is registered. By default, the container's
+    #: first network in alphabetical order.
     network: str = ""
-    #: The host's address for published ports; "": the address of the node.
+    #: The address to register for published ports. By default, the address of the node.
     address: str = ""
 
     def __post_init__(self) -> None:

@@ -1,7 +1,7 @@
 """Transactions on a cluster of etcd, through one member at a time.
 
-A failed call is never sent to a second member: if the first one had executed an append, the second
-would refuse it, and a refusal promises that nothing was written.
+A failed call is never retried on another member. The first member may have executed an append, and
+the retry would then be refused, which the caller takes to mean that nothing was written.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _HEAD_START_S = 0.25
 
 
 class EtcdClient:
-    """All calls raise `EtcdError`. The caller limits their time."""
+    """Sends calls to an etcd cluster. Failures raise `EtcdError`; the caller sets the timeouts."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -31,12 +31,12 @@ class EtcdClient:
         return wire.found_pairs(await self.call("KV/Txn", wire.transaction([], gets)))
 
     async def read_number(self, key: bytes) -> int:
-        """Return 0 if the key is missing."""
+        """Read a key's value as an integer. Returns 0 if the key is missing."""
         [found] = await self.read(wire.get(key))
         return int(found[0].value) if found else 0
 
     async def write(self, conditions: Sequence[bytes], operations: Sequence[bytes]) -> int:
-        """Return the new revision; 0 if a condition was false, so that nothing was written."""
+        """Run a transaction. Returns the new revision, or 0 if a condition was false."""
         request = wire.transaction(conditions, operations)
         return wire.written_revision(await self.call("KV/Txn", request))
 
@@ -46,7 +46,7 @@ class EtcdClient:
             return await member.call(method, request)
         except EtcdRefused:
             raise
-        # A hung member is noticed only when the caller's timeout cancels the call.
+        # Switch members after a cancellation too: a hung member shows only as a caller's timeout.
         except (EtcdError, asyncio.CancelledError):
             if not member.is_logging_in:
                 await self.leave(member)

@@ -1,4 +1,4 @@
-"""The keys of one log. Each append is one key, which is named after its last position.
+"""How a log is laid out in etcd. Each appended batch is a key, named after its last position.
 
 etcd limits a read by keys, not by bytes. So small and large batches have separate ranges of keys,
 and one read takes many small batches and a few large ones.

@@ -24,7 +24,8 @@ from .settings import Settings
 from .space import Space
 from .tail import LogTail
 
-#: An attempt fails only if another call changes the claim between our read and our write.
+#: How often `claim` tries its compare-and-swap, which fails only if another call changes the claim
+#: between our read and our write.
 _CLAIM_ATTEMPTS = 8
 
 
@@ -72,7 +73,7 @@ class EtcdLog:
     async def append(self, epoch: int, first: int, entries: Sequence[bytes]) -> None:
         if (tail := self._tail) is not None and not tail.waiters:
             self._tail = None
-            await tail.close()  # a leader needs no copy of its own entries
+            await tail.close()  # we are the leader now, and need not watch our own appends
         keys, last = self._keys, first + len(entries) - 1
         if first == 1:
             is_next = wire.has_revision(keys.end, 0)
@@ -129,7 +130,10 @@ class EtcdLog:
         return {self._keys.item_key(pair): pair.revision for pair in found}
 
     async def describe(self) -> EngineDescription:
-        """Describe the engine. No generation is needed: a deposed etcd leader cannot commit."""
+        """Return etcd's host and warnings.
+
+        `generation` is left unset, because a deposed etcd leader cannot commit writes.
+        """
         warnings = await self._space.warnings()
         member = await self._client.member()
         return EngineDescription(host=urlsplit(member.endpoint).netloc, warnings=warnings)

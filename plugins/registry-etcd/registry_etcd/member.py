@@ -1,4 +1,4 @@
-"""One gRPC connection to one member of etcd: TLS, the token, and errors in one line."""
+"""A gRPC connection to one etcd member. It handles TLS and login, and shortens error messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ _OPTIONS = (
 #: With this header, a member without a leader rejects calls and ends watches.
 _NEEDS_LEADER = ("hasleader", "true")
 
-#: etcd gives these answers without executing the request, so a second attempt is safe.
+#: The errors after which we log in and retry. The retry is safe, because etcd has not executed the
+#: request.
 _NEEDS_LOGIN = ("invalid auth token", "revision of auth store is old", "user name is empty")
 
 #: The pause after a refused login. Checking even a wrong password costs etcd about 0.1 s of CPU.
@@ -70,7 +71,8 @@ class EtcdRefused(EtcdError):
 def read_quota_bytes(endpoint: str, settings: Settings) -> int:
     """Return a member's quota, or 0 if it is unknown; blocks.
 
-    Before etcd 3.6, only the metrics have it. Raises `TimeoutError` if the member is slow.
+    The quota is read from `/metrics`, its only source before etcd 3.6. Raises `TimeoutError` if the
+    member is slow.
     """
     try:
         address = urlsplit(endpoint).netloc
@@ -87,12 +89,12 @@ def read_quota_bytes(endpoint: str, settings: Settings) -> int:
     except TimeoutError:
         raise
     except (OSError, HTTPException, ValueError):
-        pass  # a proxy may pass only gRPC
+        pass  # /metrics may be unreachable behind a gRPC proxy
     return 0
 
 
 def read_credentials(settings: Settings) -> grpc.ChannelCredentials:
-    """Read the TLS files; blocks. `ssl` validates them, because gRPC gives no reasons."""
+    """Read the TLS files; blocks. They are first checked with `ssl`, for better error messages."""
     context, names = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), f"ca_file {settings.ca_file}"
     try:
         if settings.ca_file:
@@ -121,7 +123,7 @@ class EtcdMember:
             self._channel = grpc.aio.secure_channel(target, credentials, _OPTIONS)
         self._token: str | None = None  # "" if etcd's authentication is off
         self._logging_in = asyncio.Lock()
-        self._login: grpc.aio.UnaryUnaryCall | None = None  # kept until its result is taken
+        self._login: grpc.aio.UnaryUnaryCall | None = None  # the login request in progress
         self._refusal, self._next_login_s = "", 0.0
         self._watchers: set[asyncio.Task[object]] = set()
         self._calls = 0
@@ -132,7 +134,7 @@ class EtcdMember:
         return self._login is not None
 
     async def probe(self) -> None:
-        """Return if the member answers and has a leader. Needs no login."""
+        """Raise `EtcdError` unless the member answers and has a leader. Needs no login."""
         read = wire.get(self._settings.prefix.encode() + b"probe", is_stale=True)
         with suppress(EtcdRefused):
             await self._send("KV/Txn", wire.transaction([], [read]))

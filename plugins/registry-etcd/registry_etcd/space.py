@@ -1,8 +1,9 @@
 """Keeps etcd within its quota, and removes as little of its history as that allows.
 
-A compaction affects all users of an etcd. So it happens only after etcd has grown by a share of its
-free quota, and only up to the *mark*: the revision at which that threshold was last reached. If
-another program compacts sooner, ours has no effect. The mark is in etcd, so it outlasts a leader,
+A compaction affects all users of an etcd, so it is done as late as possible. A key, the *mark*,
+records a revision and etcd's size at that time. Once etcd has grown by a share of its free quota,
+the history up to the marked revision is compacted, and the mark moves to the current revision. If
+another program compacts sooner, our compaction has no effect. The mark survives a change of leader,
 and all clusters under one prefix share it.
 """
 
@@ -25,8 +26,8 @@ _DEFAULT_QUOTA_BYTES = 2 << 30
 _GROWTH_SHARE = 1 / 8
 _WARNING_SHARE = 0.8
 
-#: The size is checked once in this many revisions. A revision adds about 1 MiB at most, and an idle
-#: cluster needs some seconds for this many.
+#: etcd's size is checked after this many revisions. A revision adds at most about 1 MiB. In an idle
+#: cluster, that is one check every few seconds.
 _REVISIONS_PER_CHECK = 16
 _CHECK_TIMEOUT_S = 10.0
 
@@ -82,7 +83,7 @@ class Space:
             pass  # the server's own calls report an outage, and the next check tries again
 
     async def _move_mark(self) -> int:
-        """Return the revision to compact, or 0."""
+        """Record etcd's size and revision if needed. Returns the revision to compact to, or 0."""
         [found] = await self._client.read(wire.get(self._key))
         status, quota_bytes = await self._measure()
         new, due = _Mark(status.revision, status.used_bytes), 0

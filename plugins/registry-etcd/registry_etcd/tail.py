@@ -53,7 +53,7 @@ class LogTail:
             raise self._error
 
     def take(self, first: int) -> list[bytes]:
-        """Remove and return the delivered entries from this position on. etcd may have more."""
+        """Remove and return the cached entries from position `first` on. etcd may have more."""
         entries = [] if self.has_ended else entries_from(first, self._batches)
         self.forget(first + len(entries) - 1)
         return entries
@@ -74,7 +74,7 @@ class LogTail:
 
     async def _watch(self) -> None:
         client, keys = self._client, self._keys
-        await client.read_number(keys.end)  # renews an expired token, which a watch cannot do
+        await client.read_number(keys.end)  # a dummy read, to log in again if the token has expired
         member, has_started = await client.member(), False
         try:
             async with aclosing(member.watch(keys.watch_batches())) as replies:

@@ -22,7 +22,7 @@ def missing() -> str:
 
 
 class LocalEtcd:
-    """A cluster whose members have the numbers 0, 1, … All methods block.
+    """A local etcd cluster whose members are numbered from 0. All methods block.
 
     Each member gets `arguments`; with `--cert-file=…` it serves TLS. Its log is `etcd-N.log`.
     """
@@ -126,7 +126,7 @@ class LocalEtcd:
         return self._directory / f"etcd-{member}.log"
 
     def _get(self, member: int, path: str) -> str:
-        """Return "" if the member does not answer."""
+        """GET `path` from a member's metrics port. Returns "" if the member does not answer."""
         if self._processes[member].poll() is not None:
             raise AssertionError(f"etcd has exited: {self._log_path(member).read_text()[-2000:]}")
         try:

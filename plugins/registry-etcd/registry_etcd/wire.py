@@ -89,7 +89,8 @@ def has_revision(key: bytes, revision: int) -> bytes:
 
 def get(key: bytes, stop: bytes = b"", limit: int = 0, *, is_stale: bool = False) -> bytes:
     """An operation that reads one key, or the keys from `key` to before `stop` in order."""
-    span = encode((2, stop), (3, limit)) if stop else b""  # an empty field would mean "no end"
+    # Omit an empty `stop`, which etcd would read as a range without an end.
+    span = encode((2, stop), (3, limit)) if stop else b""
     return encode((1, encode((1, key), (7, is_stale)) + span))
 
 

@@ -46,7 +46,8 @@ def registry_permissions() -> list[Rule]:
 @hookimpl
 async def registry_start(context: PluginContext) -> reads.Listings:
     listings = reads.Listings(context)
-    if not listings.has_tokens:  # with ACLs, each token has its own view
+    # With ACLs, instances are read with each client's token, so they cannot be loaded in advance.
+    if not listings.has_tokens:
         context.tasks.supervise(listings.follow, name="follow")
     return listings
 
@@ -61,7 +62,7 @@ def registry_http_routes() -> list[HttpRoute]:
     return [
         HttpRoute(
             Mount("/eureka", routes=[*routes, Mount("/v2", routes=routes)]),
-            needs=("service", "{each}", "read"),  # every call has the token of the request
+            needs=("service", "{each}", "read"),  # checked per service, with the client's token
             cached=True,
             body_bytes_max=64 << 10,
             basic_auth=True,  # Eureka's clients can send a password in their URL, but no header

@@ -49,7 +49,7 @@ def registration_of(row: InstanceHealth) -> Registration:
 
 
 def document(row: InstanceHealth) -> Document | None:
-    """Return an instance without its `actionType`, or None if its lease has lapsed."""
+    """Return an instance in Eureka's format, or None if its lease has expired."""
     if _has_lapsed(row) and not row.fails_open:
         return None
     found = registration_of(row)
@@ -119,7 +119,8 @@ def _pairs(metadata: Mapping[str, str]) -> dict[str, str]:
 
 
 def _port(port: Port) -> Document:
-    number = port.number if 0 <= port.number <= PORT_MAX else 0  # the catalog takes any number
+    # Replace an invalid port with 0: the catalog accepts any number.
+    number = port.number if 0 <= port.number <= PORT_MAX else 0
     return {"$": number, "@enabled": str(port.is_enabled).lower()}
 
 

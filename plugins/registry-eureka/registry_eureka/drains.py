@@ -1,4 +1,4 @@
-"""A status that is set through Eureka's API is a drain, whose label names the status."""
+"""Stores Eureka's status overrides as drains, with labels such as "eureka:OUT_OF_SERVICE"."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ STATUSES = {label: status for status, label in _LABELS.items()}
 
 
 async def set_status(api: Api, target: Target, status: str) -> None:
-    """Drain an instance, or with UP or UNKNOWN end that drain. Any other drain stays as it is."""
+    """Drain an instance to override its status. UP and UNKNOWN remove the override.
+
+    A drain that was not set through Eureka's API is left alone.
+    """
     if status not in _LABELS:
         await end_own(api, target)
         return

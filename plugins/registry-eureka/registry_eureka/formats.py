@@ -20,7 +20,7 @@ _NOT_IN_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]"
 
 
 def decode(body: bytes, *, is_json: bool) -> Any:
-    """Return the document. Raises `ValueError`."""
+    """Parse a JSON or XML body into plain data. Raises `ValueError`."""
     try:
         if is_json:
             return msgspec.json.decode(body)
@@ -50,7 +50,7 @@ def part(name: str, content: Any, *, is_json: bool) -> bytes:
 
 
 def application(name: str, instances: Sequence[bytes], *, is_json: bool) -> bytes:
-    """Join encoded instances."""
+    """Build an `application` element from instances that are already encoded."""
     head = part("name", name, is_json=is_json)
     if is_json:
         return b'{"name":%b,"instance":[%b]}' % (head, b",".join(instances))
@@ -58,11 +58,11 @@ def application(name: str, instances: Sequence[bytes], *, is_json: bool) -> byte
 
 
 def applications(instances: Mapping[str, Sequence[bytes]], code: str, *, is_json: bool) -> bytes:
-    """Join the encoded instances of each application. `code` is the hash code."""
+    """Build the `applications` element from encoded instances. `code` is its `apps__hashcode`."""
     parts = [application(name, instances[name], is_json=is_json) for name in sorted(instances)]
     body = (b"," if is_json else b"").join(parts)
-    # Derive the version from the content. Clients skip a delta whose version they have seen, so
-    # counters of different agents would collide.
+    # Derive the version from the content. Clients skip a delta whose version they have seen, and a
+    # counter could repeat a version after the client switches agents.
     values = (zlib.crc32(body) >> 2) + 1, code.encode(), body
     if is_json:
         return b'{"versions__delta":"%d","apps__hashcode":"%b","application":[%b]}' % values

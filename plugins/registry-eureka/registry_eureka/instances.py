@@ -1,7 +1,7 @@
-"""What a Eureka client registers, and how the catalog keeps it.
+"""Converts between a Eureka registration and a leased service in the catalog.
 
-The service has the address, the port, the virtual addresses and the metadata that is valid there.
-The notes of its lease have the rest, as JSON.
+The service holds the address, the port, the virtual addresses, and the metadata that the catalog
+accepts. All other fields are stored as JSON in the notes of the lease.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ PREFIX = "eureka-"
 #: The metadata keys for the virtual addresses. The catalog checks the token's write permission for
 #: these addresses. It does not check the lease's notes, so the addresses are never read from there.
 _VIP, _SECURE_VIP = PREFIX + "vipAddress", PREFIX + "secureVipAddress"
-#: Three pairs are reserved: for the two virtual addresses, and for a weight that an operator sets.
+#: How many of a client's metadata pairs fit into the service's metadata. Three are reserved: two
+#: for the virtual addresses, and one for a weight that an operator sets.
 _META_PAIRS_MAX = META_PAIRS_MAX - 3
 
 #: Eureka's defaults.
@@ -62,7 +63,7 @@ class DataCenter(_Record, frozen=True):
 
 
 class Instance(_Record, frozen=True, kw_only=True):
-    """The fields of a registration."""
+    """An instance as a Eureka client registers it."""
 
     host_name: _Text
     ip_addr: _Text
@@ -103,7 +104,7 @@ class Instance(_Record, frozen=True, kw_only=True):
 
 
 class Registration(_Record, frozen=True):
-    """An instance, with what the server adds."""
+    """A registered instance, with its server-side timestamps and metadata edits."""
 
     instance: Instance = msgspec.field(name="eureka")
     updated_ms: _Time = 0
@@ -118,19 +119,23 @@ class Registration(_Record, frozen=True):
         return replace(self, instance=instance, edited=edited)
 
     def followed_by(self, new: Instance) -> Registration:
-        """Apply a new registration. An edited metadata key lasts until the client changes it."""
+        """Return the registration after the client has registered again as `new`.
+
+        A key set by `PUT …/metadata` keeps its value, unless the client has changed its own value
+        for that key.
+        """
         old = self.instance
         # Compare timestamps only from the same address, since another host has another clock.
         is_same = (new.ip_addr, new.usual_port) == (old.ip_addr, old.usual_port)
         if is_same and 0 < new.last_dirty_timestamp < old.last_dirty_timestamp:
-            return self  # a later request has overtaken this one
+            return self  # ignore a delayed request that is older than the stored registration
         kept = {key for key, value in self.edited.items() if new.metadata.get(key) == value}
         edits = {key: value for key, value in old.metadata.items() if key in kept}
         return replace(self, instance=new, edited={}).with_metadata(edits)
 
 
 def read_instance(given: object) -> Instance:
-    """Accept the spellings of all clients, and those of XML. Raises `msgspec.ValidationError`."""
+    """Parse an instance as any Eureka client spells it. Raises `msgspec.ValidationError`."""
     fields = _plain(given)
     fields.setdefault("overriddenStatus", fields.get("overriddenstatus"))
     for name in ("status", "overriddenStatus"):
@@ -200,7 +205,7 @@ def _by_importance(pair: tuple[str, str]) -> tuple[bool, str]:
 
 
 def from_catalog(service: Service, notes: str) -> Registration | None:
-    """The reverse of `to_catalog`. Returns None for a lease that was not registered here."""
+    """The reverse of `to_catalog`. Returns None if the lease was not registered through Eureka."""
     try:
         found = msgspec.json.decode(notes, type=Registration)
     except (msgspec.DecodeError, RecursionError):

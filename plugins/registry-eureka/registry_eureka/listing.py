@@ -67,7 +67,10 @@ class Listing:
         return 4096 * (1 + len(self.rows) + len(self._removed)) + 256 * len(self._fetched_s)
 
     def update(self, rows: Sequence[InstanceHealth], now_s: float) -> Iterator[None]:
-        """Update from the present rows, in steps. Only the last step changes the listing."""
+        """Update the listing from catalog rows, yielding regularly so that other tasks can run.
+
+        The listing changes all at once, after the last yield.
+        """
         shown = {}
         for at, row in enumerate(rows, 1):
             if at % _ROWS_PER_STEP == 0:

@@ -28,7 +28,8 @@ from .settings import SERVERS, Settings
 #: The memory limit for the listings of all tokens. A dropped listing is rebuilt, as after a
 #: restart.
 _BYTES_MAX = 256 << 20
-#: A large listing pauses between updates, because a server reads all rows after any change.
+#: A listing with more rows than the first number pauses between updates, for the given seconds per
+#: row. Each update makes a server read all rows.
 _ROWS_WITHOUT_REST, _REST_S_PER_ROW = 1000, 0.0005
 #: The pause between background updates, which run without a client's request.
 _FOLLOW_PAUSE_S = 5
@@ -59,24 +60,25 @@ class Listings:
         self._context = context
         self.has_tokens: bool = context.config["acl"]["enabled"]
         self._kept = BoundedDict[tuple[Settings, str, str], _Kept](_BYTES_MAX)
-        #: Whether the latest read has found the servers away.
+        #: Whether the latest read found no reachable leader.
         self.is_outage = False
 
     async def current(
         self, api: Api, token: str = "", source: str = "", age_max_s: float = inf
     ) -> tuple[Listing, float | None]:
-        """Update and return the token's listing. If it is not updated, also return its age.
+        """Return the token's listing, and its age in seconds, or None if it was just updated.
 
-        A large catalog has no view, so the listing itself has to answer in an outage. `source` is
-        the datacenter if the request is not for a view.
+        During an outage the old listing is returned, because the agent does not cache a large
+        catalog. `source` is "" for a cached read of this datacenter, and otherwise the name of the
+        datacenter to read.
         """
         settings = self._context.settings
         key = settings, token if self.has_tokens else "", source
         if (kept := self._kept.use(key)) is None:
             kept = _Kept(Listing(settings.covers, settings.delta_retention_s))
             self._kept.put(key, kept, kept.listing.size)
-        # The permissions are a new object after a change of the token's rights, or under a down
-        # policy.
+        # Serve an old listing only while `api.permissions()` returns the same object. It returns a
+        # new object after the token's rules change, or when the ACL down policy applies.
         listing, permissions = kept.listing, await api.permissions() if self.has_tokens else ""
         may_answer = not source and kept.permissions is permissions and kept.age_s < age_max_s
         if may_answer and time.monotonic() < kept.rests_until_s:
@@ -114,7 +116,11 @@ class Listings:
 
 
 async def _all_instances(api: Api, *, is_patient: bool) -> Result[Sequence[InstanceHealth]]:
-    """Read all instances. That may be slow, so give up only if a small probe times out."""
+    """Read all instances, which can take long.
+
+    Unless `is_patient`, small reads probe the servers meanwhile. If one times out, this raises
+    `TimeoutError`.
+    """
 
     async def probe() -> None:
         while not is_patient:
@@ -213,7 +219,6 @@ def _wants_json(request: Request) -> bool:
 
 
 async def _parts(entries: Sequence[Entry], *, is_json: bool) -> dict[str, list[bytes]]:
-    """The encoded instances, by application."""
     parts: dict[str, list[bytes]] = {}
     for at, each in enumerate(entries, 1):
         if at % 256 == 0:

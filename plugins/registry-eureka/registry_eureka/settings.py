@@ -18,8 +18,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     delta_retention_s: Annotated[float, msgspec.Meta(ge=0, le=3600)] = 180
 
     def covers(self, name: str) -> bool:
-        """Whether a pattern matches this name, which is in lower case."""
-        # A name must survive upper-casing, but "ß" becomes "SS".
+        """Whether a pattern in `services` matches `name`, which must be in lower case."""
+        # Eureka shows names in upper case, so skip any that would change, like "ß" to "SS".
         if name == SERVERS or name.upper().lower() != name:
             return False
         return any(fnmatchcase(name, each.lower()) for each in self.services)

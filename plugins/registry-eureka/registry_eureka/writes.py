@@ -23,8 +23,8 @@ from .documents import is_leased, registration_of
 from .instances import Registration, Status, from_catalog, read_instance, to_catalog, weights_of
 from .settings import SERVERS, Settings
 
-#: How long a heartbeat waits once an outage is known. It is short because after a timeout, Java's
-#: client waits up to ten times longer between heartbeats, and would lose its lease.
+#: The timeout for renewing a lease during a known outage. We must answer before Java's client times
+#: out, or it would send heartbeats up to ten times less often, and lose its lease.
 _OUTAGE_WAIT_S = 0.5
 
 _FIT_FOR_DNS = re.compile(r"[a-z0-9-]{1,63}")
@@ -60,7 +60,8 @@ async def renew(request: Request) -> Response:
     if (found := await _renewed(request, app, instance_id)) is None:
         raise HTTPException(404, _UNKNOWN)
     known_ms = found.instance.last_dirty_timestamp or inf
-    # Java's client can register its old status with its new timestamp (Netflix/eureka#1174).
+    # Java's client can register its old status with its new timestamp (Netflix/eureka#1174). So
+    # also make it register again if its heartbeat says UP while we have STARTING.
     has_started = found.instance.status == "STARTING" and request.query_params.get("status") == "UP"
     if changed_ms > known_ms or (changed_ms == known_ms and has_started):
         raise HTTPException(404, "The registration is out of date")
@@ -142,7 +143,8 @@ def _app(request: Request) -> str:
     app: str = request.path_params["app"].lower()
     if ":" in app:  # ":" separates the parts of a service's id
         raise HTTPException(400, "The name of an application cannot contain a colon")
-    if app.upper().lower() != app:  # a name must survive upper-casing, but "ß" becomes "SS"
+    # Eureka shows names in upper case, which must be reversible. It is not for "ß" -> "SS".
+    if app.upper().lower() != app:
         raise HTTPException(400, f"The name {app!r} would be a different name in upper case")
     if app == SERVERS:
         raise HTTPException(403, f"The name {app!r} is reserved for the registry's servers")
@@ -153,14 +155,17 @@ def _app(request: Request) -> str:
 
 
 async def _leased(api: Api, app: str, instance_id: str) -> Registration | None:
-    """Return the registration. Return None also for a lapsed lease, which a write would revive."""
+    """Return an instance's registration, or None if its lease is missing or has expired.
+
+    An expired lease is hidden because the caller's next write would revive it.
+    """
     if (lease := await api.leases.get(app, instance_id)) and not lease.has_lapsed:
         return from_catalog(lease.service, lease.notes)
     return None
 
 
 async def _store(api: Api, app: str, new: Registration, old: Registration | None) -> None:
-    # An unchanged registration is only a renewal.
+    # Update the timestamps only if the registration has changed.
     if old is None or to_catalog(app, new) != to_catalog(app, old):
         now_ms = time.time_ns() // 1_000_000
         up_since_ms = new.up_since_ms or (now_ms if new.instance.status == "UP" else 0)

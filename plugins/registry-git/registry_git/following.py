@@ -1,7 +1,7 @@
-"""The leader's task: looks at each branch, and applies each new head once.
+"""The leader's task: polls each git branch, and releases each new head commit once.
 
-The plugin's store has the last head that was applied, so a new leader leaves that commit alone. If
-a leader dies before it has stored the head, the next leader applies the same files again. That is
+The last applied commit is recorded in the plugin's store, so a new leader does not apply it again.
+If a leader dies before recording it, the next leader applies the same files again. That is
 harmless: the config server makes no release without a change, and repeats no rolled-back change.
 """
 
@@ -24,7 +24,7 @@ from .settings import Repository
 
 #: The shortest time between two checks of a branch, however many webhooks arrive.
 PAUSE_S = 1.0
-#: The further pause while the servers cannot take a release, as after an election.
+#: The extra pause before a retry if the servers are unavailable, as after an election.
 RETRY_S = 3.0
 #: The most findings to report. An error in one shared file can block a thousand applications, and
 #: each finding is logged.
@@ -34,15 +34,15 @@ _CORRECT = "Push a correction. For -retry, -prune or -take-over, run `registry r
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """The last head of a repository that was applied."""
+    """The last commit that was applied from a repository, and the folder that was read."""
 
     commit: str = ""
     path: str = ""
-    has_stopped: bool = False  # whether the release was stopped for some application
+    has_stopped: bool = False  # whether some application did not get this commit
 
 
 class Follower:
-    """Follows one repository."""
+    """Polls the branch of one repository, and releases its new commits."""
 
     def __init__(self, context: PluginContext, repository: Repository, clones: Path) -> None:
         self._context, self._repository, self._clones = context, repository, clones
@@ -69,7 +69,7 @@ class Follower:
                     await self.is_due.wait()
 
     async def _look(self) -> list[Finding]:
-        """Release the branch's newest commit if it is new. Return findings if it is not served."""
+        """Release the newest commit if it is new. Returns warnings if applications lack it."""
         releases, store = self._context.api.releases, self._context.store
         entry = await store.get(self._name)
         last = msgspec.json.decode(entry.value, type=Applied) if entry else Applied()
@@ -79,8 +79,8 @@ class Follower:
         is_new = (wanted.commit, self._repository.path) != (last.commit, last.path)
         commit = f"Commit {wanted.commit[:8]} of {self._name}"
         try:
-            # This commit may have been applied before. Then only plan it, to see whether its
-            # stopped applications were released by hand since.
+            # Apply a commit only once. After that, only do a dry run, to see whether the
+            # applications that it failed for have been released by hand.
             result = await (releases.apply if is_new else releases.plan)(wanted)
         except Unavailable:
             raise
@@ -110,7 +110,7 @@ def _stopped(commit: str, result: ReleaseResult) -> list[Finding]:
 
 
 def _still_behind(commit: str, plan: ReleaseResult) -> list[Finding]:
-    """Warn of applications that are no longer stopped, but still lack this commit.
+    """Warn about applications that could now take this commit, but do not have it.
 
     The commit is not applied again, because that could undo what a person has released since.
     """
@@ -137,7 +137,8 @@ class Followers:
 
     async def lead(self) -> None:
         clones = self._context.data_dir / "clones"
-        await asyncio.to_thread(shutil.rmtree, clones, ignore_errors=True)  # left by a crash
+        # Delete any clones that a crash has left behind.
+        await asyncio.to_thread(shutil.rmtree, clones, ignore_errors=True)
         await asyncio.to_thread(clones.mkdir, exist_ok=True)
         while True:
             await self._follow_until_reload(clones)

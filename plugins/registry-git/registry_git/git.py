@@ -30,7 +30,8 @@ from .settings import Repository
 COMMIT_BYTES_MAX = 256 << 20
 #: The limit for git's output. It is enough to list about 100,000 files.
 OUTPUT_BYTES_MAX = 12 << 20
-#: The deepest nesting of folders, since Python's functions for directories are recursive.
+#: The maximum depth of folders. Deeper nesting could overflow Python's recursive directory
+#: functions.
 DEPTH_MAX = 100
 TIMEOUT_S = 120.0
 
@@ -161,7 +162,8 @@ def _environment(repository: Repository) -> dict[str, str]:
     if repository.ca_file:
         config["http.sslCAInfo"] = repository.ca_file
     if repository.password:
-        url = urlsplit(repository.url)  # a redirect to another host must not get the password
+        # Limit the password to this host, so that a redirect cannot send it elsewhere.
+        url = urlsplit(repository.url)
         config[f"credential.{url.scheme}://{url.netloc}.helper"] = _CREDENTIAL_HELPER
     environment = {name: it for name, it in os.environ.items() if not name.startswith("GIT_")}
     for number, (key, value) in enumerate(config.items()):

@@ -20,7 +20,7 @@ _DAY_S = 24 * 3600
 
 
 class Repository(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A folder in a branch. The README describes each field."""
+    """The settings for one git repository to release from. The README describes each field."""
 
     url: str
     branch: str = "main"

@@ -29,7 +29,7 @@ LOOK = CallHandler(name="look", request=list[str], response=None, answer=_look)
 
 
 def is_signed(secret: str, headers: Mapping[str, str], body: bytes) -> bool:
-    """Whether the request proves the secret, as GitHub, Gitea, Bitbucket or GitLab do it."""
+    """Whether a webhook is signed with `secret` (GitHub, Gitea, Bitbucket) or has it (GitLab)."""
     signature = "sha256=" + hmac.new(secret.encode(), body, "sha256").hexdigest()
     proofs = {
         "x-hub-signature-256": signature,

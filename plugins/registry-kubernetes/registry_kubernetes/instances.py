@@ -22,7 +22,7 @@ _SERVICE_LABEL = "kubernetes.io/service-name"
 
 
 class Key(NamedTuple):
-    """Identifies an object among those of its kind."""
+    """Identifies a Kubernetes object of a given kind."""
 
     namespace: str
     name: str
@@ -53,7 +53,8 @@ class Instances:
         self._ids_of_slice: dict[Key, list[str]] = {}
         #: The instances by id and slice. An endpoint that moves is in two slices for a moment.
         self._versions: dict[str, dict[Key, Instance]] = {}
-        #: The ids whose instance may have changed, the latest last. The caller removes them.
+        #: An ordered set of the instance ids that may need a write, newest last. `Mirror` pops
+        #: them.
         self.changed: dict[str, None] = {}
 
     def __iter__(self) -> Iterator[str]:
@@ -64,7 +65,7 @@ class Instances:
         return max(versions, key=lambda each: each.status == PASSING, default=None)
 
     def set_service(self, key: Key, service: core_v1.Service | None) -> list[str]:
-        """Return warnings about the Service."""
+        """Add, update or remove a Service. Returns warnings, such as for invalid annotations."""
         template, warnings = read_template(service, self._settings) if service else (None, [])
         before = self._templates.pop(key, None)
         if template:
@@ -116,7 +117,7 @@ def _instances(template: Template, source: _Slice) -> Iterator[Instance]:
         return
     ports = _named_ports(source.ports, port)
     for endpoint in source.endpoints:
-        address = endpoint.addresses[0]  # Kubernetes defines only the first address
+        address = endpoint.addresses[0]  # Kubernetes gives no meaning to further addresses
         host = f"[{address}]" if ":" in address else address
         pod = {
             "external-k8s-ref-name": endpoint.targetRef and endpoint.targetRef.name,

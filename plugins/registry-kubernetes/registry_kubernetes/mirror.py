@@ -1,8 +1,9 @@
 """Keeps the plugin's instances in the catalog equal to the endpoints in Kubernetes.
 
-A change in Kubernetes costs one write for each instance that it affects. A *comparison* reads the
-plugin's node from the catalog, and finds what no event tells: endpoints that vanished under an
-earlier leader, and writes of others, such as a late one of a deposed leader.
+A change in Kubernetes costs one write for each instance that it affects. In addition, the plugin
+regularly compares its node in the catalog with the wanted state. This finds differences for which
+no event arrives: endpoints that vanished under an earlier leader, and writes by others, such as a
+deposed leader.
 """
 
 from __future__ import annotations
@@ -29,14 +30,17 @@ from .settings import ALL_NAMESPACES, Settings
 from .templates import NAMESPACE_KEY, OWNER, SOURCE
 from .watching import Watcher
 
-#: Concurrent writes, which share the commits of the log.
+#: The maximum number of concurrent catalog writes. Concurrent writes can share a log commit.
 WRITES_MAX = 32
 #: The minimum time between two comparisons with the catalog, since each reads all instances.
 COMPARISON_PAUSE_S = 10.0
 
 
 class Mirror:
-    """The work of one leader with one version of the settings."""
+    """Copies Kubernetes endpoints to the catalog.
+
+    A new leader or new settings get a new `Mirror`.
+    """
 
     def __init__(self, context: PluginContext) -> None:
         settings: Settings = context.settings
@@ -59,7 +63,6 @@ class Mirror:
         self._is_comparison_due = True
 
     async def run(self) -> None:
-        """Run until cancelled."""
         async with task_group() as group:
             for source, apply in self._sources.items():
                 watcher = Watcher(self._context, *source, apply, partial(self._listed, source))
@@ -95,7 +98,10 @@ class Mirror:
         self._has_work.set()
 
     async def _watch_catalog(self) -> None:
-        """Watch the catalog. A change that affects no check is noticed when the read times out."""
+        """Request a comparison with the catalog whenever a check of the plugin's node changes.
+
+        A comparison also follows when the blocking read times out, which catches all other changes.
+        """
         checks, index = self._api.health.node(self._node.node), 0
         while True:
             try:

@@ -9,7 +9,7 @@ import msgspec
 
 ALL_NAMESPACES = "*"
 
-#: The names of namespaces and of services, as far as DNS can serve them.
+#: Matches the namespace and service names that are usable in DNS.
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,252}")
 _NOT_EMPTY = msgspec.Meta(min_length=1)
 

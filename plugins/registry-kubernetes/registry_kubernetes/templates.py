@@ -31,7 +31,7 @@ class Template(msgspec.Struct, frozen=True):
 
 
 def read_template(service: Service, settings: Settings) -> tuple[Template | None, list[str]]:
-    """Return the template, or None if the Service is not mirrored; and warnings."""
+    """Return a Service's template (None if it is not mirrored), and a list of warnings."""
     metadata = service.metadata
     if settings.has_all_namespaces and metadata.namespace in settings.exclude_namespaces:
         return None, []

@@ -1,4 +1,4 @@
-"""Follows the objects of one kind in the API: a list, then a watch from the list's version.
+"""Tracks the Kubernetes objects of one kind: lists them, and then watches for changes.
 
 Source: https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes
 """
@@ -28,7 +28,8 @@ SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 WATCH_S = 30.0
 #: Objects per page. The agent's other threads wait while a page is decoded.
 PAGE_SIZE = 50
-#: The first retries are quick: a starting API server denies all until it has read its RBAC rules.
+#: How many refused requests are retried quickly. A starting API server denies all requests until it
+#: has read its RBAC rules.
 _QUICK_RETRIES = 10
 _FAILURES = (httpx2.HTTPError, httpx2.InvalidURL, OSError, ConfigError, msgspec.DecodeError)
 
@@ -66,7 +67,7 @@ class Watcher:
                 await asyncio.sleep(self._note_failure(error))
 
     async def _list(self, client: AsyncClient) -> str:
-        """Apply the differences from the known objects. Returns the list's resource version."""
+        """List all objects, and apply any changes. Returns the list's resource version."""
         listing = client.list(self._kind, namespace=self._namespace, chunk_size=PAGE_SIZE)
         vanished = set(self._versions)
         async for each in listing:
@@ -103,10 +104,7 @@ class Watcher:
         self._apply(key, None)
 
     def _note_success(self) -> None:
-        """Reset the failure count.
-
-        Call it only after a watch: a list may work where watches fail.
-        """
+        """Reset the failure count. Only a watch counts: listing may work while watching fails."""
         if self._error:
             self._context.logger.info("resumed watching Kubernetes: %s", self._subject)
         self._error, self._failures = "", 0
@@ -149,7 +147,7 @@ def _describe(error: Exception, status: int | None) -> str:
 
 
 def _connect(kubeconfig: str) -> AsyncClient:
-    """Read the credentials, which blocks. Raises `ConfigError`."""
+    """Create a Kubernetes client. Blocks to read the credentials. Raises `ConfigError`."""
     if not kubeconfig:
         try:
             return AsyncClient(KubeConfig.from_service_account(SERVICE_ACCOUNT))

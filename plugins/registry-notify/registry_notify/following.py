@@ -1,7 +1,7 @@
 """Follows the timeline, and puts messages into the outbox.
 
-An entry about a release is a message by itself. Any other entry is only a reason to look at the
-health of the services, so entries that the timeline has folded or dropped lose no alarm.
+A timeline entry about a release becomes a message directly. Any other entry only triggers a fresh
+look at the health of the services. So no alarm is lost if the timeline merges or drops entries.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ STARTING_MAX = 10_000
 
 
 async def follow_timeline(context: PluginContext, term: int) -> None:
-    """Continue where the last leader has stopped, or begin at the end of the timeline."""
+    """Turn timeline entries into messages, from the stored cursor or else from now on."""
     timeline = context.api.timeline
     if await context.store.get(STATE_KEY) is None:
         first = State(cursor=(await timeline.read(kinds=KINDS, limit=1)).cursor)
@@ -47,7 +47,7 @@ async def follow_timeline(context: PluginContext, term: int) -> None:
 
 
 class Follower:
-    """Follows the timeline on one leader. Its timers start from zero on a new leader."""
+    """Turns timeline entries into messages. A new leader restarts the timing of outages."""
 
     def __init__(self, context: PluginContext, state: State, stored_index: int) -> None:
         self._context = context
@@ -68,8 +68,7 @@ class Follower:
             work_s = time.monotonic() - began_s
             if self._state.last_number != last_number:
                 await self._save()
-            # Pause in proportion to the work, so that a busy timeline does not keep the leader
-            # busy.
+            # Sleep nine times as long as the work took, to limit the load on the leader.
             await asyncio.sleep(min(9 * work_s, PAUSE_S_MAX))
 
     @property
@@ -131,7 +130,7 @@ class Follower:
                 state.add(state.alarms[subject])
             else:
                 await self._end(subject)
-                waits_s.append(0)  # check again now: an alarm may have waited for a free slot
+                waits_s.append(0)  # review again at once: `ALARMS_MAX` may have held back an alarm
         return min(waits_s, default=None)
 
     async def _end(self, subject: str) -> None:

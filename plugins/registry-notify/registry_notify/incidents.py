@@ -14,12 +14,12 @@ from .settings import Settings
 class Incident:
     """The outages of one service, or of one failed node, with the short breaks between them."""
 
-    outages: list[Outage] = field(default_factory=list)  # empty during a break
-    down_s: float = 0.0  # in total
-    up_s: float = 0.0  # since the last outage
+    outages: list[Outage] = field(default_factory=list)  # empty while the service is up
+    down_s: float = 0.0  # the total downtime
+    up_s: float = 0.0  # the time since the last outage ended
 
     def remaining_s(self, settings: Settings) -> float:
-        """The time until the alarm is due or, during a break, until the incident is over."""
+        """The time until the alarm is due or, if the service is up, until the incident closes."""
         if not self.outages:
             return settings.wait_s - self.up_s
         if all(outage.is_starting for outage in self.outages):
@@ -37,7 +37,7 @@ class Incidents:
     def update(
         self, outages: Iterable[Outage], alarms: Mapping[str, Message], now_s: float
     ) -> None:
-        """Count the time since the last update, and take `outages` as the state from now on."""
+        """Add the elapsed time to each incident, and assign the current `outages` to incidents."""
         elapsed_s, self._updated_s = now_s - self._updated_s, now_s
         for incident in self.open.values():
             if incident.outages:

@@ -15,7 +15,8 @@ from registry.plugin_api import Entry, TimelineEntry
 
 from .outages import Outage
 
-#: Only the follower writes the first key, and only the sender writes the second.
+#: The keys in the plugin's store: `following` writes the `State`, and `sending` writes the number
+#: of the last delivered message.
 STATE_KEY, SENT_KEY = "state", "sent"
 
 NAMES_SHOWN_MAX = 10
@@ -33,7 +34,7 @@ RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
-    """The body of a signed request. A chat gets only the text."""
+    """A notification. A signed webhook gets all fields as JSON; a chat gets only `text`."""
 
     id: str = msgspec.field(name="ID")
     time_ms: int
@@ -52,7 +53,8 @@ class State(msgspec.Struct, kw_only=True):
 
     cursor: str
     alarms: dict[str, Message] = {}  # the alarms without a recovery yet, by subject
-    outbox: dict[int, Message] = {}  # by rising numbers; those up to `SENT_KEY` are delivered
+    # The messages by sequence number. `SENT_KEY` stores the last number that was delivered.
+    outbox: dict[int, Message] = {}
     last_number: int = 0
 
     def add(self, message: Message) -> None:

@@ -53,7 +53,7 @@ def _outage(
     ]
     if not in_service or any(map(is_healthy, in_service)):
         return None
-    # The checks of an instance's node come before its own.
+    # Take each instance's first failing check. Node checks are listed before service checks.
     causes = [next(filter(_is_failure, instance.checks)) for instance in in_service]
     cause = min(causes, key=lambda check: (not check.service_id, -check.modify_index))
     return Outage(

@@ -20,10 +20,11 @@ from .settings import apprise_for
 
 TIMEOUT_S = 10.0
 
-#: With these statuses a retry would fail too, and hold up all later messages.
+#: A message refused with one of these HTTP statuses is skipped. A retry would fail too, and hold up
+#: all later messages.
 BAD_CONTENT = (400, 413, 422)
 
-#: Chats show these types of Apprise as colours or icons.
+#: Event -> Apprise's notification type, which chats show as a colour or an icon.
 APPRISE_TYPES = {"down": "failure", "back": "success", "rolled-back": "warning"}
 
 

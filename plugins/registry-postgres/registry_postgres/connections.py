@@ -1,8 +1,8 @@
-"""Connections to the primary, which is chosen among the hosts by its timeline and its log.
+"""Finds the PostgreSQL primary among the configured hosts, and pools connections to it.
 
-The pool of asyncpg resets a connection after each use, and waits for the database after a cancelled
-call. Our pool only closes the socket. It sends no cancel request either: that would make a commit
-visible before a synchronous standby has it.
+asyncpg's own pool is not used, because it resets a connection after each use, and waits for the
+database after a cancelled call. This pool just closes the socket. It sends no cancel request
+either: that would make a commit visible before a synchronous standby has it.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from .settings import VERIFYING_MODES, Address, Settings, parse_url
 #: The time limit for trying several hosts. It is shorter than the agent's own timeout, so that our
 #: error, which names each host, comes first.
 HOST_LIMIT_S = 1.5
-#: The time that the other hosts still have once a primary has answered.
+#: Once one primary has answered, how long to wait for the other hosts, which may rank higher.
 GRACE_S = 0.5
 #: `review` asks the hosts at most this often.
 REVIEW_S = 10.0
 
 
 class _Rank(NamedTuple):
-    """Orders the hosts that accept writes. The greatest is used.
+    """The sort key for choosing among several hosts that accept writes. The greatest wins.
 
-    The timeline counts before the end of the log, because a former primary may have entries that it
-    never acknowledged.
+    PostgreSQL's timeline, which grows with each promotion, outranks the length of the log. A former
+    primary may have extra entries that it never acknowledged.
     """
 
     has_log: bool
@@ -165,7 +165,7 @@ class PrimaryPool:
                 async with limit, task_group() as group:
                     for address in self._hosts:
                         group.create_task(ask(address))
-            # Judge the hosts only now, since another call may have found a newer primary meanwhile.
+            # Rule out former primaries only now: another call may have found a newer one meanwhile.
             errors = {each: self._former_error(each.primary) for each in ranks}
             best = max(
                 (each for each in ranks if not errors[each]), key=ranks.__getitem__, default=None
@@ -176,7 +176,7 @@ class PrimaryPool:
         if best is None:
             reasons.update({each.primary.address: error for each, error in errors.items()})
             raise RegistryError("; ".join(f"{host}: {text}" for host, text in reasons.items()))
-        # Two poolers may lead to the same server.
+        # Tell servers apart by their start time, since two poolers may lead to the same server.
         others = (each.primary for each in ranks)
         self.rivals = [
             each.address for each in others if each.started_us != best.primary.started_us

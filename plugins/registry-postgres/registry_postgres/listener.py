@@ -1,6 +1,6 @@
 """Waits for new log entries with LISTEN, on a connection that stays open between waits.
 
-Behind a pooler, a LISTEN would stay in one of the pooler's backends. There the listener polls.
+LISTEN does not work through a connection pooler such as PgBouncer, so there the listener polls.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from . import statements
 from .connections import PrimaryPool
 from .session import Session
 
-#: After this much silence, a wait tests the connection. The test has the same time limit.
+#: If no notification arrives for this long, `wait` tests the connection with a query. This is also
+#: the timeout of that query.
 SILENCE_S = 5.0
 #: The pause between polls grows, so a busy log is followed closely and an idle one costs little.
 POLLING = Backoff(0.005, 0.1)
@@ -31,14 +32,11 @@ class EndListener:
         self._changed, self._asking = asyncio.Event(), asyncio.Lock()
 
     async def wait(self, after: int) -> None:
-        """Wait for an entry.
-
-        Returns early if the connection is lost; raises if connecting fails.
-        """
+        """Wait for an entry. Returns early on a lost connection; raises if connecting fails."""
         while True:
             async with self._asking:
                 if self._session is None:
-                    # The caller has just read, so the pool has a connection at hand.
+                    # This is usually quick: the caller's last read has left an idle connection.
                     session = await self._pool.take()
                     if session.is_pooled:
                         self._pool.give_back(session)
@@ -71,7 +69,7 @@ class EndListener:
         return self._end > after or self._session is None
 
     async def _poll(self, after: int) -> None:
-        with suppress(TimeoutError):  # the caller's next read reports a silent database
+        with suppress(TimeoutError):  # if the database hangs, the caller's next read reports it
             for polls in itertools.count():
                 await asyncio.sleep(POLLING.pause_s(polls))
                 async with asyncio.timeout(SILENCE_S):
@@ -80,8 +78,8 @@ class EndListener:
                     return
 
     async def _ask(self, session: Session) -> None:
-        """Listen first and then ask for the end, so that no append falls between the two."""
-        self._end = 0  # forget the old end: a restored database has an earlier end
+        """Start listening, then query the log's last position. This order misses no append."""
+        self._end = 0  # reset it, since the log is shorter after a database restore
         try:
             with self._pool.using(session):
                 async with asyncio.timeout(SILENCE_S):
@@ -101,7 +99,7 @@ class EndListener:
         self._heard(int(payload))
 
     def _heard(self, end: int) -> None:
-        if end >= self._end:  # if the log has really shrunk, the next `_ask` finds out
+        if end >= self._end:  # ignore a lower position; `_ask` detects a log that has shrunk
             self._end = end
             self._trusted_until_s = asyncio.get_running_loop().time() + SILENCE_S
             self._wake()

@@ -1,8 +1,9 @@
 """One log in PostgreSQL: a row for its claim, for each appended batch, and for each item.
 
-The claim uses no wall clock, which can jump, and differs after a failover. Each renewal increases a
-counter. A rival that has seen the same count for the holder's `ttl_s`, on its own monotonic clock,
-takes the claim by compare-and-swap on that count.
+The claim is the leader's expiring right to append. It does not use the wall clock, which can jump,
+and differs after a failover. Instead, each renewal increases a counter. A rival that has seen the
+same count for the holder's `ttl_s`, on its own monotonic clock, takes the claim by compare-and-swap
+on that count.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ class PostgresLog:
         digest = hashlib.sha256(f"{settings.schema}.{name}".encode()).hexdigest()
         self._channel = f"registry_{digest[:32]}"  # a channel's name has at most 63 bytes
         self._listener = EndListener(self._pool, name, self._channel)
-        self._seen_renewals, self._expires_s = 0, 0.0  # of another holder's claim
+        # The last renewal count seen of another server's claim, and when that claim expires.
+        self._seen_renewals, self._expires_s = 0, 0.0
 
     async def claim(self, holder: str, ttl_s: float) -> int:
         if not ttl_s:
@@ -43,8 +45,8 @@ class PostgresLog:
             return int(granted[0]["epoch"])
         for renewals, held_s in await self._pool.fetch(statements.OBSERVE, self._name):
             if renewals != self._seen_renewals:
-                # Time the claim from this answer, since the holder's renewal has certainly begun by
-                # now.
+                # The holder has renewed. Count its TTL from now, which is certainly later than the
+                # time from which the holder counts.
                 self._seen_renewals, self._expires_s = renewals, time.monotonic() + held_s
         return 0
 
@@ -101,6 +103,6 @@ class PostgresLog:
         self._pool.close()
 
     async def _on_items(self, statement: str, *arguments: object) -> list[Any]:
-        # Review the hosts only here, so that appends and renewals never wait for that.
+        # Look for a better primary here, so that appends and claim renewals never wait for that.
         await self._pool.review()
         return await self._pool.fetch(statement, self._name, *arguments)

@@ -29,7 +29,7 @@ _REMEDIES: Mapping[type[BaseException], str] = {
 
 
 def reason(error: BaseException) -> str:
-    """Return the first line of an error. Its details may quote stored values."""
+    """Return an error's first line, plus advice. The other lines may quote stored values."""
     if isinstance(error, asyncpg.DivisionByZeroError):  # see `statements.POOLED_GUARD`
         return "the pooler now leads to another server, or the database has restarted"
     text = str(error).partition("\n")[0] or "no answer"
@@ -40,7 +40,7 @@ def reason(error: BaseException) -> str:
 def warnings(
     host: Address, setup: Mapping[str, object], rivals: Sequence[Address]
 ) -> Iterator[str]:
-    """Yield warnings about the row of `statements.SETUP`, and about other writable hosts."""
+    """Yield warnings about unsafe database settings in `setup`, and about other writable hosts."""
     for rival in sorted(set(rivals) - {host}):
         yield f"{rival} accepts writes beside the primary {host}: stop it, or make it a standby"
     if not setup["synchronous_standby_names"]:

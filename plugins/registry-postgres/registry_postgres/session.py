@@ -29,7 +29,7 @@ _CREATED_MEANWHILE = (
     asyncpg.DuplicateObjectError,
 )
 
-#: The errors of hosted databases that do not show their WAL.
+#: The errors with which some hosted databases refuse the query for their WAL timeline.
 _HIDDEN = (
     asyncpg.InsufficientPrivilegeError,
     asyncpg.FeatureNotSupportedError,

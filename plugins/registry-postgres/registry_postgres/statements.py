@@ -62,9 +62,10 @@ SET enable_bitmapscan = off;
 SET jit = off;
 """
 
-#: Behind a pooler, each statement evaluates this before it touches a row. The settings last until
-#: the commit. A pooler can also change its server unnoticed, to a standby or a former primary. The
-#: division then fails: plain SQL has no other way to raise an error.
+#: A condition that every statement evaluates first when it runs through a pooler. It applies our
+#: settings for this transaction. It also checks the server's start time, because a pooler can
+#: silently switch to a standby or a former primary. On a mismatch it divides by zero, since plain
+#: SQL has no other way to raise an error.
 POOLED_GUARD = f"""(
 SELECT set_config('synchronous_commit', {_SYNCHRONOUS}, true) <> ''
     AND set_config('lock_timeout', '10s', true) <> ''
@@ -75,8 +76,8 @@ BACKEND = f"""
 SELECT current_setting('transaction_read_only')::boolean, pg_backend_pid(), {_STARTED_US}
 """
 
-#: Reads the timeline from the name of the current WAL file. The timeline of the last checkpoint may
-#: be outdated.
+#: Returns the database's system id and timeline. The timeline is taken from the name of the current
+#: WAL file, because the last checkpoint may be outdated.
 LINEAGE = """
 SELECT system_identifier, ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint
 FROM pg_control_system() WHERE {guard}
@@ -124,6 +125,8 @@ SELECT coalesce((
 
 END = _END + "WHERE {guard}"
 
+#: Appends a batch if the epoch is current and the batch follows the log's end.
+#:
 #: Locking the log's row serializes appends and claims. The statement may have read the log's end
 #: before it waited for the lock. If that end is outdated, the primary key or the check of `trimmed`
 #: refuses the batch. The end is not stored in the log's row, because during a long transaction
@@ -136,12 +139,12 @@ ON CONFLICT DO NOTHING
 RETURNING pg_notify($6, last::text)
 """
 
-#: Uses `octet_length`, which gives the size of a large value without loading it.
+#: The total size of the preceding batches. `octet_length` does not load the values.
 _BYTES_BEFORE = """
 sum(octet_length(entries)) OVER (ORDER BY first ROWS UNBOUNDED PRECEDING) - octet_length(entries)
 """
 
-#: Starts at the batch with the position $2, and stops after 256 batches or 1 MiB.
+#: Reads batches, starting with the one that contains position $2, up to 256 batches or 1 MiB.
 READ = f"""
 SELECT first, entries FROM (
     SELECT first, entries, {_BYTES_BEFORE} AS bytes_before FROM {{schema}}.registry_batches
@@ -182,8 +185,9 @@ ANY_ITEM = "SELECT true FROM {schema}.registry_items WHERE log = $1 AND {guard} 
 
 GET = "SELECT value, version FROM {schema}.registry_items WHERE log = $1 AND key = $2 AND {guard}"
 
-#: $4 is the expected version and $5 the epoch; either may be null. The locks keep both conditions
-#: true until the commit. Logical replication does not copy sequences, hence `greatest`.
+#: Writes an item if its version is $4 and the log's epoch is $5; null skips a condition. The row
+#: locks keep both true until the commit. `greatest` keeps versions rising after logical
+#: replication, which does not copy sequences.
 PUT = """
 INSERT INTO {schema}.registry_items AS item (log, key, value)
 SELECT $1::text, $2::text, $3::bytea
@@ -200,7 +204,7 @@ RETURNING version
 
 DELETE = "DELETE FROM {schema}.registry_items WHERE log = $1 AND key = $2 AND {guard}"
 
-#: "~" sorts after every character that a key can have, so it ends the range of a prefix.
+#: Lists the items whose keys start with $2. "~" sorts after every character that a key can have.
 VERSIONS = """
 SELECT key, version FROM {schema}.registry_items
 WHERE log = $1 AND key >= $2 AND key < $2 || '~' AND {guard}

@@ -50,7 +50,7 @@ def url_of(*servers: LocalPostgres | LocalPgBouncer, database: str = "postgres")
 
 
 class LocalPostgres:
-    """A server that runs within a `with` block. It continues with the data in `directory`."""
+    """A PostgreSQL server that runs within a `with` block. It reuses any data in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -108,13 +108,14 @@ class LocalPostgres:
         return self._client("psql", *options, database=database, text=script).strip()
 
     def dump(self, database: str = "postgres") -> str:
-        """The script of `pg_dump`, for `sql` on another server or database."""
+        """Return the output of `pg_dump`, which `sql` can load into another database."""
         return self._client("pg_dump", database=database)
 
     def standby(self, directory: Path, *, is_synchronous: bool) -> LocalPostgres:
         """Start a standby of this server, and return it once it streams. The caller stops it.
 
-        To let an asynchronous one lose writes: stop it, write, stop this server, and `promote`.
+        To simulate lost writes, stop an asynchronous standby, write to this server, stop this
+        server, and `promote` the standby.
         """
         directory.mkdir(parents=True, exist_ok=True)
         shutil.copy(self._password_file, directory)

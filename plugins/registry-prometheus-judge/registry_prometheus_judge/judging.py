@@ -1,4 +1,4 @@
-"""Compares the instances that have a release with those that do not, or with their own past."""
+"""Compares the metrics of instances on a new release with other instances, or with the past."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ _LABEL = re.compile(r'(\w+)\s*=~\s*"\$instances"')
 
 class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     query: str
-    #: The value by which Prometheus knows an instance.
+    #: A template for the label value that identifies an instance in Prometheus.
     instance: str = "$address:$port"
     worse: Literal["higher", "lower"] = "higher"
     #: The release may make the metric worse by `margin`, in the metric's unit, plus
@@ -61,9 +61,9 @@ class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     url: Annotated[str, msgspec.Meta(pattern="^https?://[^/]")]
-    #: The metrics of each application ("*" for all others), by the name that messages use.
+    #: Application ("*" for all others) -> a name for the metric in messages -> the metric.
     applications: dict[str, dict[Annotated[str, msgspec.Meta(max_length=60)], Metric]]
     headers: dict[str, Annotated[str, Secret]] = {}
     ca_file: str = ""
-    #: A step is not judged before its instances have run the release for so long.
+    #: The minimum time that a rollout step's instances run the release before it is judged.
     window_min_s: Annotated[float, msgspec.Meta(ge=1)] = 60

@@ -34,10 +34,10 @@ def registry_http_routes() -> list[HttpRoute]:
     mounts = [Mount(f"/spring-config{it}", routes=paths) for it in ("/instance={instance}", "")]
     return [
         HttpRoute(
-            # A route and not a mount, whose lifespan would start a thread even in agents that never
-            # use it.
+            # Not a `Mount`: running its ASGI lifespan would start a thread in every agent, even if
+            # the plugin is never used.
             Route("/spring-config/{path:path}", _Paths(mounts), methods=["GET"]),
-            needs=("key", "{each}", "read"),  # every read has the token of the request
+            needs=("key", "{each}", "read"),  # checked per key, with the client's token
             operations=(operation,),
             body_bytes_max=0,
             cached=True,

@@ -1,8 +1,8 @@
-"""Decrypts what the `/encrypt` of Spring's server makes.
+"""Decrypts the `{cipher}` values that Spring Cloud Config Server's `/encrypt` produces.
 
-With a symmetric key that is hex of an IV and AES-256-CBC. The AES key comes from the text of the
-key by PBKDF2. With RSA it is base64 of: a length in two bytes, a random password that RSA
-encrypts, and the same AES with that password.
+With a symmetric key, a value is `hex(IV + AES-256-CBC data)`, and PBKDF2 derives the AES key from
+the key's text. With RSA, it is `base64(2-byte length + RSA-encrypted password + IV + AES data)`,
+and the AES key is derived from that random password.
 
 The functions import `cryptography` themselves, so that an agent without keys does not load it.
 """
@@ -40,11 +40,11 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
     file: str
     #: A file with the password of the key store.
     password_file: str = ""
-    #: As `encrypt.salt`, or `encrypt.rsa.salt`.
+    #: The value of Spring's `encrypt.salt` or `encrypt.rsa.salt`.
     salt: str = "deadbeef"
-    #: As `encrypt.rsa.algorithm`.
+    #: The value of Spring's `encrypt.rsa.algorithm`.
     algorithm: Literal["default", "oaep"] = "default"
-    #: As `encrypt.rsa.strong`.
+    #: The value of Spring's `encrypt.rsa.strong`: whether AES uses GCM instead of CBC.
     strong: bool = False
 
     def __post_init__(self) -> None:

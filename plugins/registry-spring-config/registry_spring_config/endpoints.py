@@ -1,4 +1,4 @@
-"""The paths of Spring Cloud Config Server. Every read goes to the agent, as its client."""
+"""The HTTP endpoints of Spring Cloud Config Server. They read with the client's own token."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from .sources import Source, property_sources
 
 T = TypeVar("T")
 
-#: How long to delay the report for a read without profiles, in case a read with profiles follows.
+#: How long `LateReports` waits after a read of the profile `default` for a read of other profiles.
 LATE_S: Final = 5.0
-#: Beyond this number of waiting reports, a read reports at once.
+#: The maximum number of reports that `LateReports` delays. Further reports are sent at once.
 LATE_MAX: Final = 1024
 #: The most applications in one request.
 NAMES_MAX: Final = 8
@@ -45,7 +45,8 @@ _HEADERS: Final = {
     "Content-Security-Policy": "sandbox",
 }
 
-#: Separate threads, because one answer can take seconds, and the agent needs its own threads.
+#: Threads for decrypting and filling in placeholders. That can take seconds, and must not occupy
+#: the agent's threads.
 _workers = ThreadPoolExecutor(2, thread_name_prefix="spring-config")
 
 
@@ -76,7 +77,7 @@ async def document(format: str, request: Request) -> Response:
 
 
 async def labeled(reports: LateReports, request: Request) -> Response:
-    """Serve a path that continues with LABEL, LABEL/FILE, or with `useDefaultLabel` FILE."""
+    """Serve `/APP/PROFILES/LABEL[/FILE]`, or `/APP/PROFILES/FILE?useDefaultLabel`."""
     rest = request.path_params["rest"]
     label, _, file = ("/" * ("useDefaultLabel" in request.query_params) + rest).partition("/")
     _validate_label(request, label)
@@ -143,10 +144,11 @@ def _wants_placeholders_filled(request: Request) -> bool:
 
 
 class LateReports:
-    """Delays the report of a read of the profile `default`.
+    """Reports which release and profiles an instance has read, with a delay for `default`.
 
-    At each start and refresh, Spring first reads `default`, and then its own profiles. Reporting
-    both reads would make the report flap, so the first counts only if no other follows.
+    At each start and refresh, Spring first reads the profile `default`, and then its own profiles.
+    Reporting both would make the instance's profiles flap, so the first read is reported only if no
+    other follows.
     """
 
     def __init__(self) -> None:
@@ -175,7 +177,8 @@ class LateReports:
 def _read(request: Request, app: str, **options: Any) -> Read[Configuration]:
     api: Api = request.state.api
     if request.state.api_request.is_cached:
-        # A refresh must see the newest release. This mode also answers from the view in an outage.
+        # Ask the leader, since a refresh must see the newest release. In an outage, the agent still
+        # falls back on its cache.
         api = api.using(consistency="default")
     return api.configurations.get(app, **_selection(request), **options)
 

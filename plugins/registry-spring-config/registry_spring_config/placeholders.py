@@ -30,7 +30,7 @@ class Placeholders:
         self._values, self._characters = values, 0
 
     def filled(self, text: str) -> str:
-        r"""`\${` gives a literal `${`. Raises `InvalidInput` beyond the limits."""
+        r"""Fill in placeholders; `\${` gives a literal `${`. Raises `InvalidInput` at a limit."""
         return self._filled(_ESCAPED.sub(_MASKED, text), ()).replace(_MASKED, "${")
 
     def _filled(self, text: str, outer: tuple[str, ...]) -> str:

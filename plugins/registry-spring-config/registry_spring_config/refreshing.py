@@ -1,9 +1,9 @@
 """The leader asks Spring instances to refresh when they run an outdated configuration.
 
 The replicated state alone shows which instances these are, so a new leader continues the work. A
-registration must not be able to abuse the request. So the request has no body and no token, goes to
-the instance's own address within `networks`, has a path that ends in `/refresh`, and follows no
-redirect.
+malicious registration must not make the leader send arbitrary requests. So the request has no body
+and no token, goes to the instance's own address within `networks`, has a path that ends in
+`/refresh`, and follows no redirect.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ AT_ONCE, ALL_AT_ONCE = 4, 256
 TIMEOUT_S: Final = 30.0
 #: The pause before each attempt.
 PAUSES_S: Final = (0, 1, 5, 30, 120)
-#: All instances report after a release. The changes within this time are handled together.
+#: The pause between two updates from a watch. It batches the many instance reports after a release.
 LINGER_S: Final = 0.5
 
 _PLACE: Final = re.compile(r"(?::([0-9]{1,5}))?((?:/[A-Za-z0-9_-]+){0,4}/refresh)")
 
-#: A report, and the scheme, the host, the port and the metadata that its instance has registered.
+#: An instance that needs a refresh: its report, and its (scheme, host, port, refresh path).
 _Outdated = tuple[InstanceReport, tuple[str, str, int, str]]
 
 
@@ -105,7 +105,10 @@ class Refresher:
                     return
 
     async def _needs_refresh(self, app: str, report: InstanceReport) -> bool:
-        """Whether an instance must refresh. A canary always must: the rollout awaits its report."""
+        """Whether an instance must refresh, because its configuration differs or it is a canary.
+
+        A canary refreshes in any case, since the rollout waits for its report.
+        """
         served = await self._api.configurations.get(
             app,
             report.profiles,
@@ -154,7 +157,7 @@ def _registered(instance: InstanceHealth) -> tuple[str, str, int, str]:
 async def _for_each(
     lists: AsyncIterator[Collection[T]], work: Callable[[T], Coroutine[None, None, None]]
 ) -> None:
-    """Start `work` once for each new item, and cancel it when a list lacks the item."""
+    """Run one `work` task per item in the latest list. Cancel it when its item disappears."""
     tasks: dict[T, asyncio.Task[None]] = {}
     async with task_group() as group:
         async for items in lists:

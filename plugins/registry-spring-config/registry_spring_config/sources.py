@@ -1,4 +1,4 @@
-"""The property sources of an environment: one for each document of a file, and the overrides.
+"""Builds the `propertySources` of a response: one per file or document, plus the overrides.
 
 Spring's client ranks them against the files in its jar by their names. A name with `-PROFILE`
 outranks the jar's `application-PROFILE.yml`, and any other name does not. The name `overrides`
@@ -17,7 +17,7 @@ OVERRIDES: Final = "overrides"
 
 
 class Source(msgspec.Struct):
-    """An item of the format `spring-sources`."""
+    """The values from one file, document or override, as the format `spring-sources` lists them."""
 
     path: str  # "" for an override
     document: int | None
@@ -35,7 +35,7 @@ class Source(msgspec.Struct):
 
 
 def property_sources(by_app: Mapping[str, Sequence[Source]]) -> dict[str, dict[str, Any]]:
-    """The values by the name of their source, the highest first."""
+    """Return {source name: values}, with the source of the highest precedence first."""
     if len(by_app) == 1:
         [ordered] = by_app.values()
     else:

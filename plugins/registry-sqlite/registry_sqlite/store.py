@@ -35,7 +35,6 @@ CHECKPOINT_BYTES = 16 << 20
 #: Number of rows that a scan fetches at once.
 _FETCH_ROWS = 256
 
-#: Number of pairs staged by one statement.
 _STAGE_ROWS = 1000
 
 _CREATE = "CREATE TABLE IF NOT EXISTS pairs(key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID"
@@ -112,7 +111,7 @@ class _Snapshot(_View):
     def __init__(self, connection: sqlite3.Connection, store: SqliteStore) -> None:
         super().__init__(connection, store.directory)
         self._store = store
-        # A transaction begins with its first read.
+        # SQLite fixes a transaction's view at its first read, so read a row right away.
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM pairs LIMIT 1").fetchone()
 
@@ -122,7 +121,7 @@ class _Snapshot(_View):
 
 
 class _StagedPairs:
-    """Staged pairs in their own database file."""
+    """Key-value pairs in a separate database file, until `replace` copies them into the store."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -132,7 +131,7 @@ class _StagedPairs:
 
 
 class SqliteStore(_View):
-    """The store; create it with `open`."""
+    """A `Store` in one SQLite database. Create it with `open`."""
 
     def __init__(self, directory: Path, lock: IO[bytes]) -> None:
         self.directory = directory

@@ -1,4 +1,4 @@
-"""The client agent of a connection."""
+"""Identifies the Consul client agent at the other end of a connection."""
 
 from __future__ import annotations
 

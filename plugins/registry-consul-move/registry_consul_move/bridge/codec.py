@@ -1,7 +1,8 @@
-"""The values of Consul's calls: Go's structs in the old MessagePack, and the same as JSON.
+"""Converts between the MessagePack structs of Consul's RPC and the JSON of the HTTP API.
 
-The old MessagePack has one type, "raw", for text and bytes. `decode` makes text of each raw, with
-surrogates for bytes that are not UTF-8, and `as_bytes` gives the bytes back.
+Consul uses an old version of MessagePack with a single type, "raw", for text and bytes. `decode`
+turns each raw value into a `str`, with surrogates for bytes that are not UTF-8, and `as_bytes`
+recovers the bytes.
 
 A struct has the same field names in both formats, and embedded structs are flat in both. The few
 fields whose values differ are listed here by name. All others pass unchanged, so a new field needs
@@ -76,7 +77,7 @@ def decode_with_kind(data: bytes) -> Any:
 
 
 def packer() -> msgpack.Packer:
-    """Return an encoder that writes text and bytes as raw."""
+    """Return an encoder that writes both text and bytes as the old MessagePack type "raw"."""
     return msgpack.Packer(use_bin_type=False, unicode_errors="surrogateescape")
 
 
@@ -85,7 +86,7 @@ def encode(value: Any) -> bytes:
 
 
 def as_bytes(raw: str | bytes) -> bytes:
-    """Return the bytes of a decoded raw."""
+    """Return the original bytes of a string that `decode` has produced."""
     return raw.encode("utf-8", "surrogateescape") if isinstance(raw, str) else raw
 
 
@@ -108,7 +109,7 @@ def decode_time(raw: str | bytes) -> str:
 
 
 class _Form(NamedTuple):
-    """Converts the value of a field that JSON shows as text."""
+    """Converts bytes, a time or a duration between its MessagePack form and its JSON string."""
 
     to_json: Callable[[Any], str]
     from_json: Callable[[str], Any]
@@ -145,11 +146,11 @@ _LOCAL_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 def to_json(value: Any, holder: str = "", levels: int = NESTING.maximum) -> Any:
-    """Return a decoded value as the HTTP API reads it. `holder` is the field that has the value.
+    """Convert a decoded RPC value to JSON for the HTTP API. `holder` names its parent field.
 
-    Go sends every field of a struct. Those with the zero value are left out, so the API rejects a
-    field that it does not know only if it is in use. Empty maps and tags stay: anti-entropy tells
-    them from missing ones.
+    Go sends every field of a struct. Fields with the zero value are dropped, so that the API
+    rejects an unknown field only if it is really used. Empty maps and tags are kept, because the
+    client's anti-entropy distinguishes empty from missing.
     """
     if not levels:
         raise ValueError(str(NESTING.error()))
@@ -169,12 +170,12 @@ def to_json(value: Any, holder: str = "", levels: int = NESTING.maximum) -> Any:
 
 
 def json_bytes(value: Any) -> bytes:
-    """Return a request body. The API replaces bytes that are not UTF-8, as Consul's does."""
+    """Encode a value as JSON. Invalid UTF-8 is passed on for the API to replace, as in Consul."""
     return as_bytes(json.dumps(value, ensure_ascii=False, separators=(",", ":")))
 
 
 def from_json(value: Any) -> Any:
-    """Change a value of the HTTP API in place, so that `encode` gives Go's form. Return it."""
+    """Convert a JSON value of the HTTP API to its RPC form, in place, and return it."""
     if isinstance(value, list):
         for item in value:
             from_json(item)

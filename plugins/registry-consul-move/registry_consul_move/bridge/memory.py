@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from registry.plugin_api import RelayedResponse
 
-#: Converting a response takes several times its size. So only a few large ones are converted at
-#: once, even if one change wakes thousands of blocking queries.
+#: Converting a response takes several times its size in memory. So only `CONVERSIONS_MAX` large
+#: responses are converted at once, even if one change wakes thousands of blocking queries.
 _LARGE_BYTES: Final = 16 << 10
 CONVERSIONS_MAX: Final = 4
 
@@ -57,7 +57,7 @@ class Memory:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Release the current task's responses after the block. For tasks that run for long."""
+        """Stop counting the current task's responses after the block, not when the task ends."""
         task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
         try:

@@ -1,4 +1,4 @@
-"""The messages of msgpack-rpc. A request is a head and the arguments, a reply a head and a value.
+"""Parses and builds msgpack-rpc messages: a header, followed by the arguments or the result.
 
 No length precedes these values, so their ends must be found by scanning them.
 """
@@ -12,13 +12,13 @@ import msgspec
 
 from registry.errors import RemoteProtocolError
 
-#: The memory of a scanner, most of which is its stack.
+#: The estimated memory use of a `msgpack.Unpacker`, most of which is its stack.
 _SCANNER_BYTES: Final = 48 << 10
 
 _EMPTY_STRUCT: Final = b"\x80"
 
 #: A client agent looks for these texts in errors. `NO_LEADER` makes it retry the call on another
-#: server, even a write. The second text makes it respond with 429.
+#: server, even a write. `RATE_LIMITED` makes it respond with 429.
 NO_LEADER: Final = "No cluster leader"
 RATE_LIMITED: Final = "RPC rate limit exceeded"
 
@@ -56,7 +56,7 @@ class Values:
         if self._scanner is None:
             return None
         try:
-            self._scanner.skip()  # continues where it has stopped
+            self._scanner.skip()  # resumes where the previous attempt ran out of data
         except msgpack.OutOfData:
             return None
         except ValueError as error:
@@ -112,7 +112,7 @@ class Requests:
 
     @property
     def held_bytes(self) -> int:
-        """The memory in use; 0 only if no part of a request waits."""
+        """The memory used by buffered requests. It is 0 only if nothing is buffered."""
         return self._values.held_bytes + (1 + len(self._head.method) if self._head else 0)
 
     def add(self, data: bytes) -> None:

@@ -1,6 +1,6 @@
-"""Consul's protocols on the server port. The first byte of a connection names one.
+"""Accepts Consul's connections on the server port. The first byte selects the protocol.
 
-After `TLS` and its handshake, another such byte follows.
+If that byte selects TLS, a second protocol byte follows the handshake.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Kind(enum.IntEnum):
     TLS = 3
     YAMUX = 4
     SNAPSHOT = 5
-    APPLICANT = 7  # TLS without a certificate, and then like PLAIN
+    APPLICANT = 7  # PLAIN inside TLS, for a client that asks for its first certificate
     GRPC = 8
 
 

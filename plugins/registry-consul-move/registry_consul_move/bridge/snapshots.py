@@ -1,7 +1,8 @@
 """Saves and restores a snapshot for a client agent, on a connection of its own.
 
-The client sends one struct, for a restore the file, and then closes its side. The server replies
-with one struct, for a save the file, and closes the connection. The file is passed on in parts.
+The client sends a request struct, followed by the file if it restores, and closes its side. The
+server sends a reply struct, followed by the file if it saves, and closes the connection. The file
+is streamed.
 """
 
 from __future__ import annotations
@@ -78,7 +79,9 @@ async def _save(call: Call, connection: ServerConnection) -> None:
         if head.status != 200:
             validated(replace(head, parts=[part async for part in parts]))
         await connection.write(codec.encode(Reply(head).meta))
-        with suppress(PermissionDenied):  # the file then ends early, and fails its checksum
+        # If the permission is revoked midway, the client gets a truncated file, which fails its
+        # checksum.
+        with suppress(PermissionDenied):
             async for part in parts:
                 await connection.write(part)
 

@@ -36,7 +36,7 @@ ENDING: Final = f"{NO_LEADER} on this connection, which the server is ending"
 
 @dataclass(slots=True, eq=False)
 class _Stream:
-    """A stream with a call, or with a part of a request."""
+    """The state of a stream that is receiving a request or running a call."""
 
     id: int
     requests: Requests
@@ -155,7 +155,7 @@ class Streams:
             self._advance(stream, event.content)
 
     def _advance(self, stream: _Stream, data: bytes = b"") -> None:
-        """Add bytes to the stream, and start its next call if it has none."""
+        """Buffer received bytes, and start the stream's next call unless one is running."""
         try:
             if data:
                 stream.requests.add(data)
@@ -166,7 +166,7 @@ class Streams:
             return
         self._held_bytes += stream.requests.held_bytes - stream.held_bytes
         stream.held_bytes = stream.requests.held_bytes
-        # A client closes a stream to cancel its query. Other calls are short, and get their reply.
+        # Closing a stream cancels a blocking query. Any other call is short, and runs to its end.
         if stream.is_closed and (stream.call is None or stream.query is not None):
             self._drop(stream)
             self._multiplexer.close(stream.id)

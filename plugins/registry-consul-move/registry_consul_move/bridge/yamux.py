@@ -2,7 +2,7 @@
 
 Source: https://github.com/hashicorp/yamux/blob/master/spec.md
 
-A frame has a head of 12 bytes. Each direction of a stream has a window: the bytes that the sender
+A frame has a header of 12 bytes. Each direction of a stream has a window: the bytes that the sender
 may still send. The receiver enlarges it as it consumes them. Only the client opens streams here.
 """
 
@@ -17,7 +17,8 @@ from typing import Final, NamedTuple
 
 from registry.errors import RemoteProtocolError
 
-#: Version, kind, flags, stream, and a number: a length, a window increment, or a ping's token.
+#: The frame header: version, type, flags, stream id, and a number. Depending on the type, the
+#: number is a length, a window increment, or the id of a ping.
 HEAD: Final = struct.Struct(">BBHII")
 DATA, WINDOW_UPDATE, PING, GO_AWAY = range(4)
 SYN, ACK, FIN, RST = 1, 2, 4, 8
@@ -30,7 +31,7 @@ STREAMS_MAX: Final = 32_768
 #: Streams take turns with frames of this size, so that a large reply does not delay the others.
 _FRAME_BYTES_MAX: Final = 64 << 10
 
-#: The most bytes of frames without data that may wait for the socket: two for each stream.
+#: The limit for unsent control frames, in bytes. It allows two frames for each stream.
 _CONTROL_BYTES_MAX: Final = 2 * STREAMS_MAX * HEAD.size
 
 #: The memory of an idle stream.
@@ -54,7 +55,7 @@ class _Stream:
     receive_window: int = WINDOW_BYTES
     send_window: int = WINDOW_BYTES
     unsent: bytearray = field(default_factory=bytearray)
-    is_closed_here: bool = False  # FIN follows the unsent bytes
+    is_closed_here: bool = False  # if set, a FIN is sent once `unsent` is empty
     is_closed_there: bool = False
 
 
@@ -66,7 +67,7 @@ class Yamux:
         #: The streams that have bytes to send and room in their window. The first one is next.
         self._sendable: OrderedDict[int, _Stream] = OrderedDict()
         self._control = bytearray()
-        self._head = b""  # the part of a head that has arrived
+        self._head = b""  # the start of a frame header that is still incomplete
         #: The data frame that is arriving.
         self._body_stream = self._body_flags = self._body_bytes_left = 0
         self.unsent_bytes = 0
@@ -144,7 +145,10 @@ class Yamux:
         self._body_bytes_left = length
 
     def _handle_end(self) -> End | None:
-        """Apply the flags of a frame that has arrived completely."""
+        """Handle the FIN or RST flag of the frame just received.
+
+        Returns how the stream has ended.
+        """
         if (stream := self._streams.get(self._body_stream)) is None:
             return None
         if self._body_flags & RST:
@@ -198,7 +202,7 @@ class Yamux:
         self._send_control(GO_AWAY, 0, 0)
 
     def data_to_send(self) -> bytes:
-        """Return the next frames, about `_FRAME_BYTES_MAX` of them; b"" if none can be sent."""
+        """Return about `_FRAME_BYTES_MAX` bytes of pending frames, or b"" if none can be sent."""
         frames, self._control = self._control, bytearray()
         while self._sendable and len(frames) < _FRAME_BYTES_MAX:
             frames += self._data_frame(*self._sendable.popitem(last=False))

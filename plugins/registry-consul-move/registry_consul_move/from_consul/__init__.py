@@ -1,7 +1,8 @@
 """`registry from-consul check`, and what it shares with `registry to-consul`.
 
     commands     the command and its flags
-    survey       reads what `check` needs      findings   what it means
+    survey       collects the facts that `check` needs
+    preflight    turns those facts into findings
     report       prints and accepts findings
     clusters     requests to the agents of both programs
 

@@ -24,10 +24,10 @@ T = TypeVar("T")
 #: Consul holds a request for 7 s while it has no leader.
 TIMEOUT_S = 15.0
 
-#: For an agent that may have been stopped with its machine.
+#: The timeout for asking whether an agent runs. It is short, since the machine may be down.
 PROBE_TIMEOUT_S = 3.0
 
-#: A server compresses its whole state before it sends the first byte.
+#: The timeout for a snapshot. A server compresses its whole state before it sends the first byte.
 SNAPSHOT_TIMEOUT_S = 600.0
 
 
@@ -50,7 +50,7 @@ NO_CREDENTIALS = NO_TOKEN | {"Authorization": ""}
 class RaftPeer(msgspec.Struct, frozen=True):
     """A server in the Raft configuration. `port` is its RPC port.
 
-    If gossip does not know the server, its name is its address.
+    If the server is not a gossip member, `name` holds its address.
     """
 
     name: str
@@ -137,7 +137,7 @@ def sample(names: Sequence[str], count_max: int) -> Sequence[str]:
 
 
 def join_error(server: Client, seeds: Sequence[str]) -> str:
-    """Join through all seeds at once. Returns "" as soon as one has answered."""
+    """Make `server` join all seeds in parallel. Returns "" at the first success, else an error."""
 
     def join(seed: str) -> str:
         try:

@@ -38,14 +38,14 @@ class Level(enum.Enum):
     """How serious a finding is. The report prints the most urgent last, so it stays in view."""
 
     NOTE = "note"
-    #: Something is lost or needs your attention. `run` begins only if -accept names it.
+    #: Something is lost or needs attention. `to-consul run` starts only if -accept lists the topic.
     WARNING = "warning"
     BLOCKER = "blocker"
 
 
 class Finding(msgspec.Struct, frozen=True, rename="pascal"):
     level: Level
-    #: A name for scripts, and for -accept.
+    #: A short identifier such as "mesh", used by scripts and by the flag -accept.
     topic: str
     text: str
     remedy: str = ""
@@ -233,8 +233,8 @@ def bridge_finding(off: Collection[str]) -> Finding:
 def is_management(token: Mapping[str, Any] | None) -> bool:
     """Whether this is a management token.
 
-    A legacy token does not show its rights. It is accepted here, because taking the snapshot fails
-    without them.
+    A legacy token does not list its permissions, so it is assumed to qualify. If it does not,
+    taking the snapshot fails later.
     """
     if token is None or token.get("Legacy"):
         return True

@@ -21,7 +21,11 @@ from .preflight import AgentSettings, SourceSurvey, Trial, is_management
 
 
 def survey_source(server: Client) -> SourceSurvey:
-    """Raises `CommandError` unless `server` is one of Consul's, and the token sees everything."""
+    """Collect the facts about a Consul datacenter from one of its servers.
+
+    Raises `CommandError` unless it is a Consul server with a leader, and any token in use is a
+    management token.
+    """
     facts = facts_of(server)
     if not runs_consul(facts) or not facts["Config"]["Server"]:
         raise CommandError(f"{server.url} is not a Consul server. Name one with -http-addr.")
@@ -50,7 +54,7 @@ def survey_source(server: Client) -> SourceSurvey:
 
 
 def _optional(client: Client, path: str) -> Any:
-    """Read a list that some versions and configurations answer with an error."""
+    """Read an endpoint that this Consul may not support. Returns None for any API error but 403."""
     try:
         return read(client, path)
     except ApiError as error:
@@ -72,7 +76,7 @@ def _try_snapshot(server: Client) -> Trial:
 
 
 def settings_of(facts: Mapping[str, Any]) -> AgentSettings:
-    """Read an answer to `/v1/agent/self`. Consul 1.12 has moved the settings of TLS."""
+    """Extract the settings from `/v1/agent/self`, in the layouts before and since Consul 1.12."""
     config = facts["DebugConfig"]
     rpc = (config.get("TLS") or {}).get("InternalRPC") or {}
     return AgentSettings(

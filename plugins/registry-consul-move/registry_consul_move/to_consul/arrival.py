@@ -25,7 +25,7 @@ from ..from_consul.preflight import some
 from ..terminal import say_outline
 from .handover import PLAN_PATH, Advised, Plan, program_at
 
-#: The most client agents that are asked through their own HTTP API.
+#: The maximum number of client agents that each poll probes through their HTTP API.
 ASKED_MAX = 32
 
 _REMEDY = (
@@ -97,7 +97,10 @@ class Arrivals:
 
 
 def finish(consul: Client, arrivals: Arrivals, wait_s: float) -> bool:
-    """Return whether all clients have called. Raises `CommandError` if none has."""
+    """Wait for the client agents to reach Consul, and delete the plan.
+
+    Returns False if only some have reached it. Raises `CommandError` if none has.
+    """
     say_outline("Waiting for the client agents")
     if wait_s:
         arrivals.await_all(wait_s)
@@ -111,7 +114,10 @@ def finish(consul: Client, arrivals: Arrivals, wait_s: float) -> bool:
 
 
 def _fail_absent_nodes(consul: Client, unseen: set[str]) -> None:
-    """Mark absent nodes as failed. The snapshot omits `serfHealth`, so they would look healthy."""
+    """Give a critical `serfHealth` check to the unseen clients that are not gossip members.
+
+    The snapshot omits that check, so these nodes would otherwise look healthy.
+    """
     absent = unseen - {member.name for member in members_of(consul)}
     check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
     for node in read(consul, "/v1/catalog/nodes") if absent else ():

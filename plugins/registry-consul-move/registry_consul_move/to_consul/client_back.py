@@ -27,7 +27,7 @@ from .server_port import is_open, servers_without_bridge
 PATH = "/v1/agent/consul-files"
 _SERVICES = "/v1/agent/services"
 
-#: An agent runs Consul's program three times, for up to 10 s each.
+#: The timeout of `examine`, for which the agent runs `consul` three times, for up to 10 s each.
 _EXAMINATION_TIMEOUT_S = 45.0
 
 #: The advice after a failure, depending on which program answers at the agent's address.
@@ -129,7 +129,10 @@ def _bridge_findings(agent: Client) -> Iterator[Finding]:
 
 
 def _await_end(agent: Client, host: str, gossip_port: int) -> None:
-    """Wait until the agent has stopped. Its gossip port closes last, but may be unreachable."""
+    """Wait until both the agent's gossip port and its HTTP API are closed.
+
+    The gossip port closes last, but is not enough to check: it may be unreachable from here.
+    """
     for _ in polls(STOP_TIMEOUT_S):
         if not is_open(host, gossip_port) and _answers_as_consul(agent) is None:
             return
@@ -145,7 +148,7 @@ def _start_consul(agent: Client, line: str) -> None:
 
 
 def _report_outcome(consul: Client, facts: Mapping[str, Any], services: set[str]) -> int:
-    """Compare Consul with the `facts` and `services` of our agent. Returns the exit status."""
+    """Check that Consul has our former agent's node id and services. Returns the exit status."""
     remedy = f"Its data_dir must be {facts['DebugConfig']['DataDir']}, with the same configuration."
     if facts_of(consul)["Config"]["NodeID"] != facts["Config"]["NodeID"]:
         raise CommandError(

@@ -20,7 +20,8 @@ from .handover import THAWED, Handover, Plan, program_at
 from .in_place import InPlace, settled_programs, undo
 from .survey import Survey
 
-#: A client sends its coordinate at least every 30 s, and Consul's leader stores them every 5 s.
+#: The default of -wait. A client's network coordinate proves that it has reached Consul. Clients
+#: send it at least every 30 s, and Consul's leader stores coordinates every 5 s.
 WAIT_S = 70
 
 
@@ -156,7 +157,7 @@ def _survey(call: Invocation, *, tries_copy: bool) -> Survey:
 def _checked_plan(call: Invocation, handover: Handover) -> Plan:
     """Check the cluster, and return the plan.
 
-    If the servers are frozen already, skip the trial copy, which would prolong the pause.
+    If writes are frozen already, no test snapshot is taken, because it would prolong the freeze.
     """
     say_outline("Checking the servers")
     survey = _survey(call, tries_copy=handover.stage == "none")

@@ -1,13 +1,16 @@
-"""Our side of the switch: the plan, and the stages of the freeze (`registry.state.freeze`).
+"""Stops writes to our servers before Consul replaces them, and stores the plan of the switch.
 
-**No write is lost.** Each server writes its copy after the hand-over, and from then on our servers
-answer at most stale reads.
+The servers go from the stage "none" through "frozen" to "handed-over" (`registry.state.freeze`).
 
-**A run can be killed at any time.** It keeps nothing on its own machine. The plan is a key, which
-the copy carries to Consul.
+**No write is lost.** Each server exports its state for Consul only in the stage "handed-over", in
+which our servers answer at most stale reads.
 
-**Two runs do not disturb each other.** Each sets the freeze anew, and that index is its claim. The
-hand-over and an abort are check-and-sets, so only the latest claim counts.
+**The command can be killed at any time.** It stores nothing on its own machine. The plan is a KV
+key, which is exported to Consul with the other data.
+
+**Two runs do not disturb each other.** Each run sets the stage "frozen" anew, and remembers the
+index of that write. Every change of the stage is a check-and-set on this index, so only the latest
+run can continue.
 """
 
 from __future__ import annotations
@@ -57,7 +60,7 @@ class Overtaken(Advised):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """What a later run must know when our servers no longer answer."""
+    """The facts needed to resume an interrupted switch, even if our servers no longer answer."""
 
     datacenter: str
     servers: tuple[RaftPeer, ...]
@@ -93,7 +96,10 @@ def plan_in(cluster: Client, *, stale: bool = False) -> StoredPlan | None:
 
 
 def program_at(agent: Client, headers: Mapping[str, str] = NO_TOKEN) -> str:
-    """Return "registry", "consul", or "" without an answer. It needs no token and no leader."""
+    """Return which program answers at `agent`: "registry", "consul", or "" for neither.
+
+    The probe needs no token and no leader.
+    """
     try:
         agent.request("OPTIONS", FREEZE_PATH, headers=headers, timeout=PROBE_TIMEOUT_S)
     except AgentUnreachable:
@@ -126,7 +132,10 @@ def report_in(copy: BinaryIO) -> ConsulReport:
 
 
 class Handover:
-    """Reads and changes the freeze. Raises `Overtaken` if another run has changed it meanwhile."""
+    """Reads and changes the stage of the servers' write freeze.
+
+    A change raises `Overtaken` if another run of the command has changed the stage meanwhile.
+    """
 
     def __init__(self, ours: Client) -> None:
         self.ours = ours
@@ -159,24 +168,29 @@ class Handover:
         server.get(FREEZE_PATH, waiting, timeout=TIMEOUT_S)
 
     def plan(self) -> Plan:
-        """Return the plan of the frozen servers."""
+        """Read the plan that was stored before writes were frozen."""
         stored = plan_in(self.ours, stale=self.stage == "handed-over")
         if stored is None:
             raise Advised(
                 "The servers are frozen, but not by `to-consul run`. "
                 f"To end that freeze, send PUT {FREEZE_PATH}?stage=none."
             )
-        # After the hand-over, skip the verification: the plan was verified before, and is frozen.
+        # After the hand-over, skip the signature check: it passed earlier, and the key is frozen.
         return stored.plan if self.stage == "handed-over" else stored.verified(self.ours.settings)
 
     def hand_over(self, plan: Plan) -> None:
-        """Store the plan, freeze, and hand over. An error before the hand-over ends the freeze."""
+        """Store the plan, freeze writes, and enter the stage "handed-over".
+
+        After an error between the last two steps, writes are allowed again.
+        """
         say_outline("Freezing writes")
         if self.stage == "none":
             self._put(PLAN_PATH, {}, signed(plan, self.ours.settings))
             self._paused_at = time.monotonic()
         else:
-            self.plan()  # verify the plan now, since an error below would end another run's freeze
+            # Another run has frozen writes. Verify its plan here, because a failure in the `try`
+            # block below would end its freeze.
+            self.plan()
         self.set_stage("frozen")
         try:
             if msgspec.structs.replace(self.plan(), clients=plan.clients) != plan:

@@ -49,7 +49,7 @@ from .handover import (
 from .observation import ANSWERS, next_step, observed, running
 from .signing import ForeignPlan
 
-#: How long a server may be silent while the swap command of an earlier run is at work.
+#: How long to wait for a server that does not answer, in case an earlier run is still swapping it.
 SWAP_S = 10.0
 
 #: How long to wait for a manual swap. A run that has lost its terminal must not wait forever.
@@ -67,7 +67,7 @@ class InPlace:
     check: Callable[[Handover], Plan]
     swap_command: str
     wait_s: float
-    #: The plan, once Consul can start on each of its servers.
+    #: The plan. It is set only after the servers have written Consul's data directories.
     _written: Plan | None = None
 
     def run(self, handover: Handover | None) -> bool:
@@ -112,7 +112,7 @@ class InPlace:
                     "Consul answers, but lacks the copy. Stop it at once, and start it with the "
                     "data_dir of the registry."
                 )
-            return True  # another run has finished
+            return True  # another run has completed the switch and deleted the plan
         if handover is not None:
             handover.report_pause()
         else:
@@ -127,8 +127,9 @@ class InPlace:
         apis = _apis(self.entry, plan)
         programs = settled_programs(apis)
         if swapped := [name for name in apis if programs[name] == "consul"]:
-            # These servers may have been swapped by hand, before all had written their files.
-            # Asking a server to write again changes nothing.
+            # Some servers already run Consul, perhaps swapped by hand before the others wrote
+            # Consul's files. So still ask the others to write, which is harmless if they already
+            # have.
             for name in swapped:
                 _validate_not_alone(name, apis[name], plan)
             apis = {name: api for name, api in apis.items() if programs[name] == "registry"}
@@ -195,7 +196,7 @@ class InPlace:
 def _validate_not_alone(name: str, consul: Client, plan: Plan) -> None:
     """Refuse a Consul that has bootstrapped its own cluster.
 
-    A Consul without data and without peers is fine: it gets the copy from the other servers.
+    A Consul without data and without peers is fine: it replicates the data from the other servers.
     """
     with suppress(RegistryError):
         if len(read(consul, "/v1/status/peers") or ()) == 1 < len(plan.servers):
@@ -213,7 +214,7 @@ def _write(server: Client, handover: Handover, plan: Plan) -> object:
 
 
 def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
-    """Withdraw Consul's files, end the freeze, and return the outcome as a sentence.
+    """Abort the switch: remove Consul's files, allow writes, and return a message for the user.
 
     Raises `Advised` unless all servers run the registry and Consul has run on none. With
     `is_forced`, it is enough that a quorum runs the registry and no server answers as Consul.
@@ -244,8 +245,8 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
             apis[name].delete(PATH, timeout=TIMEOUT_S)
 
     handover.validate_claim()
-    # Withdraw first: if this abort is interrupted at the stage "frozen", a repeated abort only ends
-    # the freeze.
+    # Remove the files before going back to the stage "frozen". If we are interrupted in that stage,
+    # the next `abort` only allows writes again, and would leave the files behind.
     withdraw_files()
     handover.set_stage("frozen")
     withdraw_files()  # withdraw again, since another run may have rewritten the files meanwhile

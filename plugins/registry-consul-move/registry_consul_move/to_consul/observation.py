@@ -17,7 +17,7 @@ def observed(programs: Mapping[str, str]) -> str:
 
 
 def next_step(programs: Mapping[str, str], *, are_files_written: bool) -> str:
-    """What to do after a failure of `to-consul run` that has left the servers without writes."""
+    """Return advice for the user after `to-consul run` has failed with writes still frozen."""
     ours, consul, silent = (running(programs, each) for each in ("registry", "consul", ""))
     if not consul and not silent:
         return (

@@ -29,7 +29,7 @@ TAKE_OVER_S = 3.0
 
 @dataclass(frozen=True, kw_only=True)
 class Cluster:
-    """What our servers tell about themselves."""
+    """The facts about our own cluster that the checks need."""
 
     #: The settings of the server that the operator has named.
     settings: AgentSettings

@@ -55,7 +55,7 @@ def greet(host: str, port: int, *, has_tls: bool) -> bool | None:
 
 
 def _shake_hands(connection: socket.socket) -> None:
-    # Nothing is sent, so the certificate does not matter.
+    # Skip certificate verification: only the handshake is tested, and no data is sent.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     connection.sendall(_TLS)

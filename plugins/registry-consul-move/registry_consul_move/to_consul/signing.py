@@ -40,5 +40,8 @@ def is_signed(value: bytes, plan: msgspec.Struct, operator: Settings) -> bool:
 
 @cache
 def _key(token: str) -> bytes:
-    """Derive the signing key. It is slow, since any reader of the plan can test guessed tokens."""
+    """Derive the signing key from the token.
+
+    This is slow on purpose, since anybody who can read the plan can test guessed tokens against it.
+    """
     return hashlib.pbkdf2_hmac("sha256", token.encode(), b"plan of a switch", 100_000)

@@ -28,7 +28,10 @@ from .handover import Plan, report_in, save_copy
 
 
 class Survey:
-    """Collects facts from each server. The plan's version is "" if none has Consul installed."""
+    """Examines all servers, and produces the findings (`found`) and the `plan` of the switch.
+
+    `plan.version` is "" if no server has Consul installed.
+    """
 
     def __init__(self, ours: Client) -> None:
         self._ours, cluster, servers = ours, _cluster(ours), peers_of(ours)

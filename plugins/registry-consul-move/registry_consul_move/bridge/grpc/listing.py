@@ -25,7 +25,7 @@ _DURATIONS: Final = frozenset({"Interval", "Timeout", "DeregisterCriticalService
 
 
 class _Row(NamedTuple):
-    digest: bytes  # of its JSON
+    digest: bytes  # SHA-256 of the instance's JSON
     event: bytes
 
 
@@ -39,7 +39,7 @@ class Listing:
         self._lock = asyncio.Lock()
 
     async def next(self, response: RelayedResponse) -> tuple[Listing, list[bytes]]:
-        """Return the listing of a response, and the events that turn this one into it."""
+        """Return the listing of `response`, and the events that turn `self` into that listing."""
         digest = sha256()
         async for part in paced(response.parts):
             digest.update(part)
@@ -59,7 +59,10 @@ class Listing:
         return rows
 
     async def _changes_to(self, rows: dict[tuple[str, str], _Row]) -> list[bytes]:
-        """Return the events. Removals come last, so that a client's list is not empty midway."""
+        """Return the events that turn this listing into `rows`.
+
+        Removals come last, so that the client's list is not empty midway.
+        """
         added = [row.event async for key, row in paced(rows.items()) if self._rows.get(key) != row]
         return added + [_removal(*key) async for key in paced(self._rows) if key not in rows]
 

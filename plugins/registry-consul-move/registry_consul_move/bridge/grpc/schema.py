@@ -87,5 +87,4 @@ Subscribe, Event, Transfer, Transferred = _classes("Subscribe", "Event", "Transf
 
 
 def event(**fields: Any) -> bytes:
-    """Return an encoded `Event`."""
     return bytes(Event(**fields).SerializeToString())

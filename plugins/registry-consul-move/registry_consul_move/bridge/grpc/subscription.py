@@ -27,8 +27,8 @@ _PATHS: Final = {1: "/v1/health/service/", 2: "/v1/health/connect/"}
 
 _FILTERED: Final = {"x-consul-results-filtered-by-acls", "x-registry-results-may-be-filtered"}
 
-#: The wait of one blocking query. Changed ACL rules and a lost leader are noticed only when the
-#: wait ends.
+#: The `wait` parameter of one blocking query. Changed ACL rules and a lost leader are noticed only
+#: when the wait ends.
 WAIT_S = 30.0
 
 #: A server that has had no contact with a leader for this long stops answering from its own state.
@@ -63,7 +63,7 @@ async def subscribe(call: Call, body: bytes, send: Send) -> None:
 class _Subscription:
     def __init__(self, call: Call, path: str, index: int, send: Send) -> None:
         self._call, self._path, self._send = call, path, send
-        #: The index of the client's list, or 0 if it has none.
+        #: The index of the instance list that the client has, or 0 if it has no list yet.
         self._index = index
         self._listing = Listing()
         self._has_sent = self._is_filtered = False
@@ -84,8 +84,8 @@ class _Subscription:
         index, events = await self._read()
         self._has_sent = True
         if index == self._index and not self._is_filtered:
-            # No reset is needed: at this index, the client can have no instance that must be
-            # removed.
+            # The client is already at this index, so none of its instances needs removing. Resend
+            # the instances without a reset.
             await self._send(list(_batches(events, index, index)))
             return
         reset = [event(resets=True)] if self._index else []
@@ -110,7 +110,8 @@ class _Subscription:
     async def _read(self, **options: Any) -> tuple[int, list[bytes]]:
         """Return the index and the events since the last read."""
         call, name = self._call, service_name(self._call)
-        if self._index:  # for a client without a list, stale data is better than none
+        # Limit staleness only if the client has a list. Stale data is better than none.
+        if self._index:
             options["MaxStaleDuration"] = _STALE_S_MAX * 10**9
         with call.caller.memory.step():
             reply = await call.having(AllowStale=True, **options).get(self._path, name)
@@ -124,7 +125,11 @@ class _Subscription:
 
 
 def _batches(events: list[bytes], old_index: int = 0, index: int = 0) -> Iterator[bytes]:
-    """Yield one or more batches. Only the last has the new index, which wakes blocking queries."""
+    """Pack events into batch messages of limited size.
+
+    Only the last batch carries the new index, so the client wakes its blocking queries only once it
+    has all events.
+    """
     start = size = 0
     for at, each in enumerate(events):
         if size and size + len(each) > BATCH_BYTES_MAX:

@@ -3,7 +3,7 @@
 Source: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
 
 Nothing is queued. A call waits until its replies are sent, and the connection is read only while
-the client takes what it is sent.
+the client keeps reading our replies.
 """
 
 from __future__ import annotations
@@ -39,10 +39,11 @@ STALL_S_MAX = 30.0
 #: The size limit for a request's headers, and for its message, which has a token and some names.
 _REQUEST_BYTES_MAX: Final = 16 << 10
 
-#: The memory of a stream that waits for its request.
+#: The estimated memory use of a stream whose request has not arrived yet.
 _STREAM_BYTES: Final = 4 << 10
 
-#: After this many bytes, other connections get a turn. It is small, since a frame may be 9 bytes.
+#: Parse this many bytes, then yield to other connections. The number is small because each 9 bytes
+#: can be a frame.
 _BYTES_PER_STEP: Final = 256
 
 _FRAME_BYTES_MAX: Final = 16 << 10
@@ -66,7 +67,7 @@ class Request(NamedTuple):
     body: bytes
 
 
-#: Sends encoded messages. Raises `CallError` if the client does not take them.
+#: Sends encoded messages. Raises `CallError` if the client stops reading.
 Send = Callable[[Sequence[bytes]], Awaitable[None]]
 
 
@@ -109,8 +110,8 @@ class Transport:
         self._http2 = _Http2()
         self._streams: dict[int, _Stream] = {}
         self._held_bytes = self._unsent_bytes = self._unanswered_pings = 0
-        #: Only one stream sends at a time, so that each snapshot completes quickly. Until then, the
-        #: client's list is empty.
+        #: `_turn` lets only one stream send at a time, so that each snapshot completes quickly. The
+        #: client sees no instances until the snapshot is complete.
         self._turn, self._has_room = asyncio.Lock(), asyncio.Event()
         self._has_output, self._is_flushed = asyncio.Event(), asyncio.Event()
         self._tasks = asyncio.TaskGroup()
@@ -130,7 +131,10 @@ class Transport:
             writing.cancel()
 
     async def _write(self) -> None:
-        """Write all frames in this one task: a cancelled call would leave half a frame."""
+        """Write pending frames to the socket.
+
+        Calls do not write for themselves, because a cancelled call could leave half a frame.
+        """
         while True:
             await self._has_output.wait()
             self._has_output.clear()
@@ -163,7 +167,7 @@ class Transport:
         except ProtocolError as error:
             raise RemoteProtocolError("it sent invalid HTTP/2") from error
         finally:
-            for stream in list(self._streams.values()):  # h2 sends nothing after an error
+            for stream in list(self._streams.values()):  # h2 cannot send after an error
                 self._drop(stream)
 
     def _handle(self, event: events.Event) -> None:
@@ -274,7 +278,7 @@ class Transport:
         stream.task.cancel()
 
     def _hold(self, stream: _Stream, held_bytes: int = 0, unsent_bytes: int = 0) -> None:
-        """Add to the memory in use."""
+        """Adjust the connection's memory counters by these amounts, and report the totals."""
         stream.held_bytes += held_bytes
         self._held_bytes += held_bytes
         self._unsent_bytes += unsent_bytes
@@ -282,7 +286,7 @@ class Transport:
 
 
 async def _wait(event: asyncio.Event, failure: str) -> None:
-    """Wait for an event, and clear it. Raises `CallError` with that text if it takes too long."""
+    """Wait for an event, and clear it. Raises `CallError(failure)` after `STALL_S_MAX`."""
     try:
         async with asyncio.timeout(STALL_S_MAX):
             await event.wait()

@@ -54,7 +54,7 @@ async def answer(context: PluginContext, caller: Caller, method: str, arguments:
 
 @contextmanager
 def counted(context: PluginContext, caller: Caller, label: str) -> Iterator[None]:
-    """Wrap one call. An unexpected exception is logged, and becomes a `CallError`."""
+    """Count a call in the metrics. An unexpected exception is logged, and becomes a `CallError`."""
     context.metrics.count("calls", method=label)
     try:
         yield

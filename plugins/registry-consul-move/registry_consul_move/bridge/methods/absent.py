@@ -19,7 +19,7 @@ NO_MESH: Final = "the service mesh is not part of this registry"
 #: three times a second, and the client agent logs each failure.
 WATCH_DELAY_S: Final = 10.0
 
-#: The reason -> the methods, by family.
+#: The refused methods: {reason: {RPC service: method names}}.
 _REFUSED: Final = {
     NO_MESH: {
         "Catalog": "GatewayServices VirtualIPForService",

@@ -22,7 +22,7 @@ _EXPANSION: Final = (
 
 @dataclass(frozen=True, slots=True)
 class _Kind:
-    """A kind of object, with the four methods that each kind has."""
+    """A kind of ACL object, such as policy or role, with its read, list, set and delete methods."""
 
     name: str
     plural: str
@@ -69,7 +69,10 @@ methods.add("ACL.TokenDelete")(_TOKEN.delete)
 
 
 async def _find(call: Call, path: str, name: str = "", *flags: str) -> Reply:
-    """Read one object. For a missing one the API answers 404, or 403 with an index."""
+    """Read one ACL object, without raising if it is missing.
+
+    The API reports a missing object with 404, or with 403 "ACL not found" and an index header.
+    """
     request = call.request("GET", path, name, [(flag, "") for flag in flags])
     response = await call.fetch(request)
     is_missing = response.status == 403 and "x-consul-index" in response.headers
@@ -83,7 +86,7 @@ def _found(reply: Reply) -> Any:
 
 
 async def _put(call: Call, path: str, key: str, body: dict[str, Any]) -> Any:
-    """Replace the object with a key, or create one."""
+    """Update the ACL object whose id or name is `key`. If `key` is empty, create a new object."""
     return (await call.send("PUT", f"{path}/" if key else path, key, body=body)).value()
 
 
@@ -102,7 +105,7 @@ async def read_token(call: Call) -> Any:
     return {
         "Token": token or None,
         "Redacted": token.get("SecretID") == "<hidden>",
-        # Name the datacenter, since a local token of another datacenter is not found here.
+        # Say which datacenter was searched: local tokens exist only in their own datacenter.
         "SourceDatacenter": call.text("Datacenter"),
         **expansion,
         **reply.meta,

@@ -1,7 +1,6 @@
 """`Call`: makes the requests to the HTTP API that answer one call of a client agent.
 
-The options of a query, the facts about its result, and errors are the same for all methods, and are
-translated here.
+Query options, result metadata and errors are the same for all methods, so they are translated here.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ Parameters = Iterable[tuple[str, str]]
 
 _decode_json = msgspec.json.decode
 
-#: Arguments that are parameters of the HTTP API.
+#: RPC argument -> the query parameter of the HTTP API that it becomes.
 _TEXT_OPTIONS: Final = {"Datacenter": "dc", "Filter": "filter"}
 
 #: Arguments for features that we lack. They are passed on, so that the API's error names them.
@@ -77,19 +76,19 @@ class Reply:
         }
 
     def value(self) -> Any:
-        """Return the body in Go's form, or None if it is empty or nothing was found."""
+        """Return the JSON body converted to its RPC form, or None for an empty body or a 404."""
         body = self.response.body if self.is_found else b""
         return codec.from_json(msgspec.json.decode(body)) if body else None
 
     async def rows(self, change: Change = unchanged) -> Rows | None:
-        """Return a list of any length, or None if nothing was found.
+        """Encode the body, a JSON list, without blocking the event loop. Returns None for a 404.
 
-        `change` gets each item in Go's form, and returns what to send, or None to leave it out.
+        `change` gets each item in its RPC form, and returns the item to send, or None to omit it.
         """
         return await rows_of(self.response, change) if self.is_found else None
 
     async def struct(self, field: str, change: Change = unchanged) -> dict[str, Any]:
-        """Return an object that has a list of any length in `field`. `change` is as for `rows`."""
+        """Convert the body, a JSON object. Its list in `field` is encoded as in `rows`."""
         fields = msgspec.json.decode(self.response.body, type=dict[str, msgspec.Raw])
         items = msgspec.json.decode(fields.pop(field), type=list[msgspec.Raw] | None)
         rows = None if items is None else await encode_rows(map(_decode_json, items), change)
@@ -105,7 +104,10 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call. `arguments` is the decoded struct; embedded structs are flat in it."""
+    """One RPC call of a client agent.
+
+    `arguments` is its struct, with embedded structs flattened.
+    """
 
     context: PluginContext
     caller: Caller
@@ -116,7 +118,7 @@ class Call:
         """Create a call from encoded arguments. Raises `CallError` if they are not a struct."""
         try:
             given = codec.decode(arguments)
-            if isinstance(given, str):  # a write of a configuration entry
+            if isinstance(given, str):  # writes of configuration entries are encoded twice
                 given = codec.decode_with_kind(codec.as_bytes(given))
             if not isinstance(given, dict | None):
                 raise ValueError("not a struct")
@@ -145,7 +147,7 @@ class Call:
             raise CallError(f"invalid argument {path}: {error}") from None
 
     def body(self, path: str) -> Any:
-        """Return a struct among the arguments in the form of the HTTP API."""
+        """Return the struct argument at `path`, converted to JSON for the HTTP API."""
         return self.to_json(self.argument(path, dict), path.rpartition(".")[2])
 
     def whole_body(self) -> Any:
@@ -160,7 +162,7 @@ class Call:
             raise CallError(f"invalid arguments: {error}") from None
 
     async def get(self, path: str, name: str = "", parameters: Parameters = ()) -> Reply:
-        """Read `path` + `name`. A 404 that has an index is an empty result, and no error."""
+        """GET `path` + `name`. A 404 with an index header is an empty result, not an error."""
         response = await self.fetch(self.request("GET", path, name, parameters))
         is_empty = response.status == 404 and "x-consul-index" in response.headers
         return Reply(response if is_empty else validated(response))
@@ -210,7 +212,7 @@ class Call:
     def scope(self, struct: str = "") -> Iterator[tuple[str, str]]:
         """Yield the parameters for namespace, partition and peer, of the call or of a struct."""
         for field, parameter in _SCOPES.items():
-            # "*" means all, and here only the default exists.
+            # Omit the wildcard "*": only the default namespace and partition exist here.
             if (text := self.text(f"{struct}.{field}" if struct else field)) not in ("", "*"):
                 yield parameter, text
 
@@ -236,13 +238,14 @@ class Call:
         if self.argument("RequireConsistent", bool):
             return "consistent", ""
         if not self.argument("AllowStale", bool):
-            return "leader", ""  # the client has applied its own `discovery_max_stale`
+            # Force a leader read: the client has already applied its own `discovery_max_stale`.
+            return "leader", ""
         age_ns = self.argument("MaxStaleDuration", int)
         return ("max_stale", f"{age_ns}ns") if age_ns > 0 else ("stale", "")
 
 
 def validated(response: RelayedResponse) -> RelayedResponse:
-    """Return a successful response. Raises `CallError` with the text of any other."""
+    """Return the response if its status is 2xx. Otherwise raise `CallError` with its body."""
     if 200 <= response.status < 300:
         return response
     text = response.body.decode("utf-8", "replace").strip() or f"HTTP status {response.status}"

@@ -89,7 +89,7 @@ async def _read(call: Call, kind: str, name: str) -> Reply:
 
 @methods.add("ConfigEntry.ResolveServiceConfig")
 async def resolve_service(call: Call) -> Any:
-    """Return the defaults of a service. Those of its upstreams are for the mesh, and left out."""
+    """Return a service's merged defaults, without those for upstreams, which need the mesh."""
     entries = (("service-defaults", call.text("Name")), (_WRAPPED_KIND, "global"))
     if call.argument("MinQueryIndex", int):
         await _until_one_changes(call, entries)

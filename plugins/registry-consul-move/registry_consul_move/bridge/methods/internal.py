@@ -9,7 +9,7 @@ from .call import Call, CallError, Methods
 
 methods = Methods()
 
-#: The fields of an encoded event that are parameters of the API.
+#: Field of an encoded user event -> the query parameter of the HTTP API that it becomes.
 _EVENT_PARAMETERS: Final = {"ID": "id", "nf": "node", "sf": "service", "tf": "tag"}
 
 _KEYRING_METHODS: Final = {"list": "GET", "install": "POST", "use": "PUT", "remove": "DELETE"}

@@ -9,7 +9,7 @@ from .call import Call, CallError, Methods
 
 methods = Methods()
 
-#: The HTTP method of each operation, its parameter, and the field that has the parameter's value.
+#: KV operation -> (HTTP method, query parameter, field of `DirEnt` with the parameter's value).
 _OPERATIONS: Final = {
     "set": ("PUT", "", ""),
     "cas": ("PUT", "cas", "ModifyIndex"),

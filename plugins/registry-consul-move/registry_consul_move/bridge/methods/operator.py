@@ -11,7 +11,7 @@ methods = Methods()
 #: The states of a gossip member, in the order of Consul's numbers for them.
 _MEMBER_STATES: Final = ("none", "alive", "leaving", "left", "failed")
 
-#: The structs of a server's state -> their fields, which the API shows side by side.
+#: The RPC reply groups a server's autopilot fields into these structs. In our JSON they are flat.
 _STATE_PARTS: Final = {
     "Server": ("ID", "Name", "Address", "NodeStatus", "Version", "Meta", "NodeType"),
     "Stats": ("LastContact", "LastTerm", "LastIndex"),
@@ -40,7 +40,8 @@ async def autopilot_settings(call: Call) -> Any:
 async def set_autopilot_settings(call: Call) -> Any:
     index = call.argument("Config.ModifyIndex", int)
     cas = [("cas", str(index))] if call.argument("CAS", bool) else []
-    settings = call.argument("Config", dict)  # keeps zeros: MinQuorum 0 differs from unset
+    # Avoid `call.body`, which drops zeros: a MinQuorum of 0 differs from an unset one.
+    settings = call.argument("Config", dict)
     path = "/v1/operator/autopilot/configuration"
     return (await call.send("PUT", path, "", cas, body=settings)).value()
 

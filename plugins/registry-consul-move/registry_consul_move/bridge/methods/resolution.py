@@ -35,8 +35,8 @@ _TOKEN_FIELDS: Final = (
     *("ExpirationTime", "CreateTime", "Hash", "CreateIndex", "ModifyIndex"),
 )
 
-#: Resource -> the name of its rule list in a legacy policy, and the rule's field for the resource
-#: name.
+#: The ACL resources whose rules name something, such as a key. For each: the list that holds its
+#: rules in a legacy policy, and the field of a rule that holds the name.
 _NAMED: Final = {
     "agent": ("Agents", "Node"),
     "event": ("Events", "Event"),
@@ -46,7 +46,8 @@ _NAMED: Final = {
     "service": ("Services", "Name"),
     "session": ("Sessions", "Node"),
 }
-#: The resources without names. An agent ignores any that it does not know.
+#: The ACL resources whose rules have no name, as in `operator = "read"`. An agent ignores resources
+#: that it does not know.
 _UNNAMED: Final = ("acl", "keyring", "operator", "mesh", "peering")
 
 #: Each exact rule expands to 257 legacy rules. In legacy mode, a token with more exact rules than
@@ -137,7 +138,10 @@ def _lines(rules: list[_Rule]) -> Iterator[str]:
 
 @methods.add("ACL.GetPolicy")
 async def legacy_policy(call: Call) -> Any:
-    """Return a token's legacy policy. Agents up to 1.10 ask until they see the servers' tags."""
+    """Return a token's rules as a legacy policy.
+
+    Agents up to 1.10 call this until the servers' gossip tags show support for the new ACLs.
+    """
     # The agent's call names the primary datacenter, but the agent needs the rules for its own
     # datacenter.
     found = await _explanation(call.having(Token=call.text("ACL"), Datacenter="", AllowStale=True))
@@ -156,7 +160,7 @@ async def legacy_policy(call: Call) -> Any:
 
 
 def _as_prefixes(rules: list[_Rule], default: str) -> dict[bytes, str]:
-    """Return the level of each prefix, for a policy that cannot have exact names.
+    """Convert rules to {prefix: access}, because legacy policies have only prefix rules.
 
     An exact rule becomes a prefix rule, plus a rule that undoes it for each possible next byte.
     """

@@ -1,4 +1,4 @@
-"""Converts lists of any length from JSON to Go's form, without delaying other work."""
+"""Converts long lists from JSON to MessagePack in slices, so that other work is not delayed."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ _SHARED_BYTES_MAX: Final = 4 << 20
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """An encoded list. It may be a reply, or a field of a reply or of a struct in it."""
+    """A list whose items are already in MessagePack. `encoded` inserts it into a reply."""
 
     count: int
     data: bytearray
 
 
 def encoded(value: Any) -> Iterator[bytes | bytearray]:
-    """Yield the parts of an encoded value that may have `Rows`."""
+    """Encode a reply as MessagePack, in chunks. `Rows` within it are inserted as they are."""
     if isinstance(value, Rows):
         yield codec.packer().pack_array_header(value.count)
         yield value.data
@@ -69,7 +69,7 @@ async def paced(items: Iterable[T]) -> AsyncIterator[T]:
 
 
 async def encode_rows(items: Iterable[Any], change: Change) -> Rows:
-    """Convert items of the HTTP API. `change` may return None to leave one out."""
+    """Encode JSON items as MessagePack. `change` edits each item, or returns None to omit it."""
     packer, data, count = codec.packer(), bytearray(), 0
     async for item in paced(items):
         if (row := change(codec.from_json(item))) is not None:
@@ -84,7 +84,7 @@ class _Conversion:
     rows: Rows | None = None
 
 
-#: The conversions that calls are doing or waiting for.
+#: The list conversions in progress, so that calls with equal responses can share the result.
 _conversions: WeakValueDictionary[Hashable, _Conversion] = WeakValueDictionary()
 
 

@@ -13,7 +13,7 @@ methods = Methods()
 
 @methods.add("Session.Apply")
 async def apply(call: Call) -> Any:
-    """Return the id of a new session."""
+    """Create a session and return its id, or destroy a session and return ""."""
     operation, scope = call.text("Op"), call.scope("Session")
     if operation == "destroy":
         await call.send("PUT", "/v1/session/destroy/", call.text("Session.ID"), scope)
@@ -26,7 +26,10 @@ async def apply(call: Call) -> Any:
 
 
 def _checks(call: Call) -> dict[str, list[str]]:
-    """Merge the older field `Checks` into `NodeChecks` where the API would ignore it."""
+    """Return the session's check fields, if the older `Checks` must be merged into `NodeChecks`.
+
+    Returns {} if the API handles the two fields correctly as the client sent them.
+    """
     older, newer = (
         call.argument(f"Session.{name}", list[str]) for name in ("Checks", "NodeChecks")
     )
@@ -36,7 +39,7 @@ def _checks(call: Call) -> dict[str, list[str]]:
 
 
 def _session_id(call: Call) -> str:
-    return call.text("SessionID") or call.text("Session")  # the older field
+    return call.text("SessionID") or call.text("Session")  # older clients send "Session"
 
 
 @methods.add("Session.Get")
