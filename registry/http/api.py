@@ -92,12 +92,12 @@ class ApiRequest(msgspec.Struct, frozen=True):
 
     agent: AgentFacade
     method: str
-    path: str  # decoded, without the query
+    path: str  # percent-decoded, without the query string
     # the key, name or id in the path: the text after a route pattern that ends in "/"
     argument: str
     query: Parameters
     headers: Mapping[str, str]  # names in lower case
-    read_body: Callable[[int | None], Awaitable[bytes]]  # raises 413 above the given bytes
+    read_body: Callable[[int | None], Awaitable[bytes]]  # takes a size limit; raises 413 above it
     client: tuple[str, int] = ("", 0)
     pattern: str = ""  # the pattern of the route that matched
     read_parts: Callable[[int], AsyncIterator[bytes]] | None = None
@@ -106,17 +106,19 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: Lets equal blocking requests and streams share one read.
     shared: SingleFlight = msgspec.field(default_factory=SingleFlight)
     responder: Responder = read_and_render
-    #: Writes a finished response at once. The handler must still return that response.
+    #: Writes a finished response to the client before the handler returns. The handler must still
+    #: return that response.
     send_early: Callable[[ApiResponse], object] | None = None
-    #: Gives a response its final bytes. Requests with the same `?pretty` and `Accept-Encoding` can
-    #: share the result.
+    #: Encodes a response's headers, and indents and compresses its body. Requests with the same
+    #: `?pretty` and `Accept-Encoding` can share the encoded response.
     finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] = _leave_unfinished
     #: The path and the query string as the client sent them.
     raw_target: tuple[bytes, bytes] = (b"", b"")
-    #: What the request touches (`registry.http.subjects`). None if neither `block_endpoints` nor
-    #: the audit log needs it.
+    #: Records which keys, services and nodes the request accesses (`registry.http.subjects`). None
+    #: if neither `block_endpoints` nor the audit log needs them.
     subjects: Subjects | None = None
-    #: The original agent, if `agent` was replaced for another datacenter or a plugin's cached read.
+    #: The facade of this agent itself. Set only when `agent` has been replaced, to reach another
+    #: datacenter or to serve a plugin's cached read.
     home: AgentFacade | None = None
 
     def shows_key(self, name: str | bytes) -> bool:
@@ -124,7 +126,10 @@ class ApiRequest(msgspec.Struct, frozen=True):
         return self.subjects is None or self.subjects.allows_key(name)
 
     def declare(self, subjects: Iterable[Subject]) -> None:
-        """Declare data that the request touches outside its path. Raises 403 if blocked."""
+        """Declare that the request also accesses data that its path does not name.
+
+        Raises `HttpError` 403 if `block_endpoints` forbids that data.
+        """
         if self.subjects is not None:
             self.subjects.declare(subjects)
 
@@ -138,7 +143,10 @@ class ApiRequest(msgspec.Struct, frozen=True):
         return team_of(self.token, self.client[0])
 
     async def authorize(self, requires: Requires) -> Permissions:
-        """Return the permissions of the token. Raises `PermissionDenied` or `requires.denial`."""
+        """Check that the token has the required permission, and return all of its permissions.
+
+        Raises `PermissionDenied`, or `requires.denial` if that is set.
+        """
         permissions = await self.agent.permissions()
         requires.validate(permissions, node=self.agent.node_name, argument=self.argument)
         return permissions
@@ -165,16 +173,16 @@ class ApiResponse(msgspec.Struct):
     headers: list[tuple[str, str]] = []
     #: Whether `body` is JSON that `?pretty` may re-indent. Set by `json_response`.
     is_json: bool = False
-    #: A long body, used instead of `body`. A handler puts JSON arrays here. The pipeline merges
-    #: them into one array, and puts the chunks to send here
-    #: (`registry.http.responses.long_responses`).
+    #: A long body in several parts, used instead of `body`. A handler stores one JSON array per
+    #: part (`registry.http.responses.long_responses`). The pipeline merges them into one array, and
+    #: replaces the parts with the chunks to send.
     pieces: deque[bytes] | None = None
     #: Replaces `body`: chunks to send as they arrive (monitor, snapshot).
     stream: AsyncIterator[bytes] | None = None
     #: Whether `stream` only ends when the client disconnects or the server stops.
     is_endless: bool = False
-    #: Whether the stream may end cleanly after any part, like the live log. `is_endless` implies
-    #: this.
+    #: Whether the stream is valid wherever it is cut between two parts, like the live log and
+    #: unlike a snapshot. `is_endless` implies this.
     is_feed: bool = False
     #: Whether `body` is a file, which is compressed more thoroughly.
     is_file: bool = False
@@ -192,7 +200,7 @@ class ReadResponse(ApiResponse, Generic[T]):
 def json_response(
     value: Any, meta: ReadResult | Result[Any] | None = None, status: int = 200
 ) -> ApiResponse:
-    """Return a JSON response, for reads with the index headers.
+    """Return `value` as JSON. If `meta` is given, add `X-Consul-Index` and its related headers.
 
     The pipeline later escapes `<>&` and applies `?pretty`.
     """
@@ -212,7 +220,9 @@ def empty_response(status: int = 200, meta: ReadResult | None = None) -> ApiResp
 
 
 def index_headers(meta: ReadResult | Result[Any]) -> list[tuple[str, str]]:
-    """Return `X-Consul-Index` (never 0), the leader's state and contact, and the ACL filter."""
+    """Return the headers of a read: its index (never 0), whether a leader is known, the time since
+    the last contact with the leader, and whether ACLs filtered the result.
+    """
     return [
         ("X-Consul-Index", str(meta.index or 1)),
         ("X-Consul-Knownleader", "true" if meta.known_leader else "false"),
@@ -249,7 +259,7 @@ class Route(NamedTuple):
 
 
 class Routes:
-    """The routes of one family: pattern -> method -> route.
+    """The routes of one group of endpoints, such as `/v1/kv/`: pattern -> method -> route.
 
     A pattern is an exact path, or a prefix that ends in "/". The rest of the path then becomes
     `request.argument`, percent-decoded but otherwise unchanged (compatibility.md, section 1.1). The
@@ -265,7 +275,10 @@ class Routes:
     def add(
         self, method: str, pattern: str, *parts: Part, **more: Any
     ) -> Callable[[Function], Function]:
-        """Return a decorator that registers a function, or adds another form of its path.
+        """Return a decorator that registers a function as the handler of `method` and `pattern`.
+
+        Stack several decorators to document variants of a path, such as `/v1/kv/` with and without
+        a key.
 
         `parts` are the operation's parameters, body, responses and errors, or whole `Operation`
         objects. A string is a fixed part of the path. The function's docstring is the description,
@@ -345,7 +358,10 @@ def _handler(function: Callable[[ApiRequest], Awaitable[Any]], returned: Any) ->
 
 
 def authorized(handler: Handler, requires: Requires, path: tuple[Parameter, ...] = ()) -> Handler:
-    """Return a handler that enforces `requires`. A missing argument in `path` is reported first."""
+    """Wrap `handler` so that it first checks the permission `requires`.
+
+    If a parameter in `path` is missing, that error takes precedence over a denial.
+    """
 
     @wraps(handler)
     async def handle(request: ApiRequest) -> ApiResponse:

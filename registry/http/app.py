@@ -86,7 +86,7 @@ def tables_of(extensions: Sequence[HttpExtension]) -> list[Routes]:
 
 
 def build_routes(extensions: Sequence[HttpExtension]) -> Router:
-    """Return the router with these endpoints, and with the document that describes them."""
+    """Return a router for the endpoints of the core, of `extensions`, and `/v1/openapi.json`."""
     router = Router(tables_of(extensions))
     router.include(openapi.routes_of(router))
     return router

@@ -96,7 +96,7 @@ _STATUS_NAMES: Final = {
 
 
 def routes_of(router: Router) -> Routes:
-    """Return the route of the document, which is made from `router` on the first request."""
+    """Return the route of `/v1/openapi.json`, which describes the endpoints of `router`."""
     routes = Routes()
     made: list[bytes] = []
 
@@ -115,7 +115,7 @@ def _encoded(endpoints: Iterable[RoutedPattern]) -> bytes:
 
 
 def document(endpoints: Iterable[RoutedPattern]) -> dict[str, Any]:
-    """Return the document as plain data."""
+    """Return the OpenAPI document for these endpoints."""
     forms = sorted(forms_of(endpoints), key=lambda item: (item[0], _METHODS.index(item[1])))
     shared = _Components([form for _, _, form in forms])
     paths = {
@@ -148,7 +148,7 @@ def document(endpoints: Iterable[RoutedPattern]) -> dict[str, Any]:
 
 
 class _Components:
-    """Types, parameters and error responses, each defined once and then referenced."""
+    """The `components` of the OpenAPI document: types, parameters and errors that are shared."""
 
     def __init__(self, forms: list[Operation]) -> None:
         shapes = (part.shape for form in forms for part in (*form.responses, form.body) if part)
@@ -186,7 +186,7 @@ def forms_of(endpoints: Iterable[RoutedPattern]) -> Iterator[tuple[str, str, Ope
 def default_operation(path: str, endpoint: object) -> Operation:
     """Describe a plugin's route that has no `Operation`. `path` is like `/things/{name}`."""
     about = inspect.getdoc(endpoint) or f"Served by a plugin at {path}"
-    parts = re.split(r"\{(\w+)\}", path)[1:]  # a name, the text after it, and so on
+    parts = re.split(r"\{(\w+)\}", path)[1:]  # parameter names alternate with fixed text
     rest = [text if at % 2 else argument(text, "Any text.") for at, text in enumerate(parts)]
     return Operation(
         summary=about.partition("\n")[0],
@@ -271,7 +271,10 @@ def _responses(form: Operation, shared: _Components) -> dict[str, Any]:
 
 
 def _add_errors(rendered: dict[str, Any], status: int, errors: list[ErrorResponse]) -> None:
-    """List the error texts. From status 500 up the list is complete, so it becomes a schema too."""
+    """Add the error texts to the OpenAPI description of a status.
+
+    For a status of 500 or more no other texts can occur, so they also become the schema's pattern.
+    """
     texts = [each.text for each in errors if each.text not in ("", "…")]
     listed = "".join(f"\n- `{text}`" for text in texts)
     rendered.setdefault("description", _STATUS_NAMES.get(status, "Rejected"))

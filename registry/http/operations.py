@@ -46,7 +46,7 @@ BYTES: Final[Schema] = {"type": "string", "format": "binary"}
 #: Shape of a response without a body.
 NOTHING: Final = None
 
-#: Response headers of reads. `X-Consul-Index` is the value for the next request's `index`.
+#: Response headers which say that ACLs have, or may have, removed items from a result.
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
 MAYBE_FILTERED_HEADER: Final = "X-Registry-Results-May-Be-Filtered"
 #: A response has at most one of these headers.
@@ -116,7 +116,7 @@ class RequestValues(Protocol):
 
 
 class Parameter(msgspec.Struct, frozen=True, eq=False):
-    """A text in the query, in a header or in the path. Subclasses have other types."""
+    """A string parameter in the query, a header or the path. Subclasses parse other types."""
 
     name: str
     about: str
@@ -157,7 +157,7 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
 
 
 def parse_bool(text: str) -> bool:
-    """Parse the value of a flag. Raise `ValueError` with Go's reason."""
+    """Parse a value such as `true`, `0` or `on`. Raise `ValueError` with Go's error text."""
     if (value := _FLAG_VALUES.get(text.lower())) is None:
         raise ValueError("invalid syntax")
     return value
@@ -301,7 +301,8 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     responses: tuple[SuccessResponse, ...] = (SuccessResponse(about="Done"),)
     errors: tuple[ErrorResponse, ...] = ()
     about: str = ""
-    #: Parameters that only some bodies use. The pipeline leaves them to the handler.
+    #: Parameters that apply only with certain bodies, such as `?stale` for a read-only transaction.
+    #: The handler evaluates them, not the pipeline.
     conditional: tuple[Parameter, ...] = ()
     requires: Requires | None = None
     #: Whether Consul scopes this data by namespace, partition or peer. If so, a request that names
@@ -309,8 +310,8 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     is_namespaced: bool = False
     #: Whether an id in the path may be a credential, which logs must not show in full.
     has_secret_ids: bool = False
-    #: Whether this pattern lies below another route's prefix. The other route still serves the
-    #: methods that this pattern lacks.
+    #: Whether this route's path lies inside the prefix of another route. Requests with a method
+    #: that this route lacks then go to the other route.
     is_overlay: bool = False
 
     def path_template(self) -> str:

@@ -65,7 +65,8 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
         if given.cached and _may_be_cached(request):
             options = replace(request.options, mode="stale")
-            # `state.api` starts from `home`, so that its other calls check the token as usual.
+            # Keep the original agent as `home`. The plugin's `request.state.api` is built from it,
+            # so calls other than cached reads check the token as usual.
             agent, home = request.agent.for_cached_read(), request.home or request.agent
             request = replace(request, agent=agent, home=home, options=options, is_cached=True)
         return await authorized(partial(_handle, given, requires, call), requires)(request)
@@ -116,10 +117,11 @@ async def _handle(
     if (age_ms := agent.age_ms) is not None:
         response.headers.append(("Age", str(age_ms // 1000)))
     if response.stream is None:
-        # `?pretty` is a parameter of all operations in the API document.
+        # Let `?pretty` indent the JSON, as the OpenAPI document promises for every route.
         response.is_json = given.lifespan is None and response.content_type == JSON_TYPE
         if request.method in ("GET", "HEAD"):
-            await request.authorize(requires)  # again, because the route may have waited
+            # the permissions may have changed while the route ran
+            await request.authorize(requires)
     return response
 
 
@@ -195,13 +197,13 @@ def _api_of_client(
 
 
 class PluginAgent:
-    """The `agent` of the request that a plugin's route gets. It reads and writes through `api`."""
+    """The restricted `request.agent` that a plugin's route gets. Reads and writes use its `api`."""
 
     def __init__(self, request: ApiRequest) -> None:
         agent = request.agent
         self.has_written = False
         self.api = _api_of_client(request, self._note_age)
-        #: The greatest age of the request's cached reads; None without any.
+        #: The age of the oldest cached result that the request has read, or None if it read none.
         self.age_ms: int | None = None
         self.config, self.token = agent.config, agent.token
         self.node_name, self.node_id = agent.node_name, agent.node_id

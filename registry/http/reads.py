@@ -3,10 +3,9 @@
     return await respond(request, query, render)    a response, which clients may share
     result = await ask(request, query)              a result, for all other uses
 
-Both take the token, `?dc=`, the mode, `?index=` and `?cached` from the request. `Query.kept`, and
-not the choice between them, decides whether a view may answer (`registry/agent/views/DESIGN.md`).
-A result that no single query gives has no view: `registry.http.requests.caching` keeps it for
-`?cached`.
+Both take the token, `?dc=`, the mode, `?index=` and `?cached` from the request. Both answer from a
+view if `Query.kept` allows it (`registry/agent/views/DESIGN.md`). Data that does not come from a
+single query has no view, so `registry.http.requests.caching` caches it for `?cached`.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ CONSISTENCY_NAMES = {"default": "leader", "stale": "stale", "consistent": "consi
 
 
 class JsonList(msgspec.Struct, Generic[T], frozen=True):
-    """The rendering of a list of any length: each row is converted by `show`.
+    """Tells `respond` to send a query's rows as a JSON list, each converted by `show`.
 
     With `kind`, the type of the shown items, the list supports `?filter=`.
     """
@@ -88,7 +87,8 @@ async def respond(
 
     The response may be cached and sent to other clients, so return it unchanged. It must depend
     only on the result, the path, the query string and the agent's configuration. With
-    `takes_pages`, `render` gets a long list as `Pages`. `indexes_errors`: see `refused_read`.
+    `takes_pages`, `render` gets a long list as `Pages`. With `indexes_errors`, the error for an
+    unreachable datacenter has index headers (see `refused_read`).
     """
     if isinstance(render, JsonList):
         fits = await valid_filter(request, render.kind)
@@ -164,7 +164,7 @@ async def list_response(
 
 
 async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
-    """Like `filter_of`, but its error has the index headers. Call it before reading."""
+    """Compile `?filter=` like `filter_of`, but add the index headers to its error."""
     try:
         return await filter_of(request, kind) if kind else None
     except HttpError as error:

@@ -25,7 +25,7 @@ class Subject(NamedTuple):
 
 
 def of_key(name: str | bytes, *, is_prefix: bool = False) -> list[Subject]:
-    """Return the subjects of a key, or of all values with a prefix.
+    """Return the `/v1/kv/` path of a key, or with `is_prefix` of all keys below it.
 
     Do not use `is_prefix` for a list of key names: one blocked folder would block the whole list.
     Such a list omits the blocked names instead.
@@ -35,20 +35,20 @@ def of_key(name: str | bytes, *, is_prefix: bool = False) -> list[Subject]:
 
 
 def of_service(name: str) -> list[Subject]:
-    """Return the subjects of a service, or of all services if `name` is ""."""
+    """Return the API paths that show a service, or all services if `name` is ""."""
     found = of_paths(f"/v1/catalog/service/{name}", f"/v1/health/service/{name}")
     return found if name else [*found, Subject("/v1/catalog/services")]
 
 
 def of_instances(*names: str) -> list[Subject]:
-    """Return the subjects of these services, or of all services if there are no names."""
+    """Return the API paths that show these services, or all services if there are no names."""
     if not names:
         return [Subject(each.path, is_prefix=True) for each in of_service("")]
     return [each for name in names for each in of_service(name)]
 
 
 def of_node(name: str) -> list[Subject]:
-    """Return the subjects of a node with its services and checks, or of all if `name` is ""."""
+    """Return the API paths that show a node with its services, or all nodes if `name` is ""."""
     found = of_paths(f"/v1/catalog/node/{name}", f"/v1/health/node/{name}")
     return found if name else [*found, Subject("/v1/catalog/nodes")]
 
@@ -58,14 +58,14 @@ def of_paths(*paths: str) -> list[Subject]:
 
 
 def of_permission(requires: Requires, argument: str) -> list[Subject]:
-    """Return the subjects of the key, service or node that the permission `requires` names."""
+    """Return the API paths of the key, service or node that the permission `requires` names."""
     return of_object(
         requires.resource, {ARGUMENT: argument, EACH: ""}.get(requires.name, requires.name)
     )
 
 
 def of_object(kind: str, name: str) -> list[Subject]:
-    """Return the subjects of a key, a service or a node. Other kinds have none."""
+    """Return the API paths that show a key, a service or a node; [] for any other `kind`."""
     kinds: dict[str, Callable[[str], list[Subject]]] = {
         "key": of_key,
         "service": of_service,
@@ -75,14 +75,14 @@ def of_object(kind: str, name: str) -> list[Subject]:
 
 
 class Subjects:
-    """The subjects that one request has declared, and the prefixes of `block_endpoints`."""
+    """Records the API paths whose data a request accesses, and enforces `block_endpoints`."""
 
     def __init__(self, blocked: Iterable[str], declared: dict[Subject, None] | None = None) -> None:
         self._blocked = tuple(map(_comparable, blocked))
         self._declared = {} if declared is None else declared
 
     def declare(self, subjects: Iterable[Subject]) -> None:
-        """Record subjects before they are read or changed. Raise `HttpError` 403 if blocked."""
+        """Record that the request will access these paths. Raise `HttpError` 403 if blocked."""
         given = dict.fromkeys(subjects)
         self._declared.update(given)
         self.validate(given)

@@ -1,5 +1,7 @@
-"""JSON data for the handlers of watches: the API's objects, respelled by
-`registry.values.watch_types`."""
+"""Builds the JSON that the handler of a watch receives.
+
+It starts from the HTTP API's objects, which `registry.values.watch_types` then adapts.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ from registry.server.reading.filters import InvalidFilter, compile_expression, c
 from registry.values.quote import quote
 from registry.values.watch_types import encode, for_handler
 
-#: The object of the API for one item, by the type of the watch.
+#: Watch type -> the function that converts one item of the result to its API object.
 _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
     "key": lambda pair: msgspec.json.decode(entry_json(*pair)),
     "keyprefix": lambda pair: msgspec.json.decode(entry_json(*pair)),
@@ -38,7 +40,7 @@ _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
 }
 
 
-#: The types whose fields a filter selects, by the type of the watch.
+#: Watch type -> the API object whose fields the watch's filter can refer to.
 _FILTERED: Mapping[str, type] = {
     "services": ServiceNodeObject,
     "nodes": NodeObject,
@@ -48,7 +50,7 @@ _FILTERED: Mapping[str, type] = {
 
 
 async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
-    """Return the JSON for a handler. `value` comes from the watch's source.
+    """Encode `value`, the current result of a watch, as JSON for the watch's handler.
 
     Raises `Rejected` if the watch's filter is invalid.
     """

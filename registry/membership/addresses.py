@@ -14,7 +14,7 @@ Address: TypeAlias = tuple[str, int]
 
 @lru_cache(maxsize=4096)
 def pack_ip(text: str) -> bytes:
-    """Pack an address. IPv4-mapped IPv6 takes 4 bytes, like IPv4. Raises `ValueError`."""
+    """Convert an IP address to bytes, IPv4-mapped IPv6 to 4 bytes. Raises `ValueError`."""
     address = ipaddress.ip_address(text)
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
         return address.ipv4_mapped.packed
@@ -40,7 +40,7 @@ def format_address(address: Address) -> str:
 
 
 def parse_address(text: str) -> Address:
-    """The inverse of `format_address`. Raises `ValueError`."""
+    """Parse `IP:port` or `[IPv6]:port`. Raises `ValueError`."""
     host, colon, port = text.rpartition(":")
     if not colon or not port.isdigit() or int(port) > 65535:
         raise ValueError(f"{text!r} is not an IP address with a port")

@@ -27,11 +27,11 @@ _LEVEL_TAG = "ft_level"
 #: The version of the agent's data and wire format. Consul requires `ft_` tags to be numbers.
 _FORMAT_TAG = "ft_format"
 
-#: Set while the catalog may still show the agent's failed checks as healthy.
+#: An agent sets this tag while the catalog may still show its failed checks as healthy.
 OUTDATED_TAG = "outdated"
 
-#: The hash of a secret that the agent picks at startup. It reveals the secret only to servers, to
-#: prove that it is this member.
+#: This tag holds the hash of a secret that the agent picks at startup. The agent reveals the secret
+#: only to servers, to prove that it is this member.
 PROOF_TAG = "proof"
 
 #: Set by a stopping agent: how many seconds the leader should wait for it to come back.
@@ -119,11 +119,11 @@ class ServerTags(msgspec.Struct, frozen=True, kw_only=True):
     """Description of a server, read from its gossip tags."""
 
     id: str
-    port: int  # of its RPC listener
+    port: int  # the server's RPC port
     datacenter: str
     segment: str
-    build: str  # "1.8.4"
-    expect: int  # 0: does not take part in a bootstrap
+    build: str  # the version, such as "1.8.4"
+    expect: int  # its `bootstrap_expect`; 0 if not set
     bootstrap: bool
     raft_version: int
     wan_join_port: int
@@ -132,7 +132,7 @@ class ServerTags(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_server(tags: Mapping[str, str]) -> ServerTags | None:
-    """Return the tags of a server of this program.
+    """Parse a member's tags, if the member is one of our servers.
 
     Returns None for a client, for a Consul server, and for invalid tags, which any member can send.
     """
@@ -178,7 +178,7 @@ def restart_grace_s(tags: Mapping[str, str]) -> int:
 def reconnect_timeout_ms(tags: Mapping[str, str], default_ms: int) -> int:
     """How long to remember a failed or left member: the time in its tag, or else `default_ms`.
 
-    The time in the tag is raised to at least `restart_grace_s`.
+    The tag cannot make this time shorter than the member's restart grace period.
     """
     try:
         timeout_ms = parse_duration(tags[_RECONNECT_TIMEOUT_TAG]) // MILLISECOND

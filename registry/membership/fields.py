@@ -129,18 +129,19 @@ def unpack_prefix(data: bytes) -> tuple[Any, int]:
 
 
 class WireType(msgspec.Struct, frozen=True):
-    """How one field is received and sent."""
+    """The functions that decode and encode one field of a gossip message."""
 
     #: `read(key, value)` validates and converts a received value. A missing value is None.
     read: Callable[..., Any]
     write: Callable[[Any], Any] | None = None
-    #: For an address field: the map key that holds the port, which `read` gets as third argument.
+    #: An address is sent as two map entries, IP and port. This is the key of the port, whose value
+    #: `read` gets as its third argument.
     port_key: bytes = b""
     omits_empty: bool = False
 
 
 class MapCodec(Generic[_T]):
-    """Converts one type of struct to a map and back. `given` overrides the annotations."""
+    """Converts a struct to a msgpack map and back. `given` sets the `WireType` of some fields."""
 
     def __init__(self, kind: type[_T], **given: WireType) -> None:
         self._kind = kind
@@ -194,7 +195,7 @@ def to_map(struct: msgspec.Struct) -> dict[bytes, Any]:
 
 
 def read_map(value: Any, order: Sequence[bytes] = ()) -> dict[bytes, Any]:
-    """Return the entries of a map, or of an array whose items have the keys in `order`."""
+    """Return a received struct as a dict. If it was sent as an array, `order` names its items."""
     if isinstance(value, dict):
         return value
     if value is None or (isinstance(value, list) and len(value) <= len(order)):

@@ -33,7 +33,7 @@ import msgspec
 from registry.membership.addresses import Address
 from registry.membership.swim.wire import SwimNode
 
-#: How many streams a node serves at a time. Further streams wait, except pings.
+#: How many TCP requests a node serves at a time. Further requests wait, except pings.
 STREAMS_MAX = 128
 
 
@@ -63,7 +63,7 @@ class Delegate(Protocol):
         ...
 
     def has_broadcasts(self) -> bool:
-        """Whether messages wait to be sent. If not, the core may skip its rounds of gossip."""
+        """Whether any messages are queued for gossip. If not, SWIM may skip gossip rounds."""
         ...
 
     def broadcasts(self, limit: int, overhead: int, recipient: Recipient = ANYBODY) -> list[bytes]:
@@ -74,11 +74,11 @@ class Delegate(Protocol):
         ...
 
     def local_state(self, *, join: bool) -> bytes:
-        """Return this layer's part of our push/pull."""
+        """Return the data that the delegate adds to a full state exchange (push/pull)."""
         ...
 
     def merge_remote_state(self, data: bytes, *, join: bool) -> None:
-        """Handle this layer's part of a received push/pull. Not called if it is empty."""
+        """Merge the delegate's data from a peer's state exchange. Not called if that is empty."""
         ...
 
     def node_joined(self, node: SwimNode) -> None:
@@ -86,7 +86,7 @@ class Delegate(Protocol):
         ...
 
     def node_left(self, node: SwimNode) -> None:
-        """A node is dead or has left; its state says which."""
+        """Called when a node has died or left. `node.state` says which."""
         ...
 
     def node_updated(self, node: SwimNode) -> None:
@@ -94,7 +94,7 @@ class Delegate(Protocol):
         ...
 
     def conflict(self, existing: SwimNode, other: SwimNode) -> None:
-        """`other` claims the name of a node that is known at another address."""
+        """Called when `other` claims the name of `existing`, which has a different address."""
         ...
 
     def is_same_agent(self, existing: SwimNode, other: SwimNode) -> bool:
@@ -102,7 +102,7 @@ class Delegate(Protocol):
         ...
 
     def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        """Return why the push/pull of a join must be refused, or None.
+        """Check the peer's nodes during a join. Return an error text to refuse it, or None.
 
         `nodes` may omit nodes that are already known and unchanged, but never omits the sender or
         this node.
@@ -110,7 +110,7 @@ class Delegate(Protocol):
         ...
 
     def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        """Return why a joiner that lists these nodes must not get our node list, or None."""
+        """Check a joining peer's nodes before we reply. An error text withholds our node list."""
         ...
 
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
@@ -125,7 +125,7 @@ class Delegate(Protocol):
         ...
 
     def ack_payload(self) -> bytes:
-        """Return the payload of our acks."""
+        """Return the data to attach to our replies to pings."""
         ...
 
     def ping_completed(self, name: str, rtt_ms: float, payload: bytes) -> None:
@@ -141,7 +141,7 @@ class SendPacket(msgspec.Struct, frozen=True):
 
 
 class StreamContent(msgspec.Struct, frozen=True):
-    """A message for a stream.
+    """A message to send over TCP.
 
     It may take megabytes, so it is only built when `encode` is called.
     """
@@ -150,7 +150,7 @@ class StreamContent(msgspec.Struct, frozen=True):
 
 
 class OpenStream(msgspec.Struct, frozen=True):
-    """Send one message by TCP. The module docstring describes how."""
+    """Tells the shell to send one message by TCP, and to pass the reply to `handle_reply`."""
 
     token: int
     address: Address
@@ -158,12 +158,13 @@ class OpenStream(msgspec.Struct, frozen=True):
     timeout_ms: int
 
 
-#: Handles a request on a stream step by step. Returns the response, or None to send nothing.
+#: A generator that handles a TCP request, and yields between small steps of work. Its return value
+#: is the response, or None to send nothing.
 StreamSteps: TypeAlias = Generator[None, None, StreamContent | None]
 
 
 class JoinFinished(msgspec.Struct, frozen=True):
-    """The join with this `token` has ended: both states are merged, or `error` says why not.
+    """Reports the end of the join with this `token`. `error` is None if it succeeded.
 
     A pool that refuses this node sends no error, so `JoinUnconfirmed` may still follow.
     """

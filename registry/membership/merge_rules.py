@@ -113,15 +113,15 @@ class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
         return [m for m in members if m.status is MemberStatus.ALIVE and self.has_tags(m.tags)]
 
     def was_one(self, own_tags: Mapping[str, str], pool: Iterable[Member]) -> bool:
-        """Whether this agent replaced a foreign server: the pool lists one with our node id."""
+        """Whether this agent used to be a foreign server: the pool lists one with our node id."""
         own_id = own_tags.get("id", "")
         return any(self.has_tags(m.tags) and m.tags.get("id") == own_id for m in pool)
 
     def pool_error(self, pool: Sequence[Member]) -> str | None:
-        """Return why the servers of this program must stay out of a pool, or None.
+        """Return an error text if the pool has live foreign servers and none of ours, else None.
 
-        A pool that already has one of our servers is accepted. Otherwise a foreign server that
-        returns could lock our servers out.
+        A pool that has both kinds is accepted. Otherwise a foreign server that came back could lock
+        our servers out of their own pool.
         """
         names = sorted(server.name for server in self.alive_in(pool))
         if not names or has_server(pool):

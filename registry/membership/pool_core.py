@@ -55,7 +55,7 @@ class PoolCore:
         self.swim.receive_packet(data, source, now_ms)
 
     def take_output(self) -> list[PoolOutput]:
-        """Return all outputs in order, including those that other outputs cause."""
+        """Collect the pending effects of both cores, such as packets to send, in order."""
         outputs: list[PoolOutput] = []
         while batch := [*self.swim.take_output(), *self.serf.take_output()]:
             for output in batch:

@@ -35,7 +35,7 @@ def stored_authority(reader: Reader) -> AgentAuthority | None:
 
 
 class CreateAuthority(Command, frozen=True, kw_only=True, tag="authority-create"):
-    """Store the authority. Returns False if there is one already."""
+    """Store the certificate authority. Returns False if the cluster already has one."""
 
     authorize = servers_only
 

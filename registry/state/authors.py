@@ -15,7 +15,8 @@ from registry.state.base import Transaction
 from registry.state.catalog.records import get_node
 from registry.values.acl import ANONYMOUS_ACCESSOR
 
-#: Names and addresses are cut to `_NAME_MAX`, descriptions and node names to `_TEXT_MAX`.
+#: Length limits in an `Author`: `_NAME_MAX` for the sender's name, accessor and address, and
+#: `_TEXT_MAX` for the token's description and the node's name.
 _NAME_MAX: Final = 128
 _TEXT_MAX: Final = 256
 
@@ -28,7 +29,7 @@ class Author(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 def author_of(tx: Transaction) -> Author | None:
-    """The sender of the current command; None for the leader itself.
+    """Return who sent the current command, or None if the leader issued it itself.
 
     Only the token's accessor is verified by the leader. An agent could forge the sender's name, so
     the name is shown beside the token's description, never in its place.

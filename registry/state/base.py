@@ -121,7 +121,10 @@ class Transaction(Overlay):
         return self.touched[self._mark :]
 
     def mark_changed(self, name: str, *topics: Topic) -> None:
-        """Set a named index ("kvs", "service.web") to this command's index, and touch topics."""
+        """Record that this command changed `name`, such as "service.web", and touch `topics`.
+
+        `max_index(reader, name)` then returns this command's index.
+        """
         self.put(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"), encode_u64(self.index))
         self.touched.extend(topics)
 
@@ -140,7 +143,7 @@ class Transaction(Overlay):
 
 
 def max_index(reader: Reader, *names: str) -> int:
-    """The highest of the named indexes, or 0 if none was ever set."""
+    """Return the index of the last change to any of `names` (see `mark_changed`), or 0."""
     found = 0
     for name in names:
         raw = reader.get(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"))
@@ -246,13 +249,13 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
 
 
 class NeededStep(NamedTuple):
-    """Declares that the leader must run a feature's step before it proposes `commands`.
+    """Declares that the leader must let a feature process `commands` before it proposes them.
 
     State modules are loaded even for a disabled feature. So a leader without the feature knows that
-    the step is missing, and refuses the commands (`registry.server.writing.steps`).
+    this step is missing, and refuses the commands (`registry.server.writing.steps`).
     """
 
-    name: str  # the step's name
+    name: str  # the name of the processing step
     feature: str
     commands: tuple[type[Command], ...]
 
@@ -280,8 +283,8 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     and every change of its result must touch one of its topics.
     """
 
-    #: Returns true for a query whose topics miss some changes, or are too costly to compute. Any
-    #: write then invalidates that query's cached responses.
+    #: A predicate on the query. If true, every write invalidates the query's cached responses, not
+    #: only writes to its topics. Use it if the topics miss changes or are costly to compute.
     is_untracked: Callable[[Any], object] = lambda query: False
     #: Whether blocking reads in the default consistency mode also wait on the agent's view. The
     #: leader still answers each read, so this helps only if many clients of one agent watch the
@@ -310,11 +313,12 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
     #: Whether the response has the header `X-Consul-Effective-Consistency`.
     tells_consistency: ClassVar[bool] = False
-    #: The topics, if they are the same for all arguments. Empty for a query that never blocks.
+    #: The topics that a blocking read waits for. Override `topics` instead if they depend on the
+    #: query's arguments. Empty for a query that never blocks.
     waits_for: ClassVar[tuple[Topic, ...]] = ()
     #: Whether a blocking read also runs again when the permissions of its token change.
     wakes_on_new_permissions: ClassVar[bool] = False
-    #: Seconds that a server holds the query while there is no leader; None = as configured.
+    #: How many seconds the query waits for a leader to be elected; None = the configured time.
     hold_s: ClassVar[float | None] = None
     #: Whether the query is CPU-heavy. If so, it always runs in a thread, on a snapshot.
     is_slow: ClassVar[bool] = False
@@ -335,7 +339,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
     #: Whether an unknown token is treated as having no permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
-    #: The resources whose rules can remove rows from the answer, for `may_hide`.
+    #: The ACL resources, such as "node", whose rules can hide rows of the result (see `may_hide`).
     filtered_by: ClassVar[tuple[str, ...]] = ()
 
     def __init_subclass__(cls) -> None:
@@ -376,7 +380,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         return ()
 
     def captured_token(self, reader: Reader) -> str:
-        """A stored token whose permissions replace those of the caller, or ""."""
+        """Return a stored token to run the query with, or "" to use the caller's token."""
         return ""
 
     def listed_prefixes(self) -> Sequence[bytes]:
@@ -391,7 +395,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         return self
 
     def may_hide(self, permissions: Permissions) -> bool:
-        """Whether the rules could remove rows from the answer, whatever the state holds."""
+        """Whether the token's rules could hide rows of the result, regardless of the data."""
         return any(map(permissions.hides_some, self.filtered_by))
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
@@ -421,7 +425,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
 
 class DiscoveryQuery(Query, frozen=True, kw_only=True):
-    """A read that finds nodes or services. Its response names its consistency mode."""
+    """Base class of queries for nodes and services. A response header shows their consistency."""
 
     tells_consistency: ClassVar[bool] = True
     filtered_by: ClassVar[tuple[str, ...]] = ("node", "service")
@@ -465,8 +469,8 @@ class Listing(Query, frozen=True, kw_only=True):
         return rows.index, value
 
 
-#: How long a view or a follower waits to catch up with the index of a blocking read. After this
-#: time it forwards the read, because only the leader knows whether that index exists.
+#: A blocking read may carry an index that this follower or view has not reached. It waits this long
+#: to catch up. Then the read is forwarded, because only the leader knows if the index exists.
 LAG_S = 0.2
 
 

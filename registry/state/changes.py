@@ -75,7 +75,10 @@ class Span(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ChangedRow(msgspec.Struct, frozen=True, array_like=True):
-    """A changed key of a table. For a deletion, `value` is None and `before` the deleted value."""
+    """One entry of the change journal: a row of the state and its new value.
+
+    For a deletion, `value` is None and `before` is the deleted value.
+    """
 
     time_ms: int
     key: bytes
@@ -89,7 +92,8 @@ RowPosition = tuple[Cursor, ChangedRow]
 #: How many rows of a deleted tree are written at a time. This takes 5 ms.
 _TREE_ROWS_PER_WRITE: Final = 1000
 
-#: How many sequence numbers are reserved for the keys of each deleted tree; more than `ROWS_MAX`.
+#: Within one index, each deleted key tree gets this many sequence numbers for its keys. That is
+#: more than the journal can hold (`ROWS_MAX`).
 _SEQUENCES_PER_TREE: Final = 1 << 24
 
 
@@ -133,12 +137,12 @@ class ChangeJournal:
     def note(self, index: int, tx: Transaction, origin: WriteOrigin | None) -> None:
         """Record the changes of the command that `tx` has just run."""
         if ALL in tx.touched:
-            return  # `add_to_batch` restarts the journal
+            return  # everything has changed, so `add_to_batch` will restart the journal
         ranges = [each for each in tx.deleted_ranges() if each.start.startswith(FOLLOWED)]
         changed = tx.changed_keys(FOLLOWED)
         sequence = 0
-        # Sort after a range deletion: otherwise the order would depend on how commands were
-        # batched.
+        # If the command deleted a range, sort the keys. Their order would otherwise depend on how
+        # the commands were batched.
         for key, before in sorted(changed) if ranges else changed:
             value = tx.get(key)
             if value is None and (before is None or any(each.holds(key) for each in ranges)):
@@ -169,10 +173,10 @@ class ChangeJournal:
         self._put_span(batch, Span(self.span.after, applied_index, count))
 
     def _put_span(self, batch: Batch, span: Span) -> None:
-        """Set the span, and add it to the batch.
+        """Update the range of indexes that the journal covers, in memory and in `batch`.
 
-        If a deleted tree is only partly recorded, the span on disk starts after that deletion,
-        because a restart could not record the tree's remaining keys.
+        While a deleted tree is only partly recorded, the range on disk starts after that deletion,
+        because a restarted server could not record the tree's remaining keys.
         """
         self.span = span
         if self._trees:
@@ -181,7 +185,7 @@ class ChangeJournal:
         batch.put(_SPAN, _encode(span))
 
     def note_deleted(self) -> bool:
-        """Write the next rows of deleted trees. Returns whether more rows are left."""
+        """Add some more keys of deleted trees to the journal. Returns whether any are left."""
         if not self._trees:
             return False
         tree, batch = self._trees[0], Batch()
@@ -250,7 +254,7 @@ class ChangeJournal:
         if not count:
             return
         batch.delete_range(_ROWS, stop)
-        # If only a part of an index was delivered, keep that index in the span for the rest.
+        # If some changes of the last index are undelivered, the journal must still cover it.
         after = max(
             self.span.after, delivered.index if delivered.sequence == LAST else delivered.index - 1
         )
@@ -258,7 +262,7 @@ class ChangeJournal:
         self._store.write(batch)
 
     def _count_before(self, stop: bytes) -> int:
-        """Count the rows before `stop`, or subtract the rows after it if those are fewer."""
+        """Count the journal's rows before `stop`, without scanning all of the longer side."""
         before = self._store.scan(_ROWS, stop)
         others = self._store.scan(stop, _ROWS_STOP)
         count = 0
@@ -293,7 +297,7 @@ class ChangeJournal:
             key for key, _ in self._store.scan(_ROWS, _ROWS_STOP, limit=_ROWS_DROPPED_AT_ONCE)
         ]
         last = _cursor_of(places[-1][len(_ROWS) :])
-        # Drop all rows of the last index too, so that the span has no partial index.
+        # Also drop the remaining rows of the last index, so that no index is half covered.
         self.trim(Cursor(last.index, LAST))
 
     def _restart(self, applied_index: int) -> Span:

@@ -28,7 +28,7 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """The ids of a cluster and of its data. Each is a UUID, or "" until it is set."""
 
     id: str = ""
-    #: The cluster in which this data began.
+    #: The id of the cluster in which this data was first created. A restore carries it along.
     origin: str = ""
     #: The `origin` of the primary datacenter whose tokens and policies this datacenter accepts.
     primary_origin: str = ""
@@ -77,7 +77,7 @@ class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=Tr
     miss the change. Does nothing if it has run before, or if a restore has raised the indexes.
     """
 
-    is_slow = True  # gets its own batch, so that the next entry sees the new offset
+    is_slow = True  # applied alone, so that the next entry sees the new index offset
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
@@ -97,7 +97,7 @@ class PassFormerIndex(Command, tag="cluster-pass-former-index", frozen=True, kw_
 
     index: Annotated[int, Bound(ge=0, le=FORMER_INDEX_MAX)]
 
-    is_slow = True  # gets its own batch, so that the next entry sees the new offset
+    is_slow = True  # applied alone, so that the next entry sees the new index offset
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
@@ -121,9 +121,10 @@ class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=Tr
 
 
 class GetOrigin(Query, tag="cluster-origin", frozen=True, kw_only=True):
-    """Return `ClusterIdentity.origin`, or "". The answer's index is `Indexes.floor`.
+    """Return the id of the cluster in which this data was first created, or "".
 
-    It needs no permission, because a primary that has lost its data would not know the token.
+    The index of the result is `Indexes.floor`. The query needs no permission, because a primary
+    that has lost its data would not know the token.
     """
 
     ignores_token: ClassVar[bool] = True

@@ -19,7 +19,8 @@ from registry.state.tables import Table
 from registry.state.topics import ALL
 from registry.storage.store import Reader
 
-#: "rebuild": servers without data replaced a cluster. "recovery": an operator used `peers.json`.
+#: Why data was lost. "rebuild" means that servers without data replaced the cluster, and "recovery"
+#: that an operator used `peers.json`.
 LossCause = Literal["", "restore", "rebuild", "recovery"]
 
 
@@ -55,7 +56,7 @@ class MarkCold(Command, tag="catalog-mark-cold", frozen=True, kw_only=True):
         if not self.cause == last_loss(tx).cause == "rebuild":
             loss = DataLoss(cause=self.cause, index=tx.index, is_cold=True)
             _TABLE.put(tx, loss, "last")
-            tx.touch(ALL)  # no cached answer may be used
+            tx.touch(ALL)  # invalidate all cached results
 
 
 class MarkWarm(Command, tag="catalog-mark-warm", frozen=True, kw_only=True):

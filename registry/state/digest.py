@@ -20,7 +20,7 @@ from registry.storage.store import Reader
 #: comparison follows the prefix.
 MARK: Final = b"digest:"
 
-#: The name reported for rows outside any table, so that no part of a damaged key is shown.
+#: The table name reported for rows that belong to no table. It avoids showing a damaged key.
 NO_TABLE: Final = "(no table)"
 
 #: A damaged state may seem to have any number of tables. Beyond this many, rows count as

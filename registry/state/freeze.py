@@ -59,7 +59,7 @@ class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
     stage: Stage
     cas_index: Unsigned | None = None
 
-    is_slow = True  # gets its own batch, so that the next entry sees `StateMachine.freeze`
+    is_slow = True  # applied alone, so that the freeze already holds for the next entry
     is_rate_limited = False
     authorize = needs("operator", "write")
 

@@ -32,7 +32,10 @@ class Indexes(msgspec.Struct, frozen=True, array_like=True):
     rebuilt_index: int = 0
 
     def raised(self, index: int, above: int) -> Indexes:
-        """Return a copy whose offset and floor lift the current `index` higher than `above`."""
+        """Return a copy whose offset makes the current `index` appear higher than `above`.
+
+        The resulting index also becomes the new `floor`.
+        """
         floor = max(index, above + 1)
         return replace(self, offset=self.offset + floor - index, floor=floor)
 

@@ -101,7 +101,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[KvPair]
     ) -> tuple[int, list[KvPair]]:
-        """Compute the result of `run_as` from all rows of `named_rows`."""
+        """Filter the rows from `named_rows` for a token, with the same result as `run_as`."""
         if not permissions.allows_all("key", "read"):
             readable = Rows(self._readable(permissions, reader, rows))
             pairs = list(readable)
@@ -143,7 +143,7 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     ) -> Generator[bytes, None, int]:
         """Yield the visible keys.
 
-        Pass `highest`, the prefix's last change index, if it is known.
+        `highest` is the index of the last change under the prefix, if the caller knows it.
         """
         if permissions.hides_all("key", self.prefix):
             return _shown_index(permissions, reader, self.prefix, 0, sees_any=False)

@@ -48,7 +48,7 @@ from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, en
 from registry.storage.store import Reader, prefix_stop
 from registry.values.bounds import Unsigned
 
-#: How long a tombstone is kept, and so raises the index of listings.
+#: How long a deleted key's tombstone is kept. Meanwhile it counts for the index of listings.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
 
 #: The most rows that one `KvReap` removes, so that other commands do not wait long.
@@ -59,14 +59,14 @@ REAP_MAX: Final = 1024
 #: ways lead to the same state. The limit applies to all trees of one transaction together.
 TREE_KEYS_MAX: Final = 512
 
-#: The most locks of ended sessions that one command releases. This takes 5 ms.
+#: When sessions end, one command releases at most this many of their locks. That takes 5 ms.
 RELEASED_MAX: Final = 128
 
-#: After this many locks of one session that are outside the prefix, `_locks_under` skips ahead.
+#: When `_locks_under` has read this many irrelevant locks of one session, it seeks past the rest.
 _SKIP_AFTER: Final = 16
 
 _INDEX = "kvs"
-#: The highest index of a tombstone that was removed.
+#: The name under which the highest index of any expired tombstone is stored.
 _REAPED_INDEX = "kvs-reaped"
 
 ENTRIES = STATE + encode_parts("kv")
@@ -81,7 +81,7 @@ _RELEASES = STATE + encode_parts("kv-releases")
 #: Touched when any key is locked or released.
 LOCKS_TOPIC: Final = table_topic("kv-locks")
 
-#: Touched when a session ends and leaves keys for `KvRelease`.
+#: Touched when a session ends with too many locks to release at once. `KvRelease` does the rest.
 RELEASES_TOPIC: Final = table_topic("kv-releases")
 
 #: Touched when tombstones are removed, which can lower the index of any listing.
@@ -102,7 +102,7 @@ class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Tombstone(msgspec.Struct, frozen=True, array_like=True):
-    """A deletion at `index`. It is removed at `due_ms`."""
+    """Records that a key or tree was deleted at `index`. The tombstone expires at `due_ms`."""
 
     index: int
     due_ms: int
@@ -198,7 +198,7 @@ def last_change_index(reader: Reader, key: bytes) -> int:
 
 
 def _missing_index(reader: Reader, key: bytes) -> int:
-    """The index of a key that does not exist."""
+    """Return the index to report for a missing key: at least that of its last deletion."""
     raw = reader.get(_TOMBSTONES + key)
     deleted = _unknown_index(reader) if raw is None else _decode_tombstone(raw).index
     return max(deleted, _trees_index(reader, key))
@@ -224,14 +224,16 @@ def _trees_index(reader: Reader, key: bytes) -> int:
 
 
 def set_key(tx: Transaction, key: bytes, value: bytes, flags: int) -> KvEntry:
-    """Write unconditionally. As in Consul, a lock keeps its holder but `lock_index` is reset."""
+    """Set a key's value. As in Consul, a locked key stays locked but its `lock_index` is reset."""
     existing = entry_to_change(tx, key)
     return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
 
 def cas_key(tx: Transaction, key: bytes, value: bytes, flags: int, index: int) -> KvEntry | None:
-    """Write if the entry's modify index is `index`; 0 requires that the key does not exist. Returns
-    None if it was not written."""
+    """Check-and-set: write the key only if its modify index is `index` (0: it does not exist).
+
+    Returns the new entry, or None if nothing was written.
+    """
     existing = entry_to_change(tx, key)
     if index != (existing.modify_index if existing is not None else 0):
         return None
@@ -247,7 +249,10 @@ def put_entry(
     lock_index: int,
     session: str,
 ) -> KvEntry:
-    """Replace the current entry `existing` and return the new one. Equal values change nothing."""
+    """Write a key whose current entry is `existing`, and return the new entry.
+
+    If all fields are unchanged, nothing is written.
+    """
     if (
         existing is not None
         and existing.value == value
@@ -311,7 +316,7 @@ def delete_tree(tx: Transaction, prefix: bytes) -> None:
         for key, _ in entries:
             if (entry := entry_to_change(tx, key)) is not None:
                 _remove(tx, key, entry)
-    if prefix:  # the empty prefix needs no tombstone: its listing uses the table's index
+    if prefix:  # no tombstone for the root: a full listing uses the table's index anyway
         _put_tombstone(tx, _TOMBSTONES, _TOMBSTONE_DUE, prefix)
     _put_tombstone(tx, _TREES, _TREE_DUE, prefix)
 
@@ -433,7 +438,7 @@ def _start_lock_delay(tx: Transaction, key: bytes, release: LockRelease) -> None
 
 
 def _pending_release(reader: Reader, session: bytes) -> LockRelease | None:
-    """The `LockRelease` of an ended session that left keys for `KvRelease`, or None."""
+    """Return how to release an ended session's remaining locks, or None if it has none left."""
     raw = reader.get(_RELEASES + session)
     return None if raw is None else _decode_release(raw)
 
@@ -456,7 +461,7 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
 
 
 def is_release_due(reader: Reader) -> bool:
-    """Whether there are keys for `KvRelease` to release."""
+    """Whether any ended session still has locks, which `KvRelease` must release."""
     return any(rows_under(reader, _RELEASES, limit=1))
 
 
@@ -603,7 +608,7 @@ class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
             keys = held_keys(tx, session, room)
             for key in keys:
                 _release(tx, key, get_entry(tx, key), _decode_release(raw))
-                tx.delete(_lock_row(session, key))  # needed if a restored lock has no entry
+                tx.delete(_lock_row(session, key))  # a restored lock may lack its key
             room -= len(keys)
             if not room:
                 break

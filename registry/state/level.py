@@ -32,7 +32,7 @@ LEVEL_KEY = _TABLE + b"state"
 
 
 def announced_level(level_max: int) -> int:
-    """The level that an agent announces with this `feature_level_max`; 0 means no limit."""
+    """Return this version's feature level, capped by the setting `feature_level_max` unless 0."""
     return min(level_max or FEATURE_LEVEL, FEATURE_LEVEL)
 
 

@@ -82,7 +82,7 @@ class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
         return (KeyWrite("lock", self.key, self.value, self.flags, self.session),)
 
     def apply(self, tx: Transaction) -> bool | Refused:
-        existing = kv.entry_to_change(tx, self.key)  # may start the lock delay
+        existing = kv.entry_to_change(tx, self.key)  # may release a lock and start its delay
         if kv.is_lock_delayed(tx, self.key, tx.now_ms):
             return False
         entry = lock_key(tx, self.key, existing, self.value, self.flags, self.session)

@@ -94,7 +94,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class _Tagged(msgspec.Struct):
-    """The field that all commands have, including those of newer versions."""
+    """Decodes only the tag of a command, which works even for commands of newer versions."""
 
     type: str
 
@@ -127,7 +127,7 @@ def _encode(value: Command | Query) -> bytes:
     try:
         return _encoder.encode(value)
     except (UnicodeEncodeError, OverflowError, RecursionError) as error:
-        # The API let a bad value through, such as a lone surrogate or an integer over 64 bits.
+        # Input validation missed a value, such as a lone surrogate or an integer over 64 bits.
         raise OutOfRange(f"a value cannot be stored: {error}") from error
 
 
@@ -154,7 +154,7 @@ def encode_query(query: Query) -> bytes:
 
 
 def decode_query(raw: bytes) -> Query:
-    """Raises `Corrupt` if this version does not know the query."""
+    """Decode a query from another agent. Raises `Corrupt` if this version does not know it."""
     try:
         query: Query = SCHEMA.query_decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
@@ -187,7 +187,7 @@ class ApplyFailure(msgspec.Struct, frozen=True):
 
     index: int
     term: int
-    command: str  # its tag
+    command: str  # the command's tag, such as "kv-set"
     error: Exception | None  # None = skipped by an operator
 
 
@@ -225,20 +225,20 @@ class StateMachine:
         self._skipped = frozenset(skipped)
         self._report = report
         self.topics = TopicHub()
-        #: Publishes the id of each digest request in the log, while the store is at exactly that
-        #: entry's index (`registry.state.digest`).
+        #: Publishes the id of a comparison of states when its log entry is applied. Subscribers see
+        #: the store exactly as of that entry (`registry.state.digest`).
         self.marks = Publisher[str]()
         #: The number of times that the whole state was replaced.
         self.generation = 0
         self.restores = Restores(store)
-        #: The sender of the last restore that this object has applied.
+        #: Who requested the last restore that this server has applied since it started.
         self.restored_by: WriteOrigin | None = None
-        self._switch_index = 0  # log index of the last restore that had to be prepared
+        self._switch_index = 0  # log index of the last restore that was loaded in the background
         self._prepared: _Prepared | None = None
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
         self.freeze = freeze.freeze_of(store)
-        self._decoded: dict[bytes, Any] = {}  # `Transaction.decoded` of the last written batch
+        self._decoded: dict[bytes, Any] = {}  # carries `Transaction.decoded` across batches
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
         #: The change journal for change sinks. None while there are no sinks.
@@ -326,7 +326,7 @@ class StateMachine:
             self.journal.note(tx.index, tx, tx.origin)
 
     def _run_command(self, tx: Transaction, entry: LogEntry) -> Any:
-        """The result of one command. It changes only `tx`, so it may run in any thread.
+        """Apply one command to `tx` and return its result. This may run in any thread.
 
         A command that raises an exception is refused. All servers refuse it alike, because the
         exception depends only on the entry and the state.
@@ -409,7 +409,7 @@ class StateMachine:
         return len(entries)
 
     def preparation(self, entry: LogEntry) -> Callable[[Throttle], object] | None:
-        """A function that prepares `entry` in the background. None if nothing needs to be prepared.
+        """Return a function that does the slow work of `entry` in a thread; None if there is none.
 
         Applying a prepared entry only writes its changes. Apply all earlier entries before calling
         this, and apply nothing else until `entry` is applied.
@@ -421,7 +421,7 @@ class StateMachine:
         snapshot = self._store.snapshot()
 
         def prepare(throttle: Throttle) -> None:
-            # These errors can be ignored here: `apply` then reruns the command and raises them.
+            # Ignore these errors here. `apply` will run the command again, and raise them then.
             with closing(snapshot), suppress(CannotApply, StorageError):
                 tx = Transaction(ThrottledReader(snapshot, throttle))
                 result = self._run_command(tx, entry)

@@ -135,7 +135,7 @@ class Overlay:
                 self._remove_key(key)
 
     def _remove_key(self, key: bytes) -> None:
-        # Changes are undone in reverse order. So an unsorted key is the last one of the list.
+        # Changes are undone in reverse order, so if the key is in `_unsorted`, it is last there.
         if self._unsorted and self._unsorted[-1] == key:
             self._unsorted.pop()
             return
@@ -165,7 +165,7 @@ class Overlay:
             return []
         first = {key: (was, value) for key, was, value in reversed(self._undo_log)}
         before = {key: value for key, (was_changed, value) in first.items() if was_changed}
-        # Keys that were written after the deletion are not part of the deleted range.
+        # Exclude the keys that the command wrote again after deleting the range.
         before |= {key: None for key, _, _ in self._undo_log if self._changes.get(key) is not None}
         deleted: list[DeletedRange] = []
         for at in range(len(self._ranges) - marks, len(self._ranges)):

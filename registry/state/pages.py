@@ -23,18 +23,18 @@ from registry.state.results import value_decoder
 #: Decoding and formatting a page of this size takes about a millisecond.
 PAGE_BYTES: Final = 64 * 1024
 
-#: The longest list header of MessagePack: one byte, then the number of items in four bytes.
+#: MessagePack's "array 32" marker. It is followed by the number of items, in four bytes.
 _HEADER = b"\xdd"
 _HEADER_BYTES = 5
 
 _encoder = msgspec.msgpack.Encoder()
 
-#: Returns the rows of a page without decoding them.
+#: Splits a page into its rows, which stay encoded.
 split_page = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class Pages:
-    """The rows of the answer to a query of type `kind`. They can be read once."""
+    """A long result of a query of type `kind`, held as encoded pages. Reading consumes them."""
 
     __slots__ = ("_decode", "pieces")
 
@@ -47,7 +47,7 @@ class Pages:
         return bool(self.pieces)
 
     def copy(self) -> Self:
-        """The same pages for another reader."""
+        """Return a copy that can be read independently. The bytes of the pages are shared."""
         other = copy(self)
         other.pieces = self.pieces.copy()
         return other

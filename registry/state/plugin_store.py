@@ -28,7 +28,7 @@ BYTES_MAX: Final = 1 << 20
 
 
 class StoreEntry(msgspec.Struct, frozen=True, gc=False):
-    """One private key. `modify_index` is the index of its last change."""
+    """One key in a plugin's private store. `modify_index` is the index of its last change."""
 
     key: str
     value: bytes
@@ -106,7 +106,7 @@ def _authorize_read(query: StoreGet | StoreList, permissions: Permissions, reade
 
 
 class StoreGet(Query, tag="plugin-store-get", frozen=True, kw_only=True):
-    """One entry, or None. The index is that of the last change of any key of the plugin."""
+    """Read one key of a plugin's store, or None. The result's index covers the whole store."""
 
     plugin: str
     key: str

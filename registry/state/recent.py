@@ -33,9 +33,9 @@ from registry.state.kv import session_locks_topic
 from registry.state.sessions import node_sessions_topic
 from registry.state.topics import ALL, Topic, feed_topic, kv_topic, kv_tree_topic
 
-#: The most rows kept for each kind of topic. A row takes about 200 bytes.
+#: How many recently changed names are remembered per kind of topic, at about 200 bytes each.
 ROWS_MAX: Final = 20_000
-#: The limit on the total length of the names in one table.
+#: The limit on the total length of the remembered names, per kind of topic.
 NAMES_LENGTH_MAX: Final = 4 << 20
 
 #: The parts that a client can follow: one item (a key, a service, a node), or all items of a kind.
@@ -69,8 +69,8 @@ TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "feed": _topic_kinds(feed_topic("")),
 }
 
-#: The kinds of topics whose changes are remembered. Instances are included for the caches, which
-#: call `names_after`.
+#: The kinds of topics whose recent changes are remembered. No client follows the "instances"
+#: topics, but the server's caches ask for them through `names_after`.
 _KEPT_KINDS: Final = {
     _TREE,
     *_topic_kinds(instances_topic(""), removal_topic("node", ""), removal_topic("service", "")),
@@ -94,7 +94,7 @@ class Followed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _LastIndexes:
-    """The index of the last change of each name. The latest change comes last."""
+    """Maps each recently changed key or name to the index of its last change, oldest first."""
 
     __slots__ = ("_length", "_rows", "since")
 
@@ -143,9 +143,9 @@ class RecentChanges:
                 last.note(topic[1], index)
 
     def after(self, index: int, part: Followed) -> tuple[bytes, ...] | None:
-        """The items of a part that changed after `index`: keys, or names in lower case.
+        """Return the keys, or the lower-case names, within `part` that changed after `index`.
 
-        None if the table does not go back to `index`, or if a whole tree of the part's keys was
+        Return None if that is unknown: `index` is too old, or a key tree that overlaps `part` was
         deleted.
         """
         tables = [self._last[kind] for kind in TOPIC_KINDS[part.kind]]
@@ -159,9 +159,10 @@ class RecentChanges:
         return tuple(dict.fromkeys(name.encode() for last in tables for name in last.after(index)))
 
     def names_after(self, index: int, kinds: tuple[Topic, ...], count_max: int) -> set[str] | None:
-        """The names that changed after `index`. `kinds` has a sample topic of each wanted kind.
+        """Return the names of the nodes, services or other items that changed after `index`.
 
-        None if the table does not go back to `index`, or if there are over `count_max` names.
+        `kinds` selects the items by example: `node_topic("")` stands for all nodes. Returns None if
+        `index` is too old, or if there are over `count_max` names.
         """
         tables = [self._last[kind] for kind in _topic_kinds(*kinds)]
         if any(index < last.since for last in tables):
@@ -174,7 +175,10 @@ class RecentChanges:
         return self._last[_KEY].since
 
     def latest_keys(self) -> Iterator[tuple[bytes, int]]:
-        """The keys that changed after `keys_since`, latest first, with their batch's last index."""
+        """Yield (key, index) for the keys that changed after `keys_since`, newest first.
+
+        The index is the last one of the batch in which the key changed.
+        """
         return self._last[_KEY].latest()
 
     def has_more_after(self, index: int, part: Followed, count: int) -> bool:

@@ -30,7 +30,10 @@ from registry.storage.store import Reader
 
 
 class Changed(msgspec.Struct, frozen=True, array_like=True):
-    """The changed items of each part up to `index`, as returned by `RecentChanges.after`."""
+    """The result of `ChangedAfter`, as of `index`.
+
+    `parts` lists the changed names of each watched part, or None if the client must reread it.
+    """
 
     index: int
     #: The cluster that `index` belongs to. Another cluster may use the same indexes.
@@ -39,15 +42,15 @@ class Changed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
-    """The items of `parts` that changed after `index`: a `Changed`.
+    """Find the keys, services or nodes in the watched `parts` that changed after `index`.
 
-    With index 0, every part of the result is None. A blocking read returns when something has
-    changed. It also returns when the server stops leading, so that the client can ask the next
-    leader.
+    Returns a `Changed`. With index 0, the client is told to read everything. A blocking read
+    returns when something has changed. It also returns when the server stops leading, so that the
+    client can ask the next leader.
     """
 
     index: int
-    cluster_id: str = ""  # the cluster of `index`; "" if unknown
+    cluster_id: str = ""  # the cluster from which the client got `index`; "" if unknown
     parts: tuple[Followed, ...]
 
     wakes_on_new_permissions = True  # new permissions change what the client may see
@@ -65,7 +68,7 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     def find_as(
         self, permissions: Permissions, memory: StateMemory, cluster_id: str
     ) -> tuple[int, Changed]:
-        index = max(1, memory.index)  # clients never see 0; the first entry changes nothing
+        index = max(1, memory.index)  # clients must never see the index 0
         is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
         parts = tuple(
             _readable(permissions, memory, part, self.index) if is_known else None
@@ -78,7 +81,7 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
         return (LEADERSHIP, *(topic for part in self.parts for topic in _topics_of(part)))
 
 
-#: The ACL resource that guards the items of each part.
+#: Kind of watched part -> the ACL resource whose rules apply to its items.
 _RESOURCES: Final = {
     "prefix": "key",
     "locks": "key",
@@ -88,7 +91,8 @@ _RESOURCES: Final = {
     "sessions": "session",
 }
 
-#: The most names whose permissions are checked one by one, at some microseconds each.
+#: If more names than this have changed, the client must read everything again. Checking the
+#: permission for each name takes some microseconds.
 _CHECKED_MAX: Final = 1000
 
 
@@ -99,13 +103,14 @@ def _readable(
     resource, names = _RESOURCES.get(part.kind, part.kind), memory.recent.after(index, part)
     if not names or part.kind == "feed" or _reads_all(permissions, resource):
         return names  # a feed's items are filtered when the feed is read
-    # A released lock's key is unknown, so its permission cannot be checked.
+    # Make the client reread if there are too many names to check. The same goes for locks: the key
+    # of a released lock is no longer known, so its permission cannot be checked.
     if part.kind == "locks" or len(names) > _CHECKED_MAX:
         return None
     verdicts = [_may_read_item(permissions, memory.reader, resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
-    if part.name:  # the client sent this name, so returning it reveals no new name
+    if part.name:  # the item was deleted; check the name as the client spelled it
         return names if _may_read_name(permissions, resource, part.name) else ()
     kind = removal_topic("service" if resource == "service" else "node", "")
     if (removed := memory.recent.names_after(index, (kind,), _CHECKED_MAX)) is None:

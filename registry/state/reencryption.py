@@ -33,8 +33,8 @@ class Reencrypt(Command, tag="secrets-reencrypt", frozen=True, kw_only=True):
 
     repeatable = True
     has_size_limits = False
-    # The result and errors reveal key names. That is safe: with acl write, the caller could create
-    # a token that reads those keys.
+    # The result and the errors may reveal key names. That is acceptable, because a caller with
+    # `acl:write` could create a token that reads those keys.
     authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> bytes:

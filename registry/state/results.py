@@ -25,7 +25,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class _Row(msgspec.Struct, frozen=True, array_like=True):
-    """One row of a transaction with the type of its record, an index into `_ROW_KINDS`."""
+    """One result of a transaction on the wire. `kind` is its type's position in `_ROW_KINDS`."""
 
     kind: int
     record: msgspec.Raw
@@ -44,7 +44,7 @@ _row_decoders: Final = tuple(msgspec.msgpack.Decoder(kind) for kind in _ROW_KIND
 
 
 class _Envelope(msgspec.Struct, frozen=True, array_like=True):
-    """A refusal or a value."""
+    """The result of a command or query on the wire: either a refusal or an encoded value."""
 
     refused: Refused | None
     value: msgspec.Raw
@@ -89,7 +89,7 @@ def result_type(kind: type[Command] | type[Query]) -> Any:
     elif issubclass(kind, Listing):
         rows = kind.rows_as if kind.rows is Listing.rows else kind.rows
         found = types.GenericAlias(list, typing.get_args(return_type(rows))[0])
-    else:  # (index, value)
+    else:  # a query returns (index, value); take the type of the value
         run = kind.run_as if kind.run is Query.run else kind.run
         _, found = typing.get_args(return_type(getattr(kind, "find", run)))
     if typing.get_origin(found) in (typing.Union, types.UnionType):
@@ -100,7 +100,7 @@ def result_type(kind: type[Command] | type[Query]) -> Any:
 
 @functools.cache
 def value_decoder(kind: type[Command] | type[Query]) -> Callable[[msgspec.Raw], Any]:
-    """A decoder for values without an envelope."""
+    """Return a function that decodes the successful result of a command or query of this type."""
     wanted = result_type(kind)
     if wanted is TxnOutcome:
         decode = msgspec.msgpack.Decoder(_Outcome).decode

@@ -9,7 +9,8 @@ import msgspec
 
 from registry.state.base import Query, Transaction
 
-#: The index of the last command that stored a ciphertext; 0 if the state has never had one.
+#: The name under which the index of the last write of a secret is stored. That index is 0 if the
+#: state has never held a secret.
 SECRETS_INDEX: Final = "secrets"
 
 
@@ -28,7 +29,7 @@ class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class SecretsQuery(Query, frozen=True, kw_only=True):
-    """A feature's read of secrets in its own tables. Its value maps names to `(key, SecretValue)`.
+    """Base class of features' queries for secrets. They return `{name: (key, SecretValue)}`.
 
     The server decrypts each secret if the token has `read-secret` on its key. The query must not
     declare `kept`, because no cache may hold a decrypted secret.
@@ -45,7 +46,7 @@ class SecretRows(NamedTuple):
     prefix: bytes
     #: Returns the ciphertext in the value of a row; empty if it has none.
     sealed: Callable[[bytes], bytes]
-    #: Takes a row's key and value. Returns the key name that the ciphertext is bound to.
+    #: Given a row's key and value, returns the key name for which its secret was encrypted.
     key: Callable[[bytes, bytes], bytes]
     #: Stores a new ciphertext of the same secret. Takes `tx`, the row's key and value, and the
     #: ciphertext.

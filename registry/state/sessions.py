@@ -120,7 +120,7 @@ def store_session(tx: Transaction, session: Session) -> None:
 
 
 def invalidate_sessions_of_node(tx: Transaction, node: str, *, spares_ttl: bool) -> None:
-    """End the sessions of a removed node. `spares_ttl` keeps a session that `outlives_node`."""
+    """End the sessions of a removed node. With `spares_ttl`, keep those with only a TTL."""
     for session in list(sessions_of_node(tx, node)):
         if not (spares_ttl and session.outlives_node()):
             end_session(tx, session)
@@ -148,7 +148,7 @@ def end_session(tx: Transaction, session: Session) -> None:
 
 
 def _index_rows(key: str, session: Session) -> list[bytes]:
-    """The rows by which a session is found from its node and its checks."""
+    """Return the keys of the index rows that lead from a session's node and checks to it."""
     of_checks = (_check_rows(session.node, check_id) for check_id in session.check_ids())
     return [rows + key.encode() for rows in (_NODES + encode_parts(fold(session.node)), *of_checks)]
 
@@ -270,7 +270,7 @@ class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
 
     rpc_name, timer = "Session.Renew", "session.renew"
     repeatable = True
-    has_size_limits = False  # only a UUID reaches the log
+    has_size_limits = False  # not needed: an id that is not a UUID never reaches the log
     authorize = _writes_session
 
     def apply(self, tx: Transaction) -> Session | Refused | None:

@@ -20,7 +20,7 @@ TOPIC = table_topic("change-sinks")
 
 
 class SinkCursor(msgspec.Struct, frozen=True, array_like=True):
-    """The sink has received all changes up to and including this cursor."""
+    """Records that the change sink `name` has received all changes up to and including `cursor`."""
 
     name: str
     cursor: Cursor
@@ -40,7 +40,8 @@ class AdvanceSink(Command, frozen=True, kw_only=True, tag="sink-advance"):
 
     def apply(self, tx: Transaction) -> bool:
         known = _TABLE.get(tx, self.name)
-        # A cursor beyond the current index came from the backup of another cluster and is replaced.
+        # Never move backwards, unless the stored cursor is beyond the current index. Such a cursor
+        # came from the backup of another cluster.
         if known is not None and self.cursor <= known.cursor <= Cursor(tx.index, LAST):
             return False
         _TABLE.put(tx, SinkCursor(self.name, self.cursor), self.name)

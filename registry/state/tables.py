@@ -47,7 +47,7 @@ class Table(Generic[T]):
     def key(self, *parts: str) -> bytes:
         if not parts or "\0" in "".join(parts):
             return self.prefix + encode_parts(*parts)
-        return self.prefix + "\0\0".join(parts).encode() + SEPARATOR  # nothing to escape
+        return self.prefix + "\0\0".join(parts).encode() + SEPARATOR  # fast path: nothing to escape
 
     def get(self, reader: Reader, *parts: str) -> T | None:
         raw = reader.get(self.key(*parts))
@@ -122,7 +122,7 @@ class PlainRows(NamedTuple):
     A restore refuses undeclared rows.
     """
 
-    readers: Mapping[bytes, ReadRow]  # by prefix
+    readers: Mapping[bytes, ReadRow]  # key prefix -> the function that validates its rows
 
 
 #: The highest valid index. JavaScript clients cannot represent higher numbers exactly.

@@ -22,14 +22,14 @@ T = TypeVar("T")
 #: names of one kind must have the same type.
 Topic = tuple[str | bytes, ...]
 
-#: Touched when any large tree is deleted. Wait for it, but do not publish it.
+#: Touched when any large key tree is deleted. It is only for waiting: writes use `kv_tree_topic`.
 ANY_TREE: Topic = ("kv-trees",)
 
 #: Published when the whole state was replaced. Wakes all waiters.
 ALL: Topic = ("*",)
 
-#: Above this many touched items, `touch_all` replaces the `touch` calls, which would take over 5
-#: ms.
+#: If a change affects more items than this, `touch_all` is called once. Calling `touch` for each
+#: item would take over 5 ms.
 _TOUCHED_MAX = 2000
 
 
@@ -38,15 +38,15 @@ def kv_topic(key: bytes) -> Topic:
 
 
 def kv_prefix_topic(prefix: bytes) -> Topic:
-    """Touched by changes of any key that starts with `prefix`.
+    """The topic that a reader waits for to see changes of any key under `prefix`.
 
-    Wait for it, but do not publish it.
+    Writes do not touch it directly: they touch `kv_topic` or `kv_tree_topic`.
     """
     return ("kv-prefix", prefix)
 
 
 def kv_tree_topic(prefix: bytes) -> Topic:
-    """All keys that start with `prefix` were deleted. Publish it, but do not wait for it."""
+    """The topic that a write touches when it deletes all keys under `prefix`. Not for waiting."""
     return ("kv-tree", prefix)
 
 
@@ -144,13 +144,13 @@ class TopicIndex(Generic[T]):
                 trees.append(topic[1])
         if len(found) > 1:
             found = dict.fromkeys(sorted(found))
-        if trees:  # a tree may cover too many topics to sort, so they keep their insertion order
+        if trees:  # the topics in a deleted tree may be too many to sort; keep their order
             for tree in sorted(trees):
                 found.update(dict.fromkeys(self._in_tree(tree)))
         return found
 
     def _in_tree(self, prefix: str | bytes) -> Iterator[Topic]:
-        """The topics of keys in the tree, and of prefixes inside or above it."""
+        """Yield the registered topics that are affected by deleting all keys under `prefix`."""
         yield ANY_TREE
         length = len(prefix)
         for topic in self.items:
@@ -185,7 +185,7 @@ class TopicHub:
         return len(self._waiters.items.get(topic, ()))
 
     def listen(self, listener: Callable[[frozenset[Topic]], None]) -> None:
-        """Call `listener` with every published set, before waiters run.
+        """Call `listener` with each set of published topics, before waiters run.
 
         It must not raise or block.
         """

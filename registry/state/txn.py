@@ -57,7 +57,8 @@ TOO_MANY: Final = "Transaction contains too many operations"
 _VALUE_VERBS: Final = frozenset({"set", "cas", "lock", "unlock"})
 _KV_WRITES: Final = _VALUE_VERBS | {"delete", "delete-tree", "delete-cas"}
 
-#: The access that a verb needs, if it is not "write". Consul wants write for check-not-exists.
+#: The key permission that each verb needs; "" means none. Unlisted verbs need "write", even
+#: check-not-exists, as in Consul.
 _KV_ACCESS: Final = {
     "get": "",
     "get-tree": "",
@@ -206,7 +207,7 @@ def _may_read(permissions: Permissions, row: Result, *, writes_catalog: bool) ->
         return may_read_node(permissions, row)
     service = row.name if isinstance(row, Service) else row.service_name
     if service and writes_catalog and permissions.enforced.would_allow("service", service, "write"):
-        return True  # the result of a write needs no permission on the node
+        return True  # the writer of a service sees its result even without read on the node
     return (not service or permissions.allows("service", service, "read")) and may_read_node(
         permissions, row
     )
@@ -247,7 +248,7 @@ _ValueWrite = kv.KvSet | kv.KvCas | locks.KvLock | locks.KvUnlock | KvOperation
 
 
 def value_writes(given: Command | TxnOperation) -> Sequence[_ValueWrite]:
-    """Return the parts of `given` that carry a KV value: itself, or its KV operations."""
+    """Return `given` if it is a KV write, its KV operations if it is a transaction, else ()."""
     if isinstance(given, _ValueWrite):
         return (given,)
     if isinstance(given, Txn):
@@ -256,9 +257,9 @@ def value_writes(given: Command | TxnOperation) -> Sequence[_ValueWrite]:
 
 
 class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
-    """Operations that only read: `TxnOutcome`.
+    """Run a transaction that only reads. Returns a `TxnOutcome`.
 
-    It has no index, because transactions do not block.
+    The result has no index, because transactions do not block.
     """
 
     operations: tuple[TxnOperation, ...]
@@ -326,7 +327,7 @@ def _failure(results: Sequence[object]) -> TxnOutcome:
 
 
 def _prepare(operation: _CatalogOperation) -> TxnOperation | Refused:
-    """The operation with its defaults, or the reason why it is invalid."""
+    """Validate a catalog operation and fill in its defaults. Return `Refused` if it is invalid."""
     if operation.verb == "get":
         return operation
     if isinstance(operation, NodeOperation):

@@ -20,7 +20,8 @@ from registry.state.machine import encode_query
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.reading.reads import Reads
 
-#: How long the read of a group blocks before it starts again. Each request has its own wait time.
+#: The timeout of a group's shared read, after which the read is repeated. The requests in the group
+#: time out independently, by their own `?wait=`.
 _GROUP_WAIT_MS = 300_000
 
 
@@ -73,12 +74,12 @@ class GroupWait:
         is_news: Callable[[R], bool] = lambda rendered: True,
         fits: Callable[[R], bool] = lambda rendered: True,
     ) -> R | None:
-        """Return the first rendered result after `index` that passes `is_news`; None on timeout.
+        """Block until the query has a result after `index` that `is_news` accepts.
 
-        If the result also passes `fits`, its response is sent before any task of the group
-        continues, and the handler must return that response. The group's read may have started
-        before this request, so read the current result first. Raises the errors of the read and of
-        `render`.
+        Return the rendered result, or None on timeout. If `fits` accepts the result too, its
+        response is written to the client at once, and the handler must return that same response.
+        The group's read may have started before this request, so the caller must check the current
+        result first. Raises the errors of the read and of `render`.
         """
 
         def offer(rendered: R) -> None:
@@ -108,7 +109,7 @@ class GroupWait:
         render: Callable[[ReadResult], Awaitable[R]],
         offer: Callable[[R], None],
     ) -> R:
-        """Join the group's wait. The metric of blocking reads counts each member, not the group."""
+        """Wait for the group's shared read. Each waiting request counts as one blocking read."""
         agent = self._request.agent
         server = agent.cache_validator if agent.is_home else None
         reads = server.reads if server and server.reads.may_answer(self._options) else None
@@ -124,7 +125,7 @@ class GroupWait:
         render: Callable[[ReadResult], Awaitable[R]],
         reads: Reads | None,
     ) -> R:
-        """Block until the result changes. A restore ends a read early, whatever its index."""
+        """Block until the query's result changes or a snapshot is restored, then render it."""
         request = self._request
         options = replace(self._options, min_index=max(index, 1), wait_ms=_GROUP_WAIT_MS)
         with _Blocking(reads, -1):

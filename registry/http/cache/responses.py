@@ -1,11 +1,13 @@
 """Answers each read in the cheapest way that gives the same response as its handler.
 
-    a cached response, no rule to apply   `find`, without a task or a handler
-    the first use of a cache key          `respond` reads, and stores nothing
-    a later use                           `_current`, after the pipeline's rules and the plugins
-    another server has to answer          `_current`: equal reads of one iteration share one call
-    a blocking read                       `_watch`: equal ones share a `GroupWait`
-    a view has the result                 `respond_from_view`: equal results share one encoding
+Which method answers depends on the situation:
+
+- The response is cached, and the request needs no further checks: `find`, without a handler.
+- The cache key is new: `respond` runs the query and caches nothing.
+- The key was used before: `_current` returns the cached response, or creates it.
+- Another server has to answer: `_current` makes one call for simultaneous identical reads.
+- The read blocks: `_watch` lets identical reads share a `GroupWait`.
+- A view has the result: `respond_from_view` encodes equal results only once.
 
 One object serves one configuration. The pipeline replaces it after a reload, so a request that
 began before cannot leave an outdated response behind.
@@ -36,8 +38,8 @@ from registry.server.reading.cache_validator import (
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 
-#: Marks the cache key of a response that must not be served as a cache hit without its handler. It
-#: cannot collide with a real key, because no query string has a space.
+#: Appended to a cache key so that the pipeline's direct lookup misses the response, and the handler
+#: has to run. It cannot collide with a real key, because no query string has a space.
 _FROM_VIEW = b" view"
 
 
@@ -49,7 +51,7 @@ class _Read(msgspec.Struct, frozen=True):
 
 
 class ResponseCache:
-    """The cached responses and shared reads of one agent. A client caches only from views."""
+    """Caches responses and merges identical reads. A client agent caches only results of views."""
 
     def __init__(self, agent: AgentFacade) -> None:
         self._datacenter = agent.datacenter
@@ -69,7 +71,7 @@ class ResponseCache:
             self._own_changes.subscribe(self._drop_all)
 
     def _drop_all(self, _: None) -> None:
-        """Drop all responses after this agent's own write, which a follower may still lack."""
+        """Empty the cache when this agent has written, as its local state may lack the write."""
         self._table.clear()
 
     def close(self) -> None:
@@ -90,7 +92,7 @@ class ResponseCache:
     def respond(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
     ) -> Awaitable[ApiResponse]:
-        """The `Responder` of the cache: return `render` of the query's result."""
+        """Return the rendered result of `query`, from the cache if possible. A `Responder`."""
         agent = request.agent
         if query.kept is None or agent.datacenter != self._datacenter:
             return read_and_render(request, query, options, render)
@@ -104,7 +106,10 @@ class ResponseCache:
     async def respond_from_view(
         self, request: ApiRequest, view: View, render: Render, *, is_hit: bool
     ) -> ApiResponse:
-        """Render the view's result. If `is_hit`, later requests get it without a handler."""
+        """Return the view's result as a response, and cache that response.
+
+        If `is_hit` is true, the pipeline may send it to later requests without calling the handler.
+        """
         parameters = request.query.unblocked + (b"" if is_hit else _FROM_VIEW)
         key = cache_key(request.raw_target[0], parameters, request.token, request.headers)
         if (cached := self.find(key)) is not None:
@@ -112,7 +117,8 @@ class ResponseCache:
         result = view.result_now(request.options.mode)
         demand = Demand.of(request.options, is_cached=True)
         source = FromView(view, demand, result.last_contact_ms // 1000)
-        # The watchers of a service have many tokens, and most of those see the same rows.
+        # Share the encoding by content, not by token: the clients that watch a service have many
+        # different tokens, but most of them see the same rows.
         path, parameters, _, gzip = key
         content = view.digest or id(result.value), result.index, result.filtered
         name = content, result.last_contact_ms, path, parameters, gzip
@@ -126,7 +132,6 @@ class ResponseCache:
         return cached.response
 
     async def _share(self, read: _Read, options: ReadOptions) -> ApiResponse:
-        """Return a response that other requests may get too."""
         answer = self._watch if options.min_index else self._current
         return (await answer(read, options)).response
 
@@ -148,7 +153,10 @@ class ResponseCache:
         return await self._cached_or_read(read, options)
 
     async def _cached_or_read(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Return the cached response, or read. The caller has done any quorum round."""
+        """Return the cached response if it is valid, otherwise run the query.
+
+        For a consistent read, the caller has already had a quorum confirm this leader.
+        """
         if options.mode != "consistent":
             return self.find(read.key) or await self._read_and_store(read, options)
         entry = self._table.by_key.get(read.key)
@@ -158,7 +166,7 @@ class ResponseCache:
         return await self._read_and_store(read, options)
 
     async def _read_and_store(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Run the query, and cache its response if the rules allow it."""
+        """Run the query, and cache its response if possible."""
         validator, agent = self._validator, read.request.agent
         if validator is None or (permissions := validator.permissions_of(agent.token)) is None:
             return await _read_uncached(read, options)
@@ -171,8 +179,8 @@ class ResponseCache:
             if not is_usual:
                 self._table.drop(entry)
             elif entry.topics and result.value and not read.query.further_topics(result.value):
-                # Only writes to its topics invalidate this result. An empty result is excluded,
-                # because it carries the index of its whole table.
+                # The response stays valid until a write touches one of its topics, whatever the
+                # applied index. An empty result does not: it carries the index of its whole table.
                 index = None
             cached = await _rendered(read, result)
         except BaseException:
@@ -187,7 +195,7 @@ class ResponseCache:
         return cached
 
     async def _watch(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Answer a blocking read. The first watcher reads alone, as most queries have only one."""
+        """Answer a blocking read. A group is formed only from the second identical read on."""
         name = read.key, options.min_index
         self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
         try:
@@ -201,8 +209,9 @@ class ResponseCache:
         at_once = replace(options, min_index=0, wait_ms=0)
         current = await self._current(read, at_once)
         is_newer = current.index > index
-        # Leave two cases to the server: it counts each waiter of a lock, and it keeps blocking if
-        # an empty list only looks new because all its keys are hidden.
+        # Two kinds of reads must block on the server, not in a group. For a locked key, the server
+        # counts the waiting clients. For a list that looks empty, the server keeps blocking if only
+        # keys hidden by ACLs have changed.
         if current.is_lock or (is_newer and current.is_empty):
             return await _read_uncached(read, options)
         if is_newer:

@@ -10,11 +10,11 @@ from registry.agent.views.renderings import Renderings
 from registry.http.api import ApiResponse
 from registry.http.responses.formatting import accepts_gzip
 
-#: What determines the response to a GET: the path and the parameters as they were sent, but without
-#: `index` and `wait`; the token; and whether the client accepts gzip.
+#: The key of a cached GET response: (raw path, raw query string without `index` and `wait`, token,
+#: whether the client accepts gzip).
 CacheKey = tuple[bytes, bytes, str, bool]
 
-#: Measured memory of the objects around a response.
+#: The measured memory overhead of one cached response, in addition to its own bytes.
 _RESPONSE_BYTES = 1100
 
 

@@ -18,17 +18,18 @@ _WITH_LEASE: Final = ReadOptions()
 
 
 class FromState(msgspec.Struct, gc=False):
-    """The validity check of one cached response. Writes invalidate it separately, by topic.
+    """Checks, before each use, that a response cached from this server's state is still valid.
 
-    A cached response differs from a view: it keeps no decoded rows, and on the leader it can answer
-    reads in the default consistency mode.
+    It checks the contact with the leader and the token's permissions. Writes need no check here,
+    because they remove the affected responses from the cache.
     """
 
     validator: CacheValidator
     demand: Demand
     token: str
     permissions: object  # see `CacheValidator.permissions_of`
-    #: If set, the topics are not enough: the response is valid only at this applied index.
+    #: If set, the response is valid only while this is the applied index, so any write invalidates
+    #: it. If None, only writes to the response's topics do.
     applied_index: int | None
     response: ApiResponse
     contact_ms: int  # `X-Consul-LastContact` in the response, which each use updates

@@ -14,7 +14,7 @@ from registry.state.base import Query, ReadOptions, ReadResult
 
 
 class ViewResponder:
-    """The pipeline's first `Responder`. It passes on each read that no view can answer."""
+    """Answers a read from a view if possible, and otherwise passes it to the response cache."""
 
     def __init__(self, cache: ResponseCache | None) -> None:
         self._cache = cache
@@ -31,9 +31,10 @@ class ViewResponder:
     def _with_views(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
     ) -> Awaitable[ApiResponse]:
-        """As in Consul, a cached read is a hit unless it creates the view or waits for a change.
+        """Answer from a view or from a server. With `?cached`, add the `X-Cache` header.
 
-        A view that begins with an old result is a hit too, because only a hit shows its `Age`.
+        As in Consul, the header says HIT unless the read created the view or waited for a change. A
+        new view that starts with an old result also counts as a HIT, so that the client sees `Age`.
         """
         agent, is_cached = request.agent, request.is_cached
         before = agent.views.peek(query, agent.token) if is_cached else None

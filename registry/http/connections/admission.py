@@ -33,8 +33,8 @@ VITAL: Final = (
     *(f"/v1/agent/check/{verb}/" for verb in ("pass", "warn", "fail", "update")),
 )
 
-#: Extra connections that an address may have while they are silent or wait for their 429 response.
-#: Beyond this number, the oldest is closed.
+#: How many connections an address may have beyond its limit, if they have sent nothing yet or are
+#: waiting for their 429 response. Above this number, the oldest of them is closed.
 REFUSED_AT_ONCE_MAX: Final = 64
 
 #: TCP cannot tell a half-close from a disconnect. If a client ends its input this soon after its
@@ -76,12 +76,15 @@ class ConnectionLimit:
         )
 
     def opening_max(self) -> int:
-        """Return how many connections without an accepted request an address may have; 0: any."""
+        """Return the limit per address for connections that have no accepted request yet.
+
+        0 means no limit.
+        """
         return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
 
 
 class Admission:
-    """Admits one connection, and its requests one at a time."""
+    """Applies the connection limit to one connection, and queues or refuses its requests."""
 
     def __init__(
         self, limit: ConnectionLimit, bursts: BurstQueue, lanes: Lanes, accepted: Accepted
@@ -94,15 +97,15 @@ class Admission:
         #: Whether the first request is `VITAL`, and so skips the connection limit and the pacing.
         self._is_probe = False
         self._entered: tuple[Lane, Flow] | None = None
-        self._ticket: Ticket | None = None  # kept until `leave`, even after the request starts
+        self._ticket: Ticket | None = None  # the request's place in a queue; kept until `leave`
         self._half_closes_until_s = 0.0
 
     def pace(self, step: Step, packet: bytes = b"") -> None:
-        """Call `step`, which may parse `packet`. If many connections are busy, call it later."""
+        """Call `step` now, or later if many connections are busy. `packet` is its input, if any."""
         if not self._is_counted:
             is_first, self._has_spoken = not self._has_spoken, True
             if b"\r\n\r\n" in packet:
-                self._count()  # count the connection now, or it could be closed as silent
+                self._count()  # the head is complete, so the connection must not look idle
                 if is_first and _VITAL_REQUEST.match(packet):
                     self._is_probe = True
                     step()
@@ -112,7 +115,7 @@ class Admission:
         self._bursts.run(step)
 
     def establish(self) -> str:
-        """Call this at the first request. Return why the connection is refused, or ""."""
+        """Apply the connection limit at the first request. Return the error text, or ""."""
         if not self._is_counted:
             self._count()
         is_refused = self._over_limit and not self._is_probe
@@ -135,29 +138,31 @@ class Admission:
         start: Step,
         refuse: Step,
     ) -> None:
-        """Call either `start` or `refuse`, now or later. Call `leave` when the request ends.
+        """Ask to run a request. Either `start` or `refuse` is called, now or later.
 
-        `pattern` is that of the endpoint, or "" for the route of a plugin.
+        Call `leave` when the request ends. `pattern` is the path pattern of the endpoint, or "" for
+        the route of a plugin.
         """
         urgency = urgency_of(method, pattern, query, body_bytes)
         lane = self._lanes[urgency]
         flow = flow_of(self._accepted.caller, method, pattern, query, headers)
-        # All plugin routes count as one flow, so never refuse that flow as a whole: one busy route
-        # would shut out the others.
+        # Refuse at once if this kind of request (the flow) is being shed. Plugin routes are exempt:
+        # they all share one flow, so one busy route would shut out the others.
         if pattern and lane.refuses(flow):
             refuse()
             return
         self._entered = lane, flow
         self._ticket = lane.enter(flow, start, refuse)
-        # Allow a half-close for writes and queued reads. Any other read is either answered before
-        # its input ends, or is a blocking read, which the end of input must cancel.
+        # A client may close its sending side and still wait for the response. Allow that for writes
+        # and queued reads. Other reads are either answered immediately, or are blocking reads,
+        # which must be cancelled when the client closes.
         may_half_close = method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING)
         self._half_closes_until_s = time.monotonic() + HALF_CLOSE_S if may_half_close else 0.0
         if self._bursts.has_ended:
             self.start_now()
 
     def leave(self, *, was_refused: bool = False) -> None:
-        """End the request, even if queued. `was_refused`: an overloaded agent has refused it."""
+        """Remove the request from its queue or lane. Set `was_refused` if overload refused it."""
         if self._ticket is not None:
             self._ticket.withdraw()
             self._ticket = None
@@ -206,6 +211,9 @@ def urgency_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Ur
 def flow_of(
     caller: CallerPath, method: str, pattern: str, query: bytes, headers: Mapping[str, str]
 ) -> Flow:
-    """Return the request's flow for fair queueing: by caller, endpoint, token and target."""
+    """Return the key that groups similar requests for fair queueing.
+
+    It consists of the caller, the endpoint, the token, and `?dc`, `?stale` and `?cached`.
+    """
     token = headers.get("x-consul-token") or headers.get("authorization")
     return caller, (method, pattern), (token, *_SETS_APART.findall(query)) if query else (token,)

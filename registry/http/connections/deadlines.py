@@ -13,8 +13,8 @@ class Deadlines(msgspec.Struct):
     """Time limits for clients, in seconds. A connection is closed when it exceeds one."""
 
     head_s: float = 10.0  # from the first byte of a request to the end of its headers
-    body_s: float = 30.0  # longest pause in a body, and longest lag behind `body_bytes_per_s`
-    body_bytes_per_s: float = 1024.0  # the average rate that a long body needs
+    body_s: float = 30.0  # how long an upload may pause, or lag behind the minimum rate
+    body_bytes_per_s: float = 1024.0  # the minimum average rate of an upload
     response_s: float = 60.0  # how long a client may read nothing of a pending response
     sweep_s: float = 1.0  # how often connections are checked
     idle_s: float = 120.0  # between requests; longer than the idle timeout of clients' pools

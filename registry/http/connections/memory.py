@@ -17,7 +17,8 @@ from registry.runtime.shares import Budget, CallerPath, Claim
 #: Total memory of all requests, from their first byte until they are answered.
 REQUEST_BYTES_MAX: Final = 128 << 20
 
-#: Total memory of responses to slow readers, whose send buffer stays full between two checks.
+#: The memory limit for all responses to slow clients. A client is slow if its send buffer is full
+#: at two checks in a row.
 RESPONSE_BYTES_MAX: Final = 128 << 20
 
 #: Requests up to this size, which is most of them, do not count against the memory budget.
@@ -30,20 +31,23 @@ class ClientMemory:
 
     requests: Budget = field(default_factory=lambda: Budget(REQUEST_BYTES_MAX, "large requests"))
     responses: Budget = field(default_factory=lambda: Budget(RESPONSE_BYTES_MAX, "unread answers"))
-    #: How many slow clients are reading each body, by its `id`. They share the charge for its
-    #: memory.
+    #: `id()` of a response body -> the number of slow clients that are reading it. The body's size
+    #: is divided among these clients.
     readers: Counter[int] = field(default_factory=Counter)
 
 
 class ConnectionMemory:
-    """The memory that one connection holds. On eviction, a `drop` callback must free it."""
+    """Charges the requests and the response of one connection to the server's memory budgets.
+
+    When a budget is exceeded, it may call a `drop` callback, which must free that memory.
+    """
 
     def __init__(self, shared: ClientMemory, caller: CallerPath) -> None:
         self._shared, self._caller = shared, caller
         self.requests: Claim | None = None
         self._response: Claim | None = None
-        #: The `id()` and size of the latest response body, and the `id()` of the body that
-        #: `_response` is charged for.
+        #: `_body_id` and `_body_bytes` are the `id()` and size of the latest response body.
+        #: `_counted_id` is the body under which this connection is counted in `readers`.
         self._body_id = self._body_bytes = self._counted_id = 0
 
     def hold_requests(self, size: int, drop: Callable[[], None]) -> None:
@@ -59,21 +63,21 @@ class ConnectionMemory:
             self.requests = None
 
     def begin_response(self, response: ApiResponse) -> None:
-        """Note the response that is sent next."""
+        """Remember the body that is about to be sent, in case the client reads it slowly."""
         self._body_id, self._body_bytes = id(response.body), len(response.body)
         if pieces := response.pieces:
             self._body_id = id(pieces[0])
             self._body_bytes += sum(map(len, pieces))
 
     def hold_response(self, unsent_bytes: int, drop: Callable[[], None]) -> None:
-        """Charge the response to the budget. Called at each sweep with a full send buffer."""
+        """Charge the response to the budget. Called periodically while the send buffer is full."""
         readers, budget = self._shared.readers, self._shared.responses
         if self._response is None:
             self._response, self._counted_id = Claim(budget, self._caller, drop), self._body_id
             readers[self._counted_id] += 1
             return
-        # The unsent bytes exceed the body's size for a stream, or if an earlier response is still
-        # buffered.
+        # Charge this client's share of the body, plus any unsent bytes beyond the body. Those
+        # belong to a stream or to an earlier response.
         size = self._body_bytes // readers[self._counted_id]
         size += max(0, unsent_bytes - self._body_bytes)
         # Cap the charge, so that a few responses of any size always fit.

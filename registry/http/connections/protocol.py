@@ -50,8 +50,8 @@ logger = logging.getLogger("registry.http")
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
 
-#: A packet with more lines, or a longer URL, takes over a millisecond to parse. So it waits for its
-#: turn (`registry.runtime.pacing.step_queue`).
+#: A packet with more lines than this, or a longer URL, takes over a millisecond to parse. Such work
+#: is queued, so that it does not delay other clients (`registry.runtime.pacing.step_queue`).
 _LINES_MAX, _SHORT_URL_BYTES = 1024, 4096
 
 #: How long to discard further input of a rejected client, in seconds.
@@ -60,13 +60,15 @@ LINGER_S = 1.0
 #: A body up to this size is joined with its head for one write. A longer body is not copied.
 _COPIED_BYTES_MAX = 8192
 
-#: TLS copies what it sends, and hides the copy from flow control. So it gets long bodies in slices.
+#: Over TLS, long bodies are written in slices of this size. The TLS layer copies all that it is
+#: given, and flow control does not see that copy.
 _TLS_SLICE_BYTES = 64 * 1024
 
 #: Estimated memory of a queued request, in addition to its own bytes.
 _EXCHANGE_BYTES = 512
 
-#: Longest body that is kept in memory. Only a snapshot may be longer, and it goes to a file.
+#: At most this much of a request body counts against the memory budget. Only a snapshot may be
+#: longer, and it is written to a file.
 _BUFFERED_BODY_BYTES_MAX = 8 << 20
 
 RETRY_AFTER = "Retry-After: 1\r\n"
@@ -103,7 +105,7 @@ class _Exchange(msgspec.Struct):
     timed_bytes: int = 0  # `body_bytes` when the deadline was last extended
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
-    held_bytes: int = 0  # its share of `ApiProtocol._queued_bytes`
+    held_bytes: int = 0  # the memory that this request adds to `ApiProtocol._queued_bytes`
 
 
 class ServerState(NamedTuple):
@@ -139,14 +141,14 @@ class ApiProtocol(asyncio.Protocol):
         self._queued_bytes = 0  # memory of the requests in `_queue`
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
-        # The head that is being parsed.
+        # The URL and headers of the request that is being parsed.
         self._url = b""
         self._headers: list[tuple[str, str]] = []
         self._is_parsing = False
-        self._held = b""  # a packet that waits for `Admission.pace`
+        self._held = b""  # a received packet that `Admission.pace` has not yet let us parse
         self._postponed = b""  # packets with many lines; reading pauses until they are parsed
         self._head_bytes = 0  # bytes received since the last complete head or body part
-        self._header_bytes = self._header_count = 0  # of this request, with its trailers
+        self._header_bytes = self._header_count = 0  # of the current request, including trailers
         #: The request whose body is being parsed.
         self._receiving: _Exchange | None = None
         self._unread_bytes = 0
@@ -158,10 +160,10 @@ class ApiProtocol(asyncio.Protocol):
         self._reading_paused = self._writing_paused = False
         #: Wakes the application when it waits for a body, or for room in the send buffer.
         self._progress = asyncio.Event()
-        #: When the sweep closes this connection, in the event loop's time; 0 = never.
+        #: The event loop time at which this connection times out, or 0 for never.
         self.deadline_s = 0.0
-        #: Smallest size of the send buffer so far, and when the sweep closes the connection unless
-        #: the buffer has shrunk below it; 0 = nothing to send.
+        #: These detect a client that has stopped reading. The connection is closed unless the send
+        #: buffer shrinks below `_send_buffer_bytes` by `_send_deadline_s` (0: no deadline).
         self._send_buffer_bytes = 0
         self._send_deadline_s = 0.0
 
@@ -245,7 +247,7 @@ class ApiProtocol(asyncio.Protocol):
             self._start()
 
     def _count_requests(self, head_bytes: int) -> None:
-        """Count the memory of the queued requests, and of a head that is not complete."""
+        """Charge the queued requests, plus `head_bytes` of unparsed input, to the memory budget."""
         size = self._queued_bytes + head_bytes
         if size <= FREE_BYTES and self._memory.requests is None:
             return
@@ -253,7 +255,10 @@ class ApiProtocol(asyncio.Protocol):
             self._memory.hold_requests(size, self._displace_requests)
 
     def _displace_requests(self) -> None:
-        """Drop the requests to free memory. Advise a retry only if none of them was complete."""
+        """Drop this connection's requests, because the memory budget is exceeded.
+
+        Answer 429 if no request was complete yet. Otherwise just abort the connection.
+        """
         if self._is_parsing and list(self._queue) in ([], [self._receiving]):
             text = "Too many large requests from this address at the same time; retry later"
             self._reject(429, text, RETRY_AFTER)
@@ -263,7 +268,10 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.abort()
 
     def eof_received(self) -> bool:
-        """Queue the close, as thousands of clients may disconnect at once. TLS closes by itself."""
+        """Handle the end of input through a queue, as thousands of clients may leave at once.
+
+        A plain connection stays open until then. A TLS connection closes by itself.
+        """
         self.admission.pace(self._end_input)
         return self.transport.can_write_eof()
 
@@ -365,7 +373,7 @@ class ApiProtocol(asyncio.Protocol):
             method, is_long, version, headers, keep_alive, continues, path, query
         )
         self._queue.append(self._receiving)
-        # Count exactly: the packet may have held much more than this head.
+        # So far `_head_bytes` counts whole packets. If it is large, measure just URL and headers.
         if self._head_bytes > FREE_BYTES:
             self._head_bytes = len(self._url) + sum(len(a) + len(b) for a, b in self._headers)
         self._receiving.held_bytes = _EXCHANGE_BYTES + self._head_bytes
@@ -408,7 +416,7 @@ class ApiProtocol(asyncio.Protocol):
     # Responding
 
     def _start(self) -> None:
-        """Answer the first request of the queue from the cache, or ask for its admission."""
+        """Answer the oldest queued request from the cache, or ask `Admission` to start it."""
         if not self._queue or self.transport.is_closing():
             return
         exchange = self._queue[0]
@@ -429,17 +437,17 @@ class ApiProtocol(asyncio.Protocol):
         query = query[:_SHORT_URL_BYTES]
         self.admission.enter(method, pattern, query, headers, size, self._create_task, self._refuse)
         if self._task is None:
-            # the request is queued, and the response may be outdated by its turn
+            # The request has to wait, so the cached response could be stale when it starts.
             exchange.cached = None
 
     def _create_task(self) -> None:
-        """Serve the first request. The server cancels the task when it stops."""
+        """Start the task that serves the oldest queued request."""
         serving = self._serve(self._queue[0])
         self._task = self._loop.create_task(serving, context=self._context.copy())
         self._server.tasks.add(self._task)
 
     def _refuse(self) -> None:
-        """Refuse the first request. The connection stays, unless the body is still arriving."""
+        """Refuse the oldest queued request. Close the connection if its body is still arriving."""
         self.admission.leave(was_refused=True)
         exchange = self._queue[0]
         if exchange is self._receiving:
@@ -563,10 +571,11 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.close()
 
     async def _receive(self, exchange: _Exchange) -> Message:
-        """Return the next part of a body. A plugin's thread may still ask after the response.
+        """The ASGI `receive`: return the next part of the request body.
 
-        After the last part, it returns empty parts. It never reports a disconnect, because a
-        disconnect cancels the application.
+        After the last part, it returns empty parts without waiting for a disconnect, because a
+        disconnect cancels the application anyway. It returns `http.disconnect` only once the
+        request is over, when a plugin's thread may still call it.
         """
         while self._queue and not exchange.is_answered and not self.transport.is_closing():
             if exchange.expects_continue and not exchange.has_started:
@@ -587,7 +596,7 @@ class ApiProtocol(asyncio.Protocol):
         return body
 
     async def _send(self, exchange: _Exchange, part: bytes, head: bytes = b"") -> None:
-        """Write a part of the body when the send buffer has room. The first comes with the head."""
+        """Write `head`, if given, and a part of the body, as soon as the send buffer has room."""
         if self._needs_slices(part):
             for start in range(0, len(part), _TLS_SLICE_BYTES):
                 await self._send(exchange, part[start : start + _TLS_SLICE_BYTES], head)
@@ -662,7 +671,7 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.close()
 
     def close_if_expired(self, now_s: float) -> None:
-        """Close the connection if it has exceeded a deadline. Called by the sweep."""
+        """Close the connection if it has exceeded a deadline. The server calls this regularly."""
         # `close()` flushes first, so a client that never reads would keep the connection open.
         if self._writing_paused or self.transport.is_closing():
             unsent_bytes = self.transport.get_write_buffer_size()

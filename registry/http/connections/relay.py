@@ -30,7 +30,8 @@ from registry.runtime.shares import Budget, caller_at, current_caller
 from registry.runtime.tasks import run_on
 from registry.values import limits
 
-#: What a streamed request gives: its response, the parts of the body, then an error or None.
+#: The queue of a streamed response carries the response, each part of its body, and finally an
+#: error or None.
 _Item = RelayedResponse | bytes | Exception | None
 
 

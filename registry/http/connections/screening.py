@@ -1,10 +1,10 @@
-"""Judges a new connection by its first packet, so that a flood of connections costs little.
+"""Queues or refuses a new connection by peeking at its first packet, to survive floods.
 
 Setting up a connection only to refuse its request costs as much as a small write. Without
 screening, a session renewal would wait for seconds in the kernel's backlog, behind the flood. So a
 busy agent lets the request of a new connection wait in its socket (`registry.runtime.listener`).
 
-This is no second parser: a request that is served is read again by `protocol`, and a refusal
+The parsing here can be rough: a request that is served is read again by `protocol`, and a refusal
 always closes the connection.
 """
 
@@ -33,7 +33,10 @@ _AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _VITAL)
 
 
 def area_of(packet: bytes) -> bytes | None:
-    """Return a rough kind of request, such as `PUT /v1/kv`. None if it may be vital or blocking."""
+    """Return the method and the start of the path, such as `PUT /v1/kv`, to group connections.
+
+    Return None if the request may have priority (`VITAL`) or may be a blocking read.
+    """
     area = _AREA.match(packet)
     return area[0] if area and packet.find(b"index=") < 0 and packet.find(b"hash=") < 0 else None
 
@@ -41,7 +44,11 @@ def area_of(packet: bytes) -> bytes | None:
 def verdict_of(
     pipeline: RequestPipeline, limit: ConnectionLimit, caller: CallerPath, packet: bytes
 ) -> Verdict | None:
-    """Return where a connection waits and how it is refused, or None to serve it at once."""
+    """Decide from its first packet what a busy agent does with a new connection.
+
+    Return None to serve it at once. Otherwise return `(flow, refusal)`: the queue in which it waits
+    (None to refuse it now), and the response to send if it is refused.
+    """
     kind = _classify(pipeline, caller, packet)
     if kind is None or kind[0] is Urgency.VITAL:
         return None
@@ -57,7 +64,10 @@ def verdict_of(
 def _classify(
     pipeline: RequestPipeline, caller: CallerPath, packet: bytes
 ) -> tuple[Urgency, Flow] | None:
-    """Return urgency and flow, or None unless the packet is exactly one request to the core."""
+    """Return the priority and the queueing key of the request in `packet`.
+
+    Return None unless the packet holds exactly one complete request for a core endpoint.
+    """
     end = packet.find(b"\r\n\r\n", 0, _HEAD_BYTES_MAX)
     if end < 0 or not (line := _REQUEST_LINE.match(head := packet[:end].decode("latin-1"))):
         return None

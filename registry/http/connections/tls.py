@@ -1,4 +1,4 @@
-"""The TLS side of HTTPS connections: the newest certificate, and alerts that reach the client."""
+"""TLS for HTTPS: uses reloaded certificates, and tells clients why a handshake failed."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from typing import Any
 class _AlertingConnection(ssl.SSLObject):
     """Delays the error of a handshake, so that the client learns its reason.
 
-    After an error, asyncio and uvloop close the socket without sending the alert. While the
-    handshake seems to wait for data, they send it. The client then closes the connection, or the
-    handshake times out. Closing earlier would reset a client that is still sending its request.
+    After an error, asyncio and uvloop close the socket without sending the alert. So this class
+    pretends that the handshake needs more data, which makes them send the alert. The client then
+    closes the connection, or the handshake times out. Closing earlier would reset a client that is
+    still sending its request.
     """
 
     incoming: ssl.MemoryBIO

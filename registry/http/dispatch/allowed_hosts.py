@@ -60,7 +60,8 @@ FORM_POST = (
 #: Most accepted `Host` values that are cached. Clients use only a few.
 _KNOWN_MAX = 100
 
-#: The longest name in DNS, which an error message may repeat. Source: RFC 1035, section 2.3.4.
+#: Error messages quote at most this much of a host name. It is the maximum length of a DNS name
+#: (RFC 1035, section 2.3.4).
 _SHOWN_MAX = 253
 
 
@@ -81,7 +82,7 @@ class AllowedHosts:
         self._known: set[str] = {""}  # HTTP/1.0 allows a missing Host; browsers always send one
 
     def is_known(self, headers: Mapping[str, str]) -> bool:
-        """Whether a request with these headers is valid without `validate`."""
+        """A fast test of whether these headers are acceptable. If false, call `validate`."""
         return not self._is_on or (headers.get("host") in self._known and "origin" not in headers)
 
     async def validate(self, method: str, headers: Mapping[str, str], client: str) -> None:
@@ -101,7 +102,8 @@ class AllowedHosts:
             raise _unknown_host_error("Origin", origin, _name(origin.partition("://")[2]))
 
     def validate_post(self, headers: Mapping[str, str]) -> None:
-        """Raise `HttpError` 403 for a form post, or its imitation by another site's script.
+        """Raise `HttpError` 403 if a POST comes from an HTML form, or from a script on another site
+        that uses a form's content type.
 
         curl uses the same content types, but is allowed because it sends no `Origin` or `Referer`.
         """
@@ -134,7 +136,9 @@ class AllowedHosts:
         return ours
 
     def _may_write(self, origin: str, host: str) -> bool:
-        """Whether a page is the agent's own, from this machine, or allowed by the configuration."""
+        """Whether a web page from `origin` may write. It may if this agent or this machine serves
+        the page, or if the configuration allows the origin.
+        """
         if "*" in self._shared_with or origin.lower() in self._shared_with:
             return True
         try:
@@ -184,7 +188,7 @@ def _address(name: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def _names_in_hosts_file() -> frozenset[str]:
-    """Read the file each time, so that a new name works at once. Few requests need it."""
+    """Return the names in `/etc/hosts`. They are not cached, so that a new name works at once."""
     try:
         text = HOSTS_FILE.read_text("utf-8", "replace")
     except OSError:

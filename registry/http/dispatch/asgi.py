@@ -41,7 +41,7 @@ def encode_headers(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, byte
 
 
 def split_target(target: bytes) -> tuple[bytes, bytes]:
-    """Return the path and the query. Proxies send a whole URL (RFC 9112, section 3.2.2)."""
+    """Split a request target, which may be a full URL (RFC 9112, 3.2.2), into path and query."""
     if not target.startswith(b"/"):
         with suppress(httptools.HttpParserInvalidURLError):
             url = httptools.parse_url(target)
@@ -82,7 +82,10 @@ class ConnectionRules:
                 await _reject(scope, receive, send, 503, STOPPING)
 
     def _validated(self, scope: Scope) -> Scope:
-        """Return the scope as `ApiProtocol` would make it. Raises `HttpError`."""
+        """Check the request's sizes and headers, and normalize its path and host.
+
+        The rules are the same as in `ApiProtocol`. Raises `HttpError`.
+        """
         target, query, headers = scope["raw_path"], scope["query_string"], scope["headers"]
         url_bytes = len(target) + len(query) + bool(query)
         for status, limit, size in (

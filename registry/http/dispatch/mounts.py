@@ -40,16 +40,17 @@ def pattern_of(route: routing.Route | routing.Mount) -> str:
 
 
 def takes_names(route: routing.Route | routing.Mount) -> bool:
-    """Whether the route gets paths like `a/../b` unchanged, because they may be names.
+    """Whether the route receives a path like `a/../b` unchanged, because it may be a key's name.
 
-    That holds for functions below `/v1/`, but not for applications, which may normalize a path.
+    This is true for function endpoints below `/v1/`. It is false for ASGI applications, which might
+    normalize the path themselves.
     """
     is_function = isinstance(route, routing.Route) and route.app is not route.endpoint
     return is_function and route.path.startswith("/v1/")
 
 
 class AsgiCall:
-    """One request to an ASGI application. `tasks` holds its task until that ends."""
+    """Runs one request in an ASGI application. Its task stays in the set `tasks` until it ends."""
 
     def __init__(self, scope: Scope, tasks: set[asyncio.Task[None]]) -> None:
         self._scope, self._tasks = scope, tasks

@@ -4,9 +4,9 @@
 observe: unprintable paths, redirects, unknown paths, invalid query strings, blocked endpoints,
 OPTIONS, methods, restricted writers, then the handler.
 
-`RequestPipeline.cached_response` is the short path. A response is only cached after its request has
-passed all rules, and a new configuration drops it. So a request with the same path, parameters and
-token would pass them too, unless a rule looks at one of its headers.
+`RequestPipeline.cached_response` is a shortcut that skips these rules. A response is only cached
+after its request has passed all rules, and a new configuration drops it. So a request with the same
+path, parameters and token would pass them too, unless a rule looks at one of its headers.
 """
 
 from __future__ import annotations
@@ -78,7 +78,8 @@ NOT_REDIRECTED = (
     "endpoint, or add its final slash"
 )
 
-#: A PUT to these paths creates the name that follows, so the name must be printable.
+#: A PUT to these paths creates a name from the rest of the path, such as a key. That name must be
+#: printable.
 _NEW_NAMES = ("/v1/kv/", "/v1/event/fire/", "/v1/agent/join/")
 
 #: Endpoints at which Consul sends the index headers also with a denial.
@@ -103,8 +104,8 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     #: The body, if all of it had arrived when the request started. Otherwise `receive` has it.
     body: bytes | None = None
     send_early: Callable[[ApiResponse], object] | None = None  # see `ApiRequest`
-    #: Collects the data that the request touches, in order. An interceptor that needs this list
-    #: sets an empty dict, and the handler fills it.
+    #: An ordered set of the data that the request accesses, as for the audit log. An interceptor
+    #: that wants it sets an empty dict here, which the handler then fills.
     declared: dict[Subject, None] | None = None
     #: Set for requests that a plugin relays; see `registry.plugin_api.RelayedRequest`.
     is_relayed: bool = False
@@ -133,7 +134,10 @@ class IncomingRequest(msgspec.Struct, frozen=True):
             yield part
 
     async def _next_part(self, read_bytes: int, limit: int) -> tuple[bytes, bool]:
-        """Return a part, and whether more follow. Read nothing of a body declared too large."""
+        """Return the next part of the body, and whether more follow.
+
+        If `Content-Length` exceeds `limit`, raise `HttpError` 413 without reading anything.
+        """
         size = int(self.headers.get("content-length") or 0)
         if self.body is not None:
             if (size := len(self.body)) <= limit:
@@ -195,7 +199,7 @@ class RequestPipeline:
     def install(self, router: Router) -> None:
         """Use this router from the next request on."""
         self.router = router
-        #: Version of the plugins' contributions in use.
+        #: The value of `plugins.generation` for which the router was built.
         self.plugin_generation = self.agent.plugins.generation
         self._renew_cache()
 
@@ -231,7 +235,7 @@ class RequestPipeline:
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             self._response_cache = ResponseCache(self.agent)
         self._responder = ViewResponder(self._response_cache).respond
-        self._shared = SingleFlight()  # do not join waits that began with the old settings
+        self._shared = SingleFlight()  # new reads must not share those with the old settings
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._response_cache is not None:
@@ -299,7 +303,10 @@ class RequestPipeline:
 
     @contextmanager
     def sending(self, response: ApiResponse) -> Iterator[None]:
-        """Wrap the sending of a body. For an endless body, a cancellation is the normal end."""
+        """Register the task that sends an endless stream, so that a stopping server can cancel it.
+
+        The cancellation is the stream's normal end, and is suppressed.
+        """
         task = asyncio.current_task()
         if not response.is_endless or task is None:
             yield

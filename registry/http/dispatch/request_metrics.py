@@ -28,12 +28,12 @@ _COUNTED = {
 def request_timer(
     agent: AgentFacade, method: str, pattern: str, succeeded: bool
 ) -> Callable[[float], None]:
-    """Return a function that records the milliseconds of such a request. Callers cache it."""
+    """Return a function that records a request's duration, in ms, in the metrics of this route."""
     method = method if method in _TIMED_METHODS else "OTHER"
     metrics, parts = agent.metrics, pattern[1:].split("/")
     timer = metrics.timer("api.http", method=method, path="_".join(parts))
     if not agent.config.telemetry.disable_compat_1_9:
-        # `http.GET.v1.kv._`: an underscore replaces the argument.
+        # The legacy name, such as `http.GET.v1.kv._`, where `_` stands for the key.
         old_name = ".".join(["http", method, *(part or "_" for part in parts)])
         timer.names.append(metrics.series(old_name))
     if (name := _COUNTED.get(pattern)) is None:

@@ -22,10 +22,12 @@ from registry.http.responses.public_paths import reference
 #: Order of methods in `Allow`.
 METHOD_ORDER = ("GET", "POST", "PUT", "PATCH", "DELETE")
 
-#: Characters that stay unescaped in the path of a Location header, which is escaped already.
+#: Characters that are not escaped in a `Location` header. "%" is one of them, because the path is
+#: already percent-encoded.
 _SAFE_IN_PATH = "$&+,/:;=@~%"
 
-#: Outside of the API, paths are for browsers, and are redirected to their normal form.
+#: Paths with this prefix may contain `//` and `..`. All other paths are meant for browsers, and are
+#: redirected to their normalized form.
 _API = "/v1/"
 
 
@@ -40,7 +42,7 @@ USUAL_SOURCES = TokenSources()
 
 
 class RoutedPattern(msgspec.Struct, frozen=True):
-    """One pattern: its handlers and descriptions by method, and the value of `Allow`."""
+    """A path pattern with its handler and its documentation for each HTTP method."""
 
     pattern: str
     handlers: dict[str, Handler]
@@ -62,7 +64,7 @@ class Match(msgspec.Struct, frozen=True):
 
 
 class Router:
-    """Joins route tables. Raises `ValueError` if two of them serve the same operation."""
+    """Finds endpoints in several route tables. Raises `ValueError` for a duplicate route."""
 
     def __init__(self, tables: Iterable[Routes] = ()) -> None:
         self._patterns: dict[str, RoutedPattern] = {}
@@ -102,7 +104,7 @@ class Router:
 
     def _find_prefix(self, path: str, length_max: int) -> Match | None:
         slash = length_max
-        while (slash := path.rfind("/", 0, slash)) > 0:  # the pattern "/" is no prefix
+        while (slash := path.rfind("/", 0, slash)) > 0:  # the pattern "/" matches only itself
             if endpoint := self._patterns.get(path[: slash + 1]):
                 return Match(endpoint, path[slash + 1 :])
         return None

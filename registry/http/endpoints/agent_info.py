@@ -93,7 +93,7 @@ _LOG_LEVEL = Parameter(
     errors=(ErrorResponse(400, "Bad request: Unknown log level: …"),),
 )
 
-#: Go's zero time.
+#: Go's zero `time.Time`, shown where there is no date.
 _NO_DATE = "0001-01-01T00:00:00Z"
 
 #: Separates the reasons of a failed join, one for each address of the host.
@@ -202,7 +202,7 @@ async def version(request: ApiRequest) -> VersionObject:
 def _render_plugins(agent: AgentFacade) -> dict[str, Any]:
     """Return the `plugins` section of the configuration.
 
-    Settings that plugins have read are shown as in force, with the defaults that their types add.
+    Settings that a plugin has parsed are shown with their effective values, including defaults.
     """
     section = agent.config.plugins
     unread = {name: redacted_unread(given) for name, given in section.settings.items()}
@@ -275,8 +275,8 @@ async def members(request: ApiRequest) -> ApiResponse:
     rendered = [
         member for member in found if permissions.allows("node", _node_of(member, wan), "read")
     ]
-    # No members is shown as null, or as [] if ACLs hide all members. `?filter=` does not affect
-    # this choice, because it could reveal facts about hidden members.
+    # An empty list is sent as null, or as [] if ACLs hide all members. This choice ignores
+    # `?filter=`, which could otherwise be used to learn about hidden members.
     response = json_response(
         apply_filter(fits, rendered) or ([] if found and not rendered else None)
     )
@@ -359,7 +359,7 @@ _NO_TAKEOVER = ErrorResponse(400, "cannot take over: …")
 # Needs `agent:write`, not `operator:write`: without a cluster only the recovery token works.
 @routes.put("/v1/agent/take-over", _FORCE, _NO_TAKEOVER, AGENT_WRITE)
 async def take_over(request: ApiRequest) -> None:
-    """Make this server take its cluster's log in a log engine from the former servers."""
+    """Take over the cluster's log in an external log engine from the former servers."""
     try:
         await request.agent.take_over_log(_FORCE.of(request))
     except (Rejected, EngineUnavailable) as error:

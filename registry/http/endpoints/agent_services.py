@@ -95,7 +95,8 @@ _UNKNOWN = ErrorResponse(404, "unknown service ID: …")
 _NO_ID = ErrorResponse(500, "Bad request: Missing serviceID")
 _NO_NAME = ErrorResponse(500, "Bad request: Missing service Name")
 
-#: Up to this many checks are parsed before the permission check. That takes about a millisecond.
+#: A registration with up to this many health checks is parsed before its token is checked. Parsing
+#: that many takes about a millisecond.
 _FEW_CHECKS = 32
 
 MAINTENANCE = "maintenance"
@@ -267,7 +268,7 @@ async def service(request: ApiRequest) -> ApiResponse:
                 response = json_response(rendered)
                 response.headers.append(("X-Consul-Contenthash", found_hash))
                 return response
-            with suppress(TimeoutError):  # the next round returns the unchanged content
+            with suppress(TimeoutError):  # the next iteration returns the unchanged service
                 async with (
                     asyncio.timeout(left),
                     until_permissions_change(request.agent, permissions),
@@ -317,7 +318,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     Requires("service", ARGUMENT, "read"),
 )
 async def health_by_name(request: ApiRequest) -> ApiResponse:
-    """Return the health of this agent's instances of a service, the worst as status."""
+    """Return the health of a service's local instances; the worst one sets the status code."""
     name = request.argument
     if not name:
         raise _NO_NAME.error()
@@ -341,7 +342,10 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
 def service_health(
     local: LocalState, found: LocalService, permissions: LocalPermissions
 ) -> ServiceHealthObject:
-    """Return a service's health from its drain and all checks, including hidden checks."""
+    """Return a service with its checks and its overall status.
+
+    The status includes checks that the token may not see. A drained service is in "maintenance".
+    """
     checks = local.checks_of(found.definition.id, with_node=True)
     status = worst(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks
@@ -439,7 +443,8 @@ async def register(request: ApiRequest) -> None:
 
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:
     body, transforms = await read_json(request), request.agent.plugins.service_transforms()
-    # Deny a large registration before parsing it, unless a transform might rename the service.
+    # Check the token before parsing a large registration. This is impossible if a plugin's
+    # transform might rename the service.
     if not transforms and (name := _name_if_large(body)) is not None:
         (await request.agent.permissions()).validate("service", name, "write")
     definition = read_definition(request, body, read_service, validate_service)
@@ -451,7 +456,7 @@ async def _read_definition(request: ApiRequest) -> ServiceDefinition:
 
 
 def _name_if_large(body: Any) -> str | None:
-    """Return the service's name if it has many checks, so that it can be denied before parsing."""
+    """Return the service's name if the registration `body` has many checks, otherwise None."""
     members = {key.lower(): body[key] for key in body} if isinstance(body, dict) else {}
     name, checks = members.get("name") or "", members.get("checks")
     is_large = isinstance(checks, list) and len(checks) > _FEW_CHECKS

@@ -37,8 +37,8 @@ from registry.values.durations import MILLISECOND, format_duration, parse_durati
 
 routes = Routes()
 
-#: The index shown for settings that were never set. Consul's settings exist from the start, with an
-#: index above 1. No real write has this index, because the log's first two entries are taken.
+#: The index that the API shows while no autopilot settings are stored. In Consul they exist from
+#: the start, with an index above 1. No write can have index 2, as the log starts with two entries.
 _FIRST_INDEX = 2
 
 _CAS = uint_parameter(
@@ -60,7 +60,7 @@ AutopilotObject: Any = TypedDict(  # type: ignore[misc]  # the fields are comput
 )
 
 
-#: Times of a server, which the API shows as texts.
+#: The API's names for the two time fields of `ServerHealth`.
 _TIMES = {"last_contact_ms": "LastContact", "stable_since_ms": "StableSince"}
 
 
@@ -137,7 +137,8 @@ async def set_settings(request: ApiRequest) -> bool:
     validate_datacenter(request)
     if cas_index is not None and cas_index <= _FIRST_INDEX:
         stored = (await ask(request, GetAutopilot(), request.options)).value
-        # Translate the shown index: `_FIRST_INDEX` must succeed, and a lower index must fail.
+        # While nothing is stored, clients see `_FIRST_INDEX`. So a `cas` with that index must
+        # succeed, and a lower one must fail.
         if stored is None:
             cas_index = UNSET_INDEX if cas_index == _FIRST_INDEX else _FIRST_INDEX
     return bool(await write(request, SetAutopilot(settings=settings, cas_index=cas_index)))

@@ -17,8 +17,10 @@ _ID = Parameter("id", "`Running.ID` of an earlier response, to wait for that com
 
 
 class ComparedServerObject(ApiObject, frozen=True):
-    """`Status` is "equal", "different" or "not-compared". `Reason` says why the last comparison has
-    no result for the server.
+    """One server's result in the comparison of states.
+
+    `Status` is "equal", "different" or "not-compared". `Reason` says why the last comparison has no
+    result for the server.
 
     The other fields describe the last comparison that included the server. `Tables` lists where it
     differed. If `HasMajority` is true, most servers agree on another state. If it is false, this
@@ -43,7 +45,10 @@ class RunningComparisonObject(ApiObject, frozen=True):
 
 
 class ComparisonObject(ApiObject, frozen=True):
-    """`Index` is the log index of the last comparison and `Time` its time; else 0 and null."""
+    """The results of comparing the servers' states.
+
+    `Index` and `Time` belong to the last comparison, and are 0 and null if there was none.
+    """
 
     index: int
     time: str | None

@@ -73,7 +73,7 @@ _COORDINATE_FIELDS = fields(vec=ListKind(number), error=number, adjustment=numbe
 
 
 def _coordinate(vec: Iterable[float] = (), **given: float) -> Coordinate:
-    """Return the coordinate of a body, in which missing numbers are 0."""
+    """Build a coordinate from the fields of a request body. Missing numbers are 0."""
     return Coordinate(tuple(vec), **{"error": 0.0, "height": 0.0, **given})
 
 

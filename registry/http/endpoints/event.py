@@ -117,14 +117,15 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     while True:
         permissions = await request.agent.permissions()
         filtering = FilteringPermissions(permissions)
-        # Mark the response as filtered for a hidden name, whether or not such an event exists.
+        # If the token may not read this name, this call marks the response as filtered, whether or
+        # not such an event exists.
         if name:
             filtering.allows("event", name, "read")
         found = [each for each in events.list(name) if filtering.allows("event", each.name, "read")]
         index = (event_index(found[-1].id) if found else 0) or 1
         left = deadline - time.monotonic()
         if has_waited and not found and not events.list(name):
-            index = request.options.min_index  # keep waiting: our events were only evicted
+            index = request.options.min_index  # keep waiting: old events were evicted, none is new
         # Block while the index *equals* the given one: event indexes have no order.
         if index != request.options.min_index or left <= 0:
             response = json_response([event.to_api() for event in found])

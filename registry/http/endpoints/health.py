@@ -132,7 +132,7 @@ async def connect(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
 
 
 def refuse(request: ApiRequest, *names: str) -> None:
-    """Raise 400 for these parameters of `/v1/health/service/`, which a client may expect here."""
+    """Raise 400 if the request has one of these query parameters, which are unsupported here."""
     for name, _ in request.query.pairs():
         if name in names:
             raise UNSUPPORTED.error(name)
@@ -156,8 +156,8 @@ async def _preferred(
 ) -> ReadResponse[list[InstanceObject]]:
     """List the instances in the client's preferred zone.
 
-    It reads all instances, because the healthy share of a zone depends on the unhealthy ones too.
-    DNS uses the same query, so both share a view.
+    The query includes unhealthy instances, because the choice of a zone depends on the fraction of
+    its instances that are healthy. DNS uses the same query, so both share a view.
     """
     query = replace(asked, tags=None, passing_only=False)
     client, fits = _client_locality(request), await valid_filter(request, InstanceObject)

@@ -145,7 +145,7 @@ async def _key(request: ApiRequest) -> bytes:
 
 
 async def _run_in_pools(request: ApiRequest, operation: KeyOperation, key: bytes) -> list[PoolKeys]:
-    """Run an operation in all pools.
+    """Run a keyring operation in each gossip pool (LAN and WAN).
 
     If some nodes fail, raise `HttpError` 500 and list them for each pool. Retrying is safe.
     """

@@ -122,8 +122,8 @@ _VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, error
 
 _VALUE_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#kv_max_value_size"
 
-#: A stored web page must not run in the origin of the UI, so browsers must not guess a type from
-#: the bytes. (Consul derives the type from the bytes.)
+#: Headers for `?raw`. They stop browsers from running a stored value as a web page, which would
+#: have the same origin as the UI. (Consul instead guesses the content type from the value.)
 RAW_HEADERS = [
     ("X-Content-Type-Options", "nosniff"),
     ("Content-Security-Policy", "sandbox"),

@@ -39,7 +39,10 @@ PROMETHEUS_TYPES = ("application/openmetrics-text", "text/plain; version=0.0.4")
 
 
 class MetricsObject(TypedDict):
-    """Rows have `Name` and `Labels`. Gauges have a `Value`, the others aggregated values."""
+    """The metrics of one interval.
+
+    Each has `Name` and `Labels`. A gauge has a `Value`; the other kinds have aggregated values.
+    """
 
     Timestamp: str
     Gauges: list[dict[str, Any]]
@@ -79,7 +82,7 @@ async def prometheus_metrics(request: ApiRequest) -> ApiResponse:
 
 
 async def _hidden(agent: AgentFacade) -> Hides:
-    """Return a test for the gauges of services whose names the token may not read."""
+    """Return a predicate on a gauge's labels: whether they name a service hidden from the token."""
     permissions = await agent.permissions()
     return lambda it: "service" in it and hides_name(permissions, "service", it["service"])
 

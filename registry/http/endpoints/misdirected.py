@@ -32,14 +32,14 @@ _LOOKUP_S: Final = 1.0
 
 
 class _Deregistered(BoundedDict[int, float]):
-    """When each id was last deregistered here, by the hash of its kind and the id."""
+    """Maps `hash((kind, id))` to the time at which this agent deregistered the service or check."""
 
     def __init__(self) -> None:
         super().__init__(_REMEMBERED_MAX)
 
 
 async def validate_right_agent(request: ApiRequest, kind: Literal["service", "check"]) -> None:
-    """Raise 404 if the service or check id is not here, but the token sees it on another node."""
+    """Raise 404 if the service or check to deregister belongs to another node."""
     agent, wanted = request.agent, request.argument
     deregistered, key = agent.part(_Deregistered), hash((kind, fold(wanted)))
     find_here = agent.local.service if kind == "service" else agent.local.check

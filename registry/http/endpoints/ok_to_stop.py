@@ -54,7 +54,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     agent, node = request.agent, _NODE.of(request)
     validate_datacenter(request)
     members = agent.membership.members() if agent.is_home else []
-    findings = await read_findings(agent)  # slow, so read first: the readiness must be fresh
+    findings = await read_findings(agent)  # slow, so it comes before the time-sensitive report
     try:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
     except NoPath:
@@ -102,7 +102,7 @@ def _with_findings(
     invalid = expired or [it for it in findings if (it.check, it.severity) == (TLS, "critical")]
     against = invalid + [x for x in own if x.check in (RESTART, TLS) and x.severity == "warning"]
     reasons = [f"{each.text} {each.remedy}" for each in against]
-    told = (SERVERS, LOG_ENGINE)  # the verdict names these servers already
+    told = (SERVERS, LOG_ENGINE)  # the verdict already reports what these checks find
     warnings = [each.text for each in findings if each.check not in told and each not in against]
     return Verdict(
         verdict.ok and not reasons,

@@ -101,7 +101,7 @@ class UsageObject(TypedDict):
 async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     """List the servers that take part in consensus."""
     facts = await request.agent.backend.ask(FactsCall())
-    # Check here, because the call itself never denies: it only omits the configuration.
+    # Check the token here. `FactsCall` never denies access, it only omits the configuration.
     (await request.agent.permissions()).validate("operator", "", "read")
     # Consul shows 0 for the configuration with which a cluster starts; here that is entry 1.
     index = facts.configuration_index
@@ -147,7 +147,7 @@ async def log_status(request: ApiRequest) -> LogStatusObject:
     if is_recovery and (own := request.agent.own_log_status()):
         return LogStatusObject.of(own)
     facts = await request.agent.backend.ask(FactsCall())
-    if facts.log.serving:  # otherwise no check: `FactsCall` has omitted what is not public
+    if facts.log.serving:  # if not serving, `FactsCall` has returned only public facts
         (await request.agent.permissions()).validate("operator", "", "read")
     return LogStatusObject.of(facts.log)
 

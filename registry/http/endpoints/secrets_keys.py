@@ -20,9 +20,10 @@ _UNDECRYPTABLE = ErrorResponse(500, 'cannot decrypt "…": …')
 
 
 class NeededKeyObject(ApiObject, frozen=True):
-    """`Fingerprint` is the start of a key's SHA-256, or the name of a plugin's key service.
+    """A key that is needed to decrypt stored secrets.
 
-    `Secrets` counts the values that need it, by where they are stored.
+    `Fingerprint` is the start of its SHA-256, or the name of a plugin's key service. `Secrets`
+    counts the values that need it, by where they are stored.
     """
 
     fingerprint: str
@@ -30,9 +31,10 @@ class NeededKeyObject(ApiObject, frozen=True):
 
 
 class ServerKeysObject(ApiObject, frozen=True):
-    """The keys of one server. It encrypts with `Encrypts`, and has `Loaded` in its key file.
+    """The secrets keys of one server.
 
-    `Missing` says why it cannot use a needed key. With an `Error`, these three are unknown.
+    `Encrypts` is the key that it encrypts with, and `Loaded` lists the keys in its key file.
+    `Missing` says why it cannot use a needed key. If `Error` is set, these three are unknown.
     """
 
     id: str

@@ -72,7 +72,7 @@ class CreatedObject(TypedDict):
 _CHECK_KIND = ObjectKind(
     fields_of(ServiceCheck), partial(ServiceCheck, id=""), ignores=ignore_unknown
 )
-#: The id and the indexes are ignored: the server chooses them.
+#: Reads the body of `/v1/session/create`. The server ignores an id or indexes in it.
 _CREATE_KIND: Final = ObjectKind(
     fields_of(Session, "ttl_ns", lock_delay_ns=anything, service_checks=ListKind(_CHECK_KIND)),
     ignores=ignore_unknown,
@@ -158,7 +158,10 @@ def _null_lists(given: Any) -> dict[str, None]:
 
 
 def _lock_delay_ns(given: dict[str, Any]) -> int:
-    """Read a duration text, nanoseconds, or a small number of seconds. Raise `ValueError`."""
+    """Return `LockDelay` in nanoseconds. Raise `ValueError` if it is invalid.
+
+    Clients send a text such as "15s", or a number: seconds if below 1000, otherwise nanoseconds.
+    """
     if "lock_delay_ns" not in given:
         return DEFAULT_LOCK_DELAY_NS
     value, delay = given["lock_delay_ns"], 0

@@ -29,7 +29,10 @@ async def peers(request: ApiRequest) -> list[str]:
     SuccessResponse(TEXT, "Why the agent is not ready", 503, (TEXT_MEDIA,)),
 )
 async def ready(request: ApiRequest) -> ApiResponse:
-    """Tell a probe whether this agent reaches a leader, and as a server counts for `ok-to-stop`."""
+    """Tell a readiness probe whether this agent reaches a leader.
+
+    A server must also be healthy enough for `ok-to-stop` to count it.
+    """
     agent = request.agent
     call = ReadyCall(server_id=agent.node_id if agent.config.server else "")
     try:

@@ -59,7 +59,7 @@ EVENTS_TYPE: Final = "text/event-stream"
 #: Lists with more rows than this are encoded in the background.
 _LOOP_ROWS_MAX = 256
 
-#: Changes within this time are merged.
+#: The shortest pause between two batches of events. Changes during the pause are merged.
 MERGED_S: Final = 0.1
 #: The pause after a batch is this many times as long as the batch took. Otherwise a large service
 #: whose checks change constantly would keep the agent busy.
@@ -180,12 +180,12 @@ class _Follower:
         self._request = request
         self._agent, self._shared = request.agent, request.shared
         self._options = msgspec.structs.replace(request.options, takes_pages=True)
-        #: Only streams with the same scope share reads.
+        #: Streams share a read only if they have the same read options and token.
         self._scope = (self._options, request.token)
         self._topics = topics
         self._shows_key = request.shows_key if request.subjects else None
         self._parts = tuple(topic.part for topic in topics)
-        #: The last state that was sent completely.
+        #: The index and cluster id up to which the client has received all changes.
         self._seen = seen
         #: The index of the last item that was sent, by feed. It may be ahead of `_seen`.
         self._fed: dict[bytes, int] = {}
@@ -224,7 +224,7 @@ class _Follower:
                         if len(unsent) >= PIECE_BYTES:
                             yield unsent
                             unsent = b""
-                            # yield explicitly: a socket can accept megabytes without blocking
+                            # Let other tasks run: a socket can accept megabytes without blocking.
                             await asyncio.sleep(0)
                 self._seen = found
                 yield unsent + _ready(found)
@@ -299,7 +299,7 @@ class _Follower:
         return await self._shared.queued(kind, lambda: self._read(topic, query, show))
 
     def _shows(self, topic: FollowedTopic, key: bytes) -> bool:
-        """Whether the item with this key (JSON) is sent. A list of names omits blocked keys."""
+        """Whether to send the item with this JSON key, which `block_endpoints` may hide."""
         if self._shows_key is None or topic.kind.followed != "prefix":
             return True
         return self._shows_key(msgspec.json.decode(key))

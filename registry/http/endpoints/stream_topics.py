@@ -74,7 +74,7 @@ def _show_nodes(rows: Iterable[Any]) -> Iterator[Item]:
 
 
 def _show_node_summaries(rows: Iterable[Any]) -> Iterator[Item]:
-    """Yield nodes with their own checks and only the counts of services, for long lists."""
+    """Yield a short summary of each node: its own checks, and how many services it has."""
     for row in rows:
         failing = {check.service_id for check in row.checks if check.status != "passing"}
         failing -= {check.service_id for check in row.checks if is_maintenance_id(check.check_id)}
@@ -97,7 +97,7 @@ def _show_locks(rows: Iterable[Any]) -> Iterator[Item]:
 
 
 def _lists(name: Callable[[Any], str], show: Callable[[Any], Any]) -> TopicView:
-    """Return a function that groups rows by name: an item is a list of rows."""
+    """Return a function that groups rows by `name`, and yields each group as one JSON list."""
 
     def show_lists(rows: Iterable[Any]) -> Iterator[Item]:
         lists: defaultdict[str, list[bytes]] = defaultdict(list)
@@ -197,7 +197,7 @@ class FollowedFeed(NamedTuple):
 class FollowedTopic(NamedTuple):
     """A client's subscription to one topic."""
 
-    json: bytes  # as the client spelled it
+    json: bytes  # the topic's name as the client wrote it, encoded as JSON
     kind: TopicKind
     name: str
     part: recent.Followed

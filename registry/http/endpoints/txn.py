@@ -134,7 +134,8 @@ class TxnObject(TypedDict):
     ConsistencyLevel: NotRequired[str]
 
 
-#: A longer transaction is queued before it is decoded, because decoding is a third of its cost.
+#: A transaction with a longer body waits in a queue before it is decoded, because decoding is a
+#: third of its cost.
 _SHORT_BYTES = 1 << 10
 
 
@@ -151,7 +152,7 @@ _SHORT_BYTES = 1 << 10
     _TOO_MANY,
     OVER_LIMIT,
     _LARGE_VALUE,
-    conditional=(*BLOCKING, *CONSISTENCY),  # ignored if the transaction writes
+    conditional=(*BLOCKING, *CONSISTENCY),  # these apply only to read-only transactions
 )
 async def run(request: ApiRequest) -> ApiResponse:
     """Run several operations in a transaction."""

@@ -17,7 +17,7 @@ from registry.values import limits
 UNDECODABLE: Final = ErrorResponse(400, "Request decode failed: …")
 BODY_TOO_LARGE: Final = ErrorResponse(413, "Request body(… bytes) too large…")
 
-#: A body within these limits takes about a millisecond to decode, and need not wait for a turn.
+#: A body within these limits takes about a millisecond to decode. Larger bodies are queued.
 _SMALL_BYTES, _SMALL_VALUES = 16 << 10, 128
 
 #: For `bytes.translate`: opening brackets become 1, closing ones -1, and all else is deleted.
@@ -39,7 +39,7 @@ async def read_json(request: ApiRequest, invalid: ErrorResponse = UNDECODABLE) -
 
 
 async def json_bytes(request: ApiRequest) -> bytes:
-    """Return the body for `decode_json`. A large body first waits for its turn."""
+    """Read the body. If it is large, also wait in a queue, because decoding it will be slow."""
     body = await request.body()
     await wait_if_large(body)
     return body
@@ -62,8 +62,8 @@ def validate_shape(body: bytes, invalid: ErrorResponse = UNDECODABLE) -> int:
     """
     if (count := _count_values(body)) <= limits.NESTING.maximum:
         return count
-    # Remove the strings, so that brackets in them do not count. A value has at most four quotes
-    # (name and text), which bounds the work.
+    # Remove the strings, so that brackets in them do not count. The number of splits can be
+    # limited, because each value has at most four quotes, as in `"name": "text"`.
     quotes_max = 4 * limits.JSON_VALUES.maximum
     unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
     marks = b'"'.join(unescaped.split(b'"', quotes_max)[::2])

@@ -21,14 +21,14 @@ Headers = list[tuple[str, str]]
 
 
 def cache_headers(age_s: float | None) -> Headers:
-    """Return the headers of a hit with this age, or of a miss for None."""
+    """Return the `X-Cache` and `Age` headers for a cache hit, or for a miss if `age_s` is None."""
     if age_s is None:
         return [("X-Cache", "MISS")]
     return [("X-Cache", "HIT"), ("Age", str(int(age_s)))]
 
 
 def parse_cache_control(header: str) -> AgeLimits:
-    """Raise `HttpError` 400 if a number is invalid. A negative `max-age` sets no limit."""
+    """Parse a `Cache-Control` header. Raise `HttpError` 400 if a number in it is invalid."""
     max_age_s, must_revalidate, if_error_s = math.inf, False, 0
     for directive in header.lower().split(","):
         name, _, value = directive.strip().partition("=")

@@ -18,11 +18,11 @@ from registry.runtime.shares import Slots, current_caller
 
 T = TypeVar("T")
 
-#: Only this many bytes of a body count fully as its cost. A long value costs much less than many
-#: operations of the same total size.
+#: Up to this size, a write costs as many slots as its body has bytes. Beyond it the cost grows
+#: slowly, because one long value is much cheaper than many operations of the same total size.
 _FIRST_BYTES: Final = 4 << 10
 
-#: If a client disconnects, its change keeps its slot up to this long, to finish the sync.
+#: If a client disconnects, the sync of its change to the catalog may continue for this long.
 _LATE_SYNC_S: Final = 2.0
 
 
@@ -42,7 +42,10 @@ class _LocalChanges(Slots):
 
 
 async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaitable[T]]) -> T:
-    """Run the `work` for a long body in its turn. Raises `WaitedTooLong` before it starts."""
+    """Queue and run `work`, a write with a large `body`.
+
+    If it raises `WaitedTooLong`, the write was not started.
+    """
     size = min(len(body), _FIRST_BYTES * min(1 + (len(body) >> 16), 6))
     is_remote = request.agent.datacenter != (request.home or request.agent).datacenter
     return await _in_turn(request, _RemoteWrites if is_remote else _LongWrites, size, work)
@@ -51,13 +54,16 @@ async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaita
 async def change_local(
     request: ApiRequest, change: Callable[[], Awaitable[object]], *checks: CheckDefinition
 ) -> None:
-    """Wait for a slot, change the local records, and sync. `WaitedTooLong` means no change."""
+    """Queue and run a `change` to the agent's services or checks, then sync it to the catalog.
+
+    If it raises `WaitedTooLong`, nothing was changed.
+    """
     agent = request.agent
 
     async def work() -> bool:
         await change()
         if agent.is_in_outage():
-            return False  # the next change must not wait for the servers
+            return False  # free the slot first, so that the next change need not wait for servers
         try:
             await agent.sync_local(*checks)
         except asyncio.CancelledError:

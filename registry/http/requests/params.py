@@ -38,7 +38,7 @@ NO_INT = 'strconv.Atoi: parsing "…": invalid syntax'
 
 
 def parse_uint(text: str) -> int:
-    """Parse an unsigned 64-bit decimal number. Raise `ValueError` with Go's reason."""
+    """Parse an unsigned 64-bit decimal number. Raise `ValueError` with Go's error text."""
     if not (text.isascii() and text.isdigit()):
         raise ValueError("invalid syntax")
     if len(text) >= 40 or (number := int(text)) >= 1 << 64:

@@ -79,8 +79,8 @@ def _decode(raw: bytes) -> Parameters:
     return Parameters(pairs, b"&".join(unblocked))
 
 
-#: Query strings up to this length, such as `stale&passing`, are cached. A query string with a usual
-#: token is longer, so the token is not cached.
+#: Parsed query strings up to this length, such as `stale&passing`, are cached. The limit is too low
+#: for `token=` with a UUID, which keeps such tokens out of the cache.
 _SHORT_BYTES = 40
 _decode_short = lru_cache(maxsize=128)(_decode)
 

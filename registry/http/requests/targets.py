@@ -63,10 +63,10 @@ _ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
 }
 _ABSENT_NAMES = frozenset(parameter.name for parameter in ABSENT)
 
-#: The headers that `resolve` reads. Without them, path and parameters alone decide the target.
+#: The request headers that `resolve` looks at. A request without them is determined by its URL.
 TARGET_HEADERS = frozenset((*_ABSENT_HEADERS, CACHE_CONTROL.name.lower()))
 
-#: The parameters that affect the target: first the consistency flags, then all others.
+#: The query parameters that `resolve` looks at: `?stale` and `?consistent`, and then the others.
 _MODE_NAMES = frozenset((STALE.name, CONSISTENT.name))
 _TARGET_NAMES = _ABSENT_NAMES | {each.name for each in (DATACENTER, MAX_STALE, INDEX, WAIT, CACHED)}
 
@@ -75,9 +75,10 @@ _DISCOVERY = ("/v1/catalog", "/v1/health")
 
 
 def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
-    """Return the request with its target. Raise `HttpError` if a parameter is invalid.
+    """Return a copy of the request with `?dc=`, the read options and `?cached` applied.
 
-    The request comes with the usual target: the agent's own datacenter, in the default mode.
+    The given request has the defaults: the agent's own datacenter and the default consistency mode.
+    Raises `HttpError` if a parameter is invalid.
     """
     agent, names = request.agent, request.query.names
     is_plain = _TARGET_NAMES.isdisjoint(names) and TARGET_HEADERS.isdisjoint(request.headers)
@@ -102,9 +103,10 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
 
 
 def _declared(forms: tuple[Operation, ...], argument: str) -> tuple[Parameter, ...]:
-    """Return the parameters of the operation whose fixed path suffix matches `argument`.
+    """Return the parameters that the route declares for this request.
 
-    If none matches, return the parameters of all operations without such a suffix.
+    A route may have several operations. If the path of one ends in fixed text, such as `/execute`,
+    and `argument` does too, use that operation. Otherwise combine those without a fixed ending.
     """
     declared: tuple[Parameter, ...] = ()
     for form in forms:
@@ -229,7 +231,7 @@ _WARNINGS_MAX, _WARNING_LENGTH_MAX = 8, 300
 
 
 async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[tuple[str, str]]:
-    """Return the warnings of features about checks that the request has written to the catalog."""
+    """Return `X-Registry-Warning` headers for checks that the request has just registered."""
     if not (defined := [each for each in checks if each.definition != NO_DEFINITION]):
         return []
     agent, texts = request.agent, []
@@ -258,9 +260,9 @@ async def _try(request: ApiRequest, command: Command) -> Any:
 async def denial_first(
     request: ApiRequest, resource: str, name: str, access: str
 ) -> AsyncIterator[None]:
-    """Replace an error in the input by a denial if the token lacks this permission, as Consul does.
+    """If the block raises `HttpError` and the token lacks this permission, raise a denial instead.
 
-    This only orders the errors. For valid input the server decides.
+    Consul reports errors in this order. If the block succeeds, the server checks the token later.
     """
     try:
         yield

@@ -1,4 +1,4 @@
-"""Gives a response its final bytes: the head, and the body escaped, indented and compressed."""
+"""Encodes a response's status line and headers, and escapes, indents and compresses its body."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ LEVEL = 3
 #: The gzip level for files, which browsers cache: a seventh smaller, but five times slower.
 FILE_LEVEL = 9
 
-_GZIP_FORMAT = 31  # zlib's `wbits`
-#: RFC 1951: an empty block that is marked as the last one.
+_GZIP_FORMAT = 31  # the value of zlib's `wbits` that selects the gzip format
+#: An empty deflate block that ends the compressed stream (RFC 1951).
 _LAST_BLOCK = b"\x03\x00"
 
 #: A minimal gzip header: method deflate, no file name, no time stamp, operating system "unknown".
@@ -57,7 +57,8 @@ STATUS_LINES = {
 class SharedPiece(bytes):
     """A piece of a body that many responses share. It caches its compressed form."""
 
-    #: The leading bracket or comma with which the piece was compressed, and the compressed bytes.
+    #: (the first two bytes of the compressed text, the compressed bytes). The text starts with "["
+    #: or ",", depending on the piece's position in the response.
     deflated: tuple[bytes, bytes] | None = None
 
 
@@ -96,7 +97,7 @@ async def format_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
 
 
 def _format_whole_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
-    """Like `format_body`, in one step, for a response without pieces."""
+    """Like `format_body`, but synchronous, and only for a body that is not split into `pieces`."""
     if response.body and response.is_json:
         response.body = _format_json(response.body, pretty) + (b"\n" if pretty else b"")
         response.is_json = False
@@ -117,7 +118,7 @@ def _format_json(body: bytes, pretty: bool) -> bytes:
 
 @lru_cache(maxsize=8)
 def accepts_gzip(header: str) -> bool:
-    """Whether `Accept-Encoding` lists gzip with a weight above 0. `*` does not count (observed)."""
+    """Whether `Accept-Encoding` lists gzip with a weight above 0. Like Consul, it ignores `*`."""
     for part in header.lower().split(",")[:_CODINGS_MAX]:
         coding, *parameters = (piece.strip() for piece in part.split(";"))
         if coding == "gzip":
@@ -138,12 +139,15 @@ def compress(body: bytes, level: int = LEVEL) -> bytes:
     """Compress `body` with gzip. The time stamp is left out, so equal input gives equal output."""
     if (size := len(body)) >= COMPRESSED_BYTES_MIN:
         return zlib.compress(body, level, _GZIP_FORMAT)
-    stored = struct.pack("<BHH", 1, size, size ^ 0xFFFF)  # one final block: RFC 1951, 3.2.4
+    stored = struct.pack("<BHH", 1, size, size ^ 0xFFFF)  # an uncompressed block (RFC 1951, 3.2.4)
     return _GZIP_HEAD + stored + body + struct.pack("<II", zlib.crc32(body), size)
 
 
 def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Merge JSON arrays into one. Yield each chunk of text with its source piece, or b""."""
+    """Merge the JSON arrays in `pieces` into one array, and yield it in chunks.
+
+    Each item is `(chunk, the piece that it came from)`. For the closing bracket the piece is b"".
+    """
     if not pieces:
         yield b"[]\n" if pretty else b"[]", b""
         return
@@ -178,7 +182,7 @@ def _deflated(throttle: Throttle, text: bytes) -> bytes:
     throttle.step()
     compressor = zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
     blocks = compressor.compress(text) + compressor.flush(zlib.Z_SYNC_FLUSH)
-    throttle.begin()  # zlib releases the GIL, so its time does not count for this slice
+    throttle.begin()  # restart the time slice: zlib released the GIL, so it delayed nobody
     return blocks
 
 

@@ -39,7 +39,7 @@ async def set_list(
     show: Callable[[Any], T],
     fits: Callable[[T], bool] | None = None,
 ) -> None:
-    """Make the rows, few or many, the JSON body of a response.
+    """Encode `rows` as a JSON array, and set it as the body of `response`.
 
     `show` converts a row to its API object, and must depend only on the row. `fits` filters the
     objects.
@@ -84,12 +84,12 @@ async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> 
     async for some in in_slices([each for each in rows if each.rendered_by is not show]):
         for each in some:
             each.json, each.rendered_by = encode_json(show(each.row)), show
-    # During a pause, another request may have encoded a row with another function.
+    # While this task was suspended, another request may have re-encoded a row with its own `show`.
     return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in rows]
 
 
 def in_turn(work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
-    """Run `work` on the rows. For a long list, wait for a turn first."""
+    """Run `work` on the rows. If there are many, queue it behind other long work."""
     start = partial(work, rows)
     return run_long("rows", start) if len(rows) > _ROWS_PER_LOOK else start()
 

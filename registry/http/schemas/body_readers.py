@@ -83,7 +83,7 @@ STRICT_BODY: Final = Dialect(
     as_map=_as_map,
     as_object=_as_object,
     unknown=lambda name, *_: BodyError(f'json: unknown field "{name}"{absence_reason(name)}'),
-    item_path=lambda path, _: path,  # Go's errors name no position
+    item_path=lambda path, _: path,  # like Go's errors, omit the index of a list item
 )
 
 
@@ -91,14 +91,14 @@ STRICT_BODY: Final = Dialect(
 
 
 def leaf(**schema: Any) -> Callable[[Callable[[Any, str], Any]], Leaf]:
-    """Return a decorator that makes a `Leaf` with this schema from a function."""
+    """Return a decorator that turns a parser of one JSON value into a `Leaf` with this schema."""
     return lambda read: Leaf(read, schema)
 
 
 @leaf(type="string")
 def text(value: Any, path: str) -> str:
     if value is None:
-        return ""  # only in lists and maps: a field that is null counts as not set
+        return ""  # null inside a list or map; null fields of an object never get here
     if not isinstance(value, str):
         raise _mismatch(value, path, "string")
     return value
@@ -196,7 +196,10 @@ _PLAIN: Final[Mapping[Any, tuple[Leaf, Any]]] = {
 
 
 def fields_of(record: type[msgspec.Struct], *without: str, **stated: Kind) -> dict[str, Member]:
-    """Return a record's fields except `without`. `stated` overrides kinds and adds fields."""
+    """Derive a table of JSON fields from the annotations of `record`.
+
+    The fields in `without` are left out. `stated` adds fields, or replaces how they are parsed.
+    """
     derived = {
         name: duration if name.endswith("_ns") else _kind_of(hint)
         for name, hint in _hints(record).items()

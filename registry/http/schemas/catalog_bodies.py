@@ -42,7 +42,7 @@ _SERVICE_FIELDS = {
 
 
 def _service(content_hash: str = "", datacenter: str = "", **given: Any) -> Service:
-    """Build a service, ignoring two output-only fields that clients send back."""
+    """Build a service. Ignore `ContentHash` and `Datacenter`, which clients copy from responses."""
     return Service(**given)
 
 

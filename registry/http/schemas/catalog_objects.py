@@ -242,7 +242,7 @@ def check_object(check: Check, *, null_tags: bool = False) -> CheckObject:
         check.name,
         check.status,
         check.notes,
-        redact_urls(check.output),  # redact here too: a check may not come from an agent
+        redact_urls(check.output),  # agents redact too, but clients can write to the catalog
         check.service_id,
         check.service_name,
         check.service_tags if null_tags else check.service_tags or (),
@@ -264,7 +264,7 @@ def instance_object(found: InstanceHealth) -> InstanceObject:
 
 #: Fields of `CheckSpec` with their names in the API.
 _NAMES = {name: api_name(name) for name in CheckSpec.__struct_fields__} | {"h2ping": "H2PING"}
-#: Shown as text with a unit. The TTL is shown as a number, as in Consul.
+#: The durations that are shown as text, such as "10s". The TTL stays a number, as in Consul.
 _TIMES = {name for name in _NAMES if name.endswith("_ns")} - {"ttl_ns"}
 
 
@@ -281,7 +281,7 @@ def definition_object(spec: CheckSpec) -> dict[str, Any]:
 
 
 def show_record(record: Node | Service | Check) -> Any:
-    """Return plain data for change sinks of plugins. A service also has the name of its `Node`."""
+    """Convert a record to plain data for a plugin's change sink. A service gets a `Node` field."""
     if isinstance(record, Node):
         return msgspec.to_builtins(node_object(record))
     if isinstance(record, Service):

@@ -28,8 +28,8 @@ _INITIALS = frozenset(
 )
 _FLAT_INITIALS = _INITIALS | {"kv", "soa", "udp"}
 
-#: Consul's flat names that the annotation `flat` cannot express, because two keys share a field or
-#: a key has two flat names.
+#: Consul's name in `DebugConfig` -> our configuration key. Most such names come from a key's `flat`
+#: annotation. These cannot, because two keys share a field or a key has two names.
 _MORE_FLAT_NAMES: Final = {
     "ACLInitialManagementToken": "acl.tokens.initial_management",
     "CAFile": "tls.defaults.ca_file",
@@ -99,7 +99,7 @@ def render_config(config: msgspec.Struct) -> dict[str, Any]:
 
 
 def _flat_names() -> Iterator[tuple[str, Key]]:
-    """Yield Consul's flat names, each with the key that it shows."""
+    """Yield Consul's top-level names in `DebugConfig`, each with our configuration key."""
     for key in KEYS.values():
         above, _, name = key.attribute.removesuffix("_ns").rpartition(".")
         if key.flat_name and "*" not in key.flat_name:

@@ -14,7 +14,7 @@ import psutil
 
 
 def host_facts(data_dir: str) -> dict[str, Any]:
-    """Return the facts. Call it in a thread: it reads files."""
+    """Collect the data of `/v1/agent/host`. Call it in a thread, because it reads files."""
     facts: dict[str, Any] = {}
     errors: list[str] = []
     parts: Mapping[str, Any] = {

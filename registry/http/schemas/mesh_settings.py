@@ -43,7 +43,7 @@ _UPSTREAM_OF_AGENT: Final = _table("Upstream", DestinationName="", MeshGateway={
 def proxy_object(proxy: Mapping[str, Any] | None, *, local: bool = False) -> dict[str, Any]:
     """Return the mesh settings of a service. `MeshGateway` and `Expose` are always shown.
 
-    `local`: use the format of the agent endpoints, which omit other fields than the catalog.
+    `local`: use the format of the agent endpoints, which differs in the unset fields it omits.
     """
     if not proxy:
         return {"MeshGateway": {}, "Expose": {}}
@@ -60,7 +60,7 @@ def proxy_object(proxy: Mapping[str, Any] | None, *, local: bool = False) -> dic
 
 
 def _filled(given: Mapping[str, Any], table: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of `table` that are set or have a value to show if unset."""
+    """Return the fields of `given` that `table` lists, with the table's defaults for unset ones."""
     return {
         name: None if value is _NULL else value
         for name, unset in table.items()
@@ -72,7 +72,7 @@ _LEAVES: Final = {"text": text, "int": integer, "bool": flag, "any": anything}
 
 
 def _kind_of(name: str) -> Kind:
-    """Return the reader for a type of mesh setting. Objects keep their order and empty fields.
+    """Return the parser for a type of mesh setting, such as "Proxy" or "int".
 
     Only `Connect` ignores unknown fields.
     """

@@ -85,7 +85,7 @@ async def encode_summaries(
 
 
 def summary_json(summary: ServiceSummary) -> bytes:
-    """Return one `SummaryObject`.
+    """Encode the summary of one service as JSON, in the format of `SummaryObject`.
 
     Summaries are encoded one by one: all together may have so many node names that encoding them
     would block the event loop for too long.

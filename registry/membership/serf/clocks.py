@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-#: A forged message with the highest 64-bit time could never be superseded. So above `TIME_MAX`, a
-#: clock advances only in small steps.
+#: Above this Lamport time, a clock accepts only small jumps. Otherwise a forged message with the
+#: highest 64-bit time could never be superseded.
 TIME_MAX = 2**63
 
 #: The largest step that is accepted beyond `TIME_MAX`.

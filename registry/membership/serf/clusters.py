@@ -29,8 +29,8 @@ from registry.membership.serf.messages import encode_tags
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
-#: A server counts as alive for this long after a push/pull with it. If we had marked it as dead,
-#: this gives it time to refute.
+#: After a state exchange with one of its servers, a client agent stays in its cluster at least this
+#: long. If it had marked that server as dead, the server has time to refute.
 REFUTATION_MS = 5000
 
 #: The most refused members that are logged per minute. Each is logged once in that minute.
@@ -45,7 +45,7 @@ class ClusterFilter:
         self._log_limiter = LogLimiter(LOGGED_MAX, clock=lambda: context.now_ms / 1000)
         #: Datacenter -> a server that was alive at the last lookup, cached to save a search.
         self._witnesses: dict[str, str] = {}
-        #: Whether this member has joined a pool, or a pool has shown that it lists this member.
+        #: Whether this agent has taken part in a join, or has seen its own name in a peer's list.
         self._is_invited = False
         self._has_live_server_until_ms = -math.inf
         #: True while a client agent joins through `retry_join` or `join` in search of new servers.
@@ -69,7 +69,7 @@ class ClusterFilter:
                 self._gone.prune(member.name)
 
     def state_error(self, members: Sequence[Member], *, join: bool) -> str | None:
-        """Return why a push/pull with these members must be refused, or None."""
+        """Check the members in a peer's state. Return an error if they are of another cluster."""
         context = self._context
         self._is_invited |= join or any(member.name == context.name for member in members)
         alive = [each for each in members if each.status is MemberStatus.ALIVE]
@@ -79,7 +79,7 @@ class ClusterFilter:
         return self._members_error(alive)
 
     def alive_error(self, member: Member) -> str | None:
-        """Return why an alive message must be ignored, or None."""
+        """Return an error text if this newly announced member is of another cluster, else None."""
         return self._members_error([member])
 
     def _members_error(self, members: Sequence[Member]) -> str | None:
@@ -95,7 +95,8 @@ class ClusterFilter:
         expected: dict[str, str] = {}
         for member in named:
             if member.name in changed and member is not members[0]:
-                continue  # may be outdated: only the sender's own entry is surely current
+                # This member's cluster id may be outdated: only the sender's own entry is current.
+                continue
             if (datacenter := _datacenter(member)) not in expected:
                 expected[datacenter] = self._expected(datacenter, ignored=changed)
             if expected[datacenter] not in ("", cluster_of(member.tags)):
@@ -103,7 +104,7 @@ class ClusterFilter:
         return None
 
     def _expected(self, datacenter: str, ignored: Container[str]) -> str:
-        """The cluster that the members of a datacenter must have, or "" for any."""
+        """Return the cluster id that members of this datacenter must have, or "" for any."""
         context = self._context
         if self._own and datacenter == context.tags.get("dc"):
             return self._own

@@ -14,7 +14,7 @@ USER_EVENT_BYTES_CEILING = 9 * 1024
 
 
 class SerfConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The defaults are those of Consul's pools."""
+    """Timeouts and size limits of the Serf layer. The defaults are Consul's."""
 
     protocol: int = 4
     broadcast_timeout_ms: int = 5 * SECOND_MS
@@ -25,7 +25,7 @@ class SerfConfig(msgspec.Struct, frozen=True, kw_only=True):
     reconnect_timeout_ms: int = 72 * HOUR_MS
     tombstone_timeout_ms: int = 24 * HOUR_MS
     recent_intent_timeout_ms: int = 5 * MINUTE_MS
-    #: The number of Lamport times for which repeated events and queries are recognized.
+    #: Duplicate events and queries are recognized for this many ticks of their Lamport clock.
     event_buffer_size: int = 512
     query_buffer_size: int = 512
     user_event_bytes_max: int = 512

@@ -88,7 +88,7 @@ class SerfContext:
         self.outputs.append(Deliver(event))
 
     def publish(self, event: MemberEvent | None) -> None:
-        """Deliver a member event, if there is one, and record it in the snapshot file."""
+        """Pass a member event to the listeners, and record it in the snapshot. None is ignored."""
         if event is None:
             return
         self.deliver(event)

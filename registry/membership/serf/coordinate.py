@@ -67,7 +67,10 @@ class CoordinateClient:
         self._latencies.pop(node, None)
 
     def update(self, node: str, peer: Coordinate, rtt_s: float) -> bool:
-        """Apply a measurement. Returns False and changes nothing if it is not plausible."""
+        """Move our coordinate according to a round-trip time measured to `node`.
+
+        Returns False and changes nothing if the time or the node's coordinate is implausible.
+        """
         if not peer.is_valid or not 0.0 <= rtt_s <= RTT_MAX_S:
             return False
         self._peers[node] = peer

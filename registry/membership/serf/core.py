@@ -162,7 +162,7 @@ class SerfCore:
         return min(deadline for deadline in deadlines if deadline is not None)
 
     def advance(self) -> None:
-        """Do everything that is due."""
+        """Run all timers that have expired."""
         self.queries.advance()
         self._gone.advance()
         self.leaving.advance()
@@ -199,7 +199,7 @@ class SerfCore:
         foreign, role = self._context.settings.foreign_servers, SERVER_ROLE.encode()
         if foreign is None:
             return None
-        # Only servers matter, so the tags of the other nodes are not decoded.
+        # Decode only the nodes whose raw tags contain the server role; the others do not matter.
         servers = [member_of(node) for node in nodes if role in node.meta]
         if foreign.was_one(self._context.settings.tags, servers):
             return None
@@ -211,7 +211,7 @@ class SerfCore:
 
     def alive_error(self, node: SwimNode) -> str | None:
         if (node.name, node.address) == (self._context.name, self._context.address):
-            return None  # whether this member may be in the pool is decided by the other members
+            return None  # never reject our own alive message; the other members judge that
         member = member_of(node)
         return self._context.settings.merge_error([member]) or self.clusters.alive_error(member)
 
@@ -233,7 +233,7 @@ class SerfCore:
         return bool(self.intents.outbox or self.queries.outbox or self.events.outbox)
 
     def broadcasts(self, limit: int, overhead: int, recipient: Recipient = ANYBODY) -> list[bytes]:
-        """Return messages to add to a packet: intents first, then queries, then events."""
+        """Return queued gossip for a packet: joins and leaves, then queries, then user events."""
         taken: list[bytes] = []
         for outbox in (self.intents.outbox, self.queries.outbox, self.events.outbox):
             room = limit - sum(len(message) + overhead for message in taken)
@@ -272,7 +272,7 @@ class SerfCore:
     # Delegate: push/pull (8.6).
 
     def local_state(self, *, join: bool) -> bytes:
-        """Return Serf's part of our push/pull. `join` makes no difference."""
+        """Encode our Lamport clocks, member statuses and recent events for a state exchange."""
         members = self._context.members
         state = State(
             l_time=self.intents.clock.time,

@@ -21,11 +21,11 @@ class EventHandling:
     """Handles received user events, and sends new ones through `outbox`."""
 
     def __init__(self, context: SerfContext) -> None:
-        #: Whether a join skips the events that happened before it.
+        #: Whether to discard, during a join, the user events that the pool sent before the join.
         self.ignores_old = False
         self._context = context
         self.outbox = Outbox(context.settings.swim.retransmit_mult)
-        #: An event is identified by its Lamport time, name and payload.
+        #: The recently received events, to detect duplicates by Lamport time, name and payload.
         self.seen = SeenMessages[BufferedEvent](context.config.event_buffer_size)
 
     def fire(self, name: str, payload: bytes, *, coalesce: bool) -> None:

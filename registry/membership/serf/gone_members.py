@@ -18,7 +18,7 @@ class GoneMembers:
         self._context = context
         self._coordinates = coordinates
         self._reap_at_ms = context.now_ms + context.config.reap_interval_ms
-        self._prunes: list[tuple[int, str]] = []  # (time, name)
+        self._prunes: list[tuple[int, str]] = []  # (when to erase the member, its name)
         # Start at a random point of the interval. If all members reconnected at the same moment, a
         # repaired network could go unnoticed for a whole interval.
         delay_ms = int(context.rng.random() * context.config.reconnect_interval_ms)
@@ -79,7 +79,7 @@ class GoneMembers:
             self._erase(name)
 
     def _erase(self, name: str) -> None:
-        """Erase a member from both layers, and deliver the event."""
+        """Remove a member from both Serf and SWIM, and tell the listeners."""
         event = self._context.members.erase(name)
         if event is not None:
             self._coordinates.forget(name)

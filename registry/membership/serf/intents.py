@@ -17,7 +17,7 @@ from registry.values.members import MemberStatus
 
 
 class IntentHandling:
-    """Handles received intents, and sends this member's intents through `outbox`."""
+    """Receives and sends *intents*: the announcements that a member joins or leaves."""
 
     def __init__(self, context: SerfContext, gone: GoneMembers) -> None:
         self.clock = LamportClock()
@@ -67,14 +67,14 @@ class IntentHandling:
         self.outbox.put(encode(JoinIntent(l_time, name)))
 
     def announce_leave(self) -> Broadcast | None:
-        """Tell all members that this member leaves. Returns None if gossip has no receiver."""
-        # The clock has witnessed every earlier intent, so this leave supersedes them all.
+        """Announce our leave. Returns the queued message, or None if there is nobody to tell."""
+        # Our clock is ahead of every join or leave that we have seen, so this leave overrides them.
         name, l_time = self._context.name, self.clock.take()
         self.receive_leave(name, l_time)
         if not self._context.lower.has_hearers:
             return None
-        # Members that seem dead get the intent too, because they may be alive and we too slow to
-        # hear them. Without the intent they would soon list us as failed.
+        # The leave is also sent to members that seem dead. They may be alive, and would otherwise
+        # list us as failed instead of left.
         return self.outbox.put(encode(LeaveIntent(l_time, name)))
 
     def force_leave(self, name: str, *, prune: bool = False) -> None:
@@ -113,10 +113,10 @@ class IntentHandling:
             self._context.lower.send_user((after.address, after.port), intent)
 
     def _merge_join(self, name: str, l_time: int) -> None:
-        """Handle a member that a push/pull does not list as left. `l_time` is its status time."""
+        """Apply a member's entry in a peer's state as a join at the Lamport time `l_time`."""
         if self.is_about_us(name) and not self._context.members.is_stale(name, l_time):
-            # We did not send this intent. It is from our previous run or from a forced leave, so
-            # supersede it with a new join.
+            # The peer has newer news about us than we sent. It is from our previous run or from a
+            # forced leave, so override it by announcing a new join.
             self.clock.witness(l_time)
             self.announce_join()
         else:

@@ -37,7 +37,7 @@ def encode_request(key: bytes = b"") -> bytes:
 
 
 def execute(name: str, payload: bytes, ring: Keyring | None) -> KeyResponse:
-    """Execute a key query at once, and return the response."""
+    """List, install, use or remove a key in our own keyring, and return the response."""
     if ring is None:
         return KeyResponse(result=False, message=NO_KEYRING)
     try:

@@ -48,8 +48,8 @@ class Leaving:
         if context.snapshot and RESTART_TAG not in context.tags:
             context.snapshot.leave(context.now_ms)
         if self.is_refused:
-            # Leave silently. An intent carries only a name, so it would remove another node that
-            # has our name (15.14).
+            # Do not announce the leave. The announcement has only our name, so it would remove
+            # another node with that name (gossip.md, 15.14).
             self._end()
             return
         self._intent = self._intents.announce_leave()
@@ -59,8 +59,8 @@ class Leaving:
     def swim_left(self) -> None:
         """Continue the leave after SWIM has announced it, or has found no node to tell."""
         if self._step is LeaveStep.DEAD:
-            # Repeat the intent. If we have just refuted a suspicion, some members have reset us to
-            # alive, and would now list us as failed instead of left.
+            # Announce the leave again. If we have just refuted a suspicion, some members have reset
+            # us to alive, and would now list us as failed instead of left.
             self._intents.announce_leave()
             self._begin_step(LeaveStep.PROPAGATE, self._context.config.leave_propagate_delay_ms)
 

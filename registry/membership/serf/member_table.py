@@ -29,12 +29,12 @@ from registry.membership.swim.wire import NodeState, SwimNode
 from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
 
-#: The most intents kept about unknown members, since anyone can forge intents. Beyond this limit,
-#: the oldest intent is dropped.
+#: How many join and leave announcements about unknown members are kept. Anyone can forge them, so
+#: the oldest is dropped beyond this limit.
 INTENTS_MAX = 4096
 
-#: SWIM's state -> the member status that the merge rules see. `MemberTable` sets its own status,
-#: which also depends on intents.
+#: Converts a SWIM state to a member status, for deciding whether a node may join. `MemberTable`
+#: does not use this status, because it also considers announced leaves.
 _STATUSES = {
     NodeState.ALIVE: MemberStatus.ALIVE,
     NodeState.SUSPECT: MemberStatus.ALIVE,
@@ -44,7 +44,7 @@ _STATUSES = {
 
 
 def member_of(node: SwimNode) -> Member:
-    """Return the node as a member with its tags. Unreadable tags are left out."""
+    """Convert a SWIM node to a Serf member. If its tags cannot be decoded, it gets none."""
     try:
         tags = decode_tags(node.meta)
     except RemoteProtocolError:
@@ -107,11 +107,11 @@ class _Entry:
 
 @dataclass(slots=True)
 class IntentResult:
-    """The consequences of an intent."""
+    """What the caller must do after a join or leave announcement was applied."""
 
     gossip_on: bool = False
     event: MemberEvent | None = None
-    #: Erase the member: now, or when its leave has had time to spread.
+    #: Whether to erase the member, either now or once its leave has had time to spread.
     prune: bool = False
 
 
@@ -120,8 +120,8 @@ class MemberTable:
 
     def __init__(self, *, recent_intent_timeout_ms: int) -> None:
         self._entries: dict[str, _Entry] = {}
-        # Name -> status time. It is a separate dict, so that a push/pull need not collect the
-        # times.
+        # Member name -> the Lamport time of its last join or leave. A state exchange sends this
+        # dict as it is.
         self._times: dict[str, int] = {}
         #: The names of the members that have left.
         self.left: dict[str, None] = {}
@@ -153,13 +153,13 @@ class MemberTable:
             self._servers[node.name] = None
 
     def status_times(self) -> dict[str, int]:
-        """Each member's status time by name. This is not a copy, so do not change it."""
+        """Return the Lamport time of each member's last join or leave. Do not modify the dict."""
         return self._times
 
     # Reports of the SWIM layer.
 
     def joined(self, node: Member) -> MemberEvent:
-        """Record that SWIM sees the node alive. An earlier intent may set its first status."""
+        """Add or revive a member. A new one starts as "leaving" if its leave arrived first."""
         entry = self._entries.get(node.name)
         if entry is None:
             entry = self._entries[node.name] = self._new_entry(node)
@@ -217,7 +217,7 @@ class MemberTable:
         return IntentResult(gossip_on=True)
 
     def is_stale(self, name: str, l_time: int) -> bool:
-        """Whether we have already accepted an intent about this member from `l_time` or later."""
+        """Whether a join or leave at `l_time` is no newer than the member's last known one."""
         return name in self._times and l_time <= self._times[name]
 
     def leave_intent(

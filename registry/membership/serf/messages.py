@@ -81,7 +81,7 @@ class EventSlot(msgspec.Struct, frozen=True):
 
 
 class State(msgspec.Struct, frozen=True):
-    """The Serf layer's part of a push/pull."""
+    """Serf's data in a state exchange: its clocks, the members' statuses, and recent events."""
 
     l_time: int
     status_times: Annotated[dict[str, int], _TIMES] = msgspec.field(name="StatusLTimes")

@@ -47,22 +47,21 @@ from registry.values.members import MemberStatus
 INTERNAL_PREFIX = "_serf_"
 PING = "_serf_ping"
 
-#: The default timeout of a query is this many gossip intervals, times the number of digits of the
-#: pool's size.
+#: A query's default timeout is `TIMEOUT_MULT * gossip interval * ceil(log10(members + 1))`.
 TIMEOUT_MULT = 16
 
 #: Longer timeouts of queries are reduced to this value.
 TIMEOUT_MS_MAX = 3_600_000
 
-#: Members with at least this maximum protocol version understand relay frames.
+#: A member can relay query responses if its `protocol_max` is at least this.
 _RELAY_SINCE = 5
 
-#: The msgpack header of a payload is up to two bytes longer than that of a missing payload (nil).
+#: Space to reserve for a payload's msgpack header, which is up to two bytes longer than a nil.
 _RAW_HEADER_BYTES = 2
 
 
 class SerfQueryFlag(enum.IntFlag):
-    """ACK requests an acknowledgement in a query, and marks the acknowledgement in a response."""
+    """Flags of queries and responses. ACK requests an acknowledgement, or marks one."""
 
     ACK = 1
     NO_BROADCAST = 2
@@ -91,7 +90,8 @@ class OpenQuery:
     l_time: int
     query_id: int
     deadline_ms: int
-    #: Set if the query is a vote on our name. Answers then go to the vote, not to the application.
+    #: Set if the query asks the pool to settle a conflict over our node name. Its answers are then
+    #: counted as votes, and not passed to the application.
     vote: conflict.Vote | None = None
     _seen: set[tuple[str, bool]] = field(default_factory=set)
 
@@ -106,10 +106,10 @@ class QueryHandling:
     def __init__(self, context: SerfContext) -> None:
         self._context = context
         self.outbox = Outbox(context.settings.swim.retransmit_mult)
-        self.seen = SeenMessages[int](context.config.query_buffer_size)  # query ids
+        self.seen = SeenMessages[int](context.config.query_buffer_size)  # by query id
         self._open: dict[int, OpenQuery] = {}
-        self._answerable: dict[tuple[int, int], int] = {}  # (time, id) -> deadline
-        self._persisting: dict[int, QueryEvent] = {}  # key queries that wait for the keyring file
+        self._answerable: dict[tuple[int, int], int] = {}  # (Lamport time, id) -> deadline
+        self._persisting: dict[int, QueryEvent] = {}  # key changes to answer once they are saved
         self._tokens = 0
         #: The latest Lamport time of an accepted query.
         self.newest_time = 0
@@ -169,7 +169,7 @@ class QueryHandling:
             self._context.outputs.append(answer)
 
     def start_name_vote(self) -> None:
-        """Start a vote on our name, unless one is running."""
+        """Ask the pool which of two nodes with our name may keep it, unless we already have."""
         if not any(query.vote for query in self._open.values()):
             host, port = self._context.address
             query_id = self.ask(NewQuery(name=conflict.QUERY, payload=self._context.name.encode()))
@@ -249,7 +249,7 @@ class QueryHandling:
             self._answer_key_query(event)
         elif event.name == conflict.QUERY:
             self._answer_conflict(event)
-        elif event.name != PING:  # a ping is answered by its acknowledgement
+        elif event.name != PING:  # a ping needs no answer beyond the acknowledgement
             self._context.note(f"unknown internal query: {event.name}")
 
     def _answer_conflict(self, event: QueryEvent) -> None:

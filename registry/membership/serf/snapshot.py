@@ -30,7 +30,7 @@ COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE = 128 * 1024, 256
 #: The names of the three Lamport clocks in the file.
 CLOCKS = MEMBER_CLOCK, EVENT_CLOCK, QUERY_CLOCK = "clock", "event-clock", "query-clock"
 
-#: Starts with "#", so that versions that do not know this line skip it as a comment.
+#: The prefix of the line with our incarnation. Older versions skip it, as "#" starts a comment.
 _INCARNATION = "#incarnation:"
 
 
@@ -113,7 +113,7 @@ class SnapshotLog:
             self._add(f"not-alive: {name}", now_ms + FLUSH_INTERVAL_MS)
 
     def clock(self, name: str, time: int, now_ms: int) -> None:
-        """Record a clock. The member clock is the only one that is recorded after a leave."""
+        """Record a Lamport clock's time. After a leave, only the member clock is still recorded."""
         if time > self.state.clocks[name] and (name == MEMBER_CLOCK or not self._left):
             self.state.clocks[name] = time
             self._add(f"{name}: {time}", now_ms + FLUSH_INTERVAL_MS)
@@ -137,7 +137,7 @@ class SnapshotLog:
         self._add("leave", now_ms)
 
     def take_write(self, now_ms: int) -> SnapshotWrite | None:
-        """Return the write that is due, or None."""
+        """Return the buffered lines as a write to the file, or None if they are not due yet."""
         if self.next_deadline_ms is None or now_ms < self.next_deadline_ms:
             return None
         self.next_deadline_ms = None

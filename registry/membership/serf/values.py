@@ -54,7 +54,7 @@ class Deliver(msgspec.Struct, frozen=True):
 
 
 class QueryAnswer(msgspec.Struct, frozen=True):
-    """An answer to a query of this member; with `is_ack`, only the acknowledgement of receipt."""
+    """A member's answer to one of our queries. With `is_ack`, it only confirms receipt."""
 
     query_id: int
     node: str
@@ -63,7 +63,7 @@ class QueryAnswer(msgspec.Struct, frozen=True):
 
 
 class QueryClosed(msgspec.Struct, frozen=True):
-    """The deadline of a query of this member has passed. No more answers follow."""
+    """One of our queries has reached its deadline. No more answers follow."""
 
     query_id: int
 
@@ -80,7 +80,7 @@ class Left(msgspec.Struct, frozen=True):
 
 
 class NameLost(msgspec.Struct, frozen=True):
-    """This member lost the vote on its name. It must stop, without announcing a leave."""
+    """The pool decided that our name belongs to another node. We must stop without a leave."""
 
     matching: int
     answers: int

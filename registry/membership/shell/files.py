@@ -39,7 +39,7 @@ _RESET = (
 
 
 class PoolFiles:
-    """Reads both files at the start, and performs the writes that the cores request, in order."""
+    """Reads and writes the keyring file and the snapshot file, in order, in one thread."""
 
     def __init__(self, live: LiveCore) -> None:
         self._live = live
@@ -75,7 +75,10 @@ class PoolFiles:
         self._live.now().serf.queries.keyring_persisted(output.token, error)
 
     def member_met(self) -> None:
-        """Mark the keyrings of both pools as working, now that another member was reached."""
+        """Record that our gossip key works, as another member was reached with it.
+
+        This deletes the `*.untried` files of the LAN and WAN keyrings.
+        """
         if not self._has_met_member and (path := self._live.settings.keyring_file):
             self._has_met_member = True
             self._disk.submit(self._keep_keyrings, path.parent)

@@ -27,8 +27,8 @@ from registry.membership.swim.wire import SwimNode
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
-#: The most foreign servers checked per join, or per minute. A datacenter has at most seven, but any
-#: member can forge more.
+#: How many foreign (such as Consul) servers are contacted per join, or logged per minute. A
+#: datacenter has at most seven servers, but any member can forge more.
 SERVERS_MAX = 32
 
 

@@ -17,7 +17,8 @@ from registry.membership.shell.foreign_servers import ForeignServerGuard
 from registry.membership.shell.live_core import LiveCore
 from registry.runtime.tasks import task_group
 
-#: A rejoining server tries the next member after this time, because a dead host never answers.
+#: When a server rejoins after a restart, it waits this long for one former member before it also
+#: tries the next. A dead host would otherwise delay it until the timeout.
 REJOIN_STAGGER_S = 0.2
 
 #: How long a client agent tries its former servers before it may switch to another cluster.
@@ -36,7 +37,7 @@ class Joins:
         self._waiting: dict[int, asyncio.Future[RemoteProtocolError | None]] = {}
 
     async def join(self, addresses: Sequence[str], default_port: int) -> int:
-        """See `GossipPool.join`."""
+        """Join through each address, and return how many answered. See `GossipPool.join`."""
         self._live.raise_if_left()
         core = self._live.now()
         self._joining += 1
@@ -57,7 +58,7 @@ class Joins:
         return reached
 
     async def follow(self, addresses: Sequence[str], default_port: int) -> int:
-        """See `GossipPool.follow`."""
+        """Move a client agent to another cluster if its own is gone. See `GossipPool.follow`."""
         settings = self._live.settings
         if is_server(settings.tags):
             return 0

@@ -39,7 +39,7 @@ class LiveCore:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, address: Address, ring: Keyring | None, snapshot: SnapshotLog | None) -> None:
-        """Create the cores of a pool with one member, which others reach at `address`."""
+        """Create the SWIM and Serf cores. This agent, at `address`, is the only member so far."""
         settings, now = self.settings, now_ms()
         # This generator spreads load and selects nodes. It is not used for secrets.
         rng = random.Random(random.SystemRandom().getrandbits(64))
@@ -66,14 +66,17 @@ class LiveCore:
         return self._core
 
     def now(self) -> PoolCore:
-        """Return the core with its clock updated, and wake the loop to perform its outputs."""
+        """Return the core, ready for a call: update its clock, and wake the pool's loop.
+
+        The loop then sends whatever the call produces.
+        """
         core = self.running
         core.at(now_ms())
         self.wake.set()
         return core
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
-        """Run `work` beside the loop, and return its task. None if the loop is not running."""
+        """Start `work` as a task. If the pool is not running, drop it and return None."""
         if self.group is None:
             work.close()
             return None

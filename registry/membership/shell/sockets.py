@@ -48,7 +48,7 @@ def _bound_socket(address: Address, kind: socket.SocketKind) -> socket.socket:
         if kind is socket.SOCK_STREAM:
             made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         else:
-            with suppress(OSError):  # a smaller buffer only loses packets sooner
+            with suppress(OSError):  # not fatal: the default buffer just overflows sooner
                 made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
         made.bind(address)
         if kind is socket.SOCK_STREAM:

@@ -32,22 +32,23 @@ from registry.values.source_address import source_address
 #: Messages above this size are decoded in a thread, as they may decompress a hundredfold.
 SHORT_BYTES: Final = 4096
 
-#: The memory limit for all long messages, not counting those in the decoding thread.
+#: The memory limit for all received messages over `SHORT_BYTES`, except those being decoded.
 LONG_BYTES_MAX: Final = 48 << 20
 
 #: The limit on incoming connections, including those that have sent nothing yet.
 CONNECTIONS_MAX: Final = 4 * STREAMS_MAX
 
-#: The most requests in the decoding thread. The rest wait in a queue that can still refuse them.
+#: How many requests may be handed to the decoding thread at a time. The others wait in a queue,
+#: where they can still be refused.
 _DECODING_MAX: Final = 4
 
-#: The longest wait in the decoding queue, and again in the serving queue. Peers time out at 10 s.
+#: How long a request may wait to be decoded, and then again to be served. Peers give up at 10 s.
 _WAIT_S_MAX: Final = 4.0
 
 _CHUNK_BYTES = 64 << 10
 
-#: After building a reply, delay the next reply this long per chunk, so that more push/pulls can
-#: share it. With 5,000 members the delay is 0.1 s, ten times the cost of building a reply.
+#: After a state exchange, the next reply is delayed by this much per 64 KiB of the last reply, so
+#: that more requests can share it. With 5,000 members that is 0.1 s, ten times the cost of a reply.
 _GATHER_MS_PER_CHUNK = 4
 
 _thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-streams")
@@ -104,7 +105,7 @@ class Streams:
         else:
             request = await self._decode_in_turn(memory, data)
         if isinstance(request, Ping):
-            await self._send_reply(request, writer)  # skip the queue: a late ack fails a probe
+            await self._send_reply(request, writer)  # not queued: a late ack makes us look dead
         else:
             await self._serving.run(
                 memory.caller, "", 1, partial(self._send_reply, request, writer)
@@ -200,7 +201,7 @@ class Streams:
         return asyncio.wrap_future(_thread.submit(self._live.running.swim.read_stream, data))
 
     async def _run_steps(self, steps: Iterator[None]) -> Any:
-        """Run all steps, and let other tasks run after each. Returns the iterator's result."""
+        """Run a generator to its end, letting other tasks run at each yield. Returns its value."""
         while True:
             self._live.now()
             try:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 
 class Awareness:
-    """A score of 0 (healthy) to `score_max - 1`."""
+    """This node's own health, as a score from 0 (healthy) to `score_max - 1`."""
 
     def __init__(self, score_max: int) -> None:
         self._score_max = score_max

@@ -45,7 +45,7 @@ class Broadcast:
         return (self.transmits, -len(self.data), -self.number)
 
     def should_go_to(self, recipient: Recipient) -> bool:
-        """Return False if the recipient got the message already and another node did not."""
+        """Whether to send this message. In a small pool, all get it once before any repeat."""
         return recipient.address not in self.sent_to or self.sent_to >= recipient.hearers
 
     def record_sent(self, recipient: Recipient, transmits_max: int) -> None:
@@ -78,7 +78,7 @@ class TransmitQueue:
         return len(self._ranks)
 
     def add(self, name: Hashable, data: bytes) -> Broadcast:
-        """Queue news about the node `name`, in place of older news."""
+        """Queue a message about the node `name`, replacing any queued message about that node."""
         self.forget(name)
         self._numbers += 1
         broadcast = Broadcast(name, data, self._numbers)
@@ -90,7 +90,7 @@ class TransmitQueue:
         return broadcast
 
     def forget(self, name: Hashable) -> None:
-        """Drop the news about the node."""
+        """Drop the queued message about the node `name`, if there is one."""
         broadcast = self._by_name.pop(name, None)
         if broadcast is not None:
             del self._by_rank[broadcast.rank]

@@ -12,7 +12,7 @@ from registry.values.durations import SECOND_MS
 
 
 class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The defaults are the LAN profile."""
+    """Timings and limits of failure detection and gossip. The defaults suit a LAN."""
 
     probe_interval_ms: int = SECOND_MS
     #: How long to wait for a direct ack before other nodes are asked to ping.
@@ -39,7 +39,7 @@ class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
     versions: Versions = Versions()
 
 
-#: For the agents of one datacenter, and for the servers of all datacenters.
+#: The LAN settings are for the agents of one datacenter, the WAN settings for all servers.
 LAN_SWIM = SwimConfig(dead_node_reclaim_ms=30 * SECOND_MS)
 WAN_SWIM = SwimConfig(
     probe_interval_ms=5 * SECOND_MS,

@@ -32,14 +32,14 @@ from registry.membership.swim.packets import (
 from registry.membership.swim.stream_reading import StreamResult
 from registry.membership.swim.wire import Encodable, NodeState, encode, encode_user
 
-#: Nodes with at least this maximum protocol version understand a CRC around packets.
+#: Packets get a checksum if the receiver's `protocol_max` is at least this.
 _CRC_SINCE = 5
 
 #: A pool up to this size is *small*: each node sends each message to all other nodes, and needs no
 #: extra probes. That costs little: ten nodes send a message 90 times instead of 80.
 SMALL_POOL_NODES = 10
 
-#: Handles the reply on a stream. Each step of the returned iterator does part of the work.
+#: A callback for the reply to a TCP request. It returns an iterator that does the work in steps.
 OnReply = Callable[[StreamResult], Iterator[None]]
 
 
@@ -64,7 +64,7 @@ class SwimContext:
     leave_broadcast: Broadcast | None = None
     outputs: list[SwimOutput] = field(default_factory=list)
     streams: dict[int, OnReply] = field(default_factory=dict)
-    #: Received data that was not used, counted by reason.
+    #: How many received packets and messages were dropped, by reason.
     dropped: Counter[str] = field(default_factory=Counter)
     #: Measurements that the shell has not collected yet. The oldest are dropped on overflow.
     measured: deque[Measured] = field(default_factory=lambda: deque(maxlen=4096))
@@ -171,6 +171,6 @@ class SwimContext:
         return self._tokens
 
     def stream_content(self, message: bytes) -> StreamContent:
-        """Return a short encoded message as the content of a stream."""
+        """Prepare a short encoded message for sending over TCP, with encryption if configured."""
         data = self.envelope.encode_stream(message)
         return StreamContent(lambda: data)

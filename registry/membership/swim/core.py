@@ -50,7 +50,7 @@ from registry.membership.swim.wire import (
 
 
 class SwimCore:
-    """One node. Call `start` first.
+    """The SWIM protocol as run by one node. Call `start` first.
 
     Methods without `now_ms` happen at the time of the last input, or of the last `at`.
     `now_ms` may have a fraction, which makes round-trip times more exact.
@@ -67,7 +67,7 @@ class SwimCore:
         former_incarnation: int = 0,
     ) -> None:
         self._config, self._former_incarnation = config, former_incarnation
-        #: Public, because the shell needs the envelope to read streams.
+        #: Encrypts and compresses messages. The shell also uses it, for TCP connections.
         self.envelope = GossipEnvelope(
             keyring, config.compresses, config.verifies_incoming, config.encrypts_outgoing
         )
@@ -95,10 +95,10 @@ class SwimCore:
         self._prober.skip_idle_turns()
 
     def _is_quiet(self) -> bool:
-        """Whether rounds of gossip can be skipped.
+        """Whether the gossip timer can sleep, because there is nothing to send.
 
-        They are not skipped during probes and suspicions, because `advance` uses a late round to
-        detect that this process was paused.
+        The timer keeps running during probes and suspicions: if it fires late, `advance` knows that
+        this process was paused.
         """
         context = self._context
         has_suspects = self._precedence.next_deadline_ms() is not None
@@ -119,9 +119,9 @@ class SwimCore:
         return math.ceil(min(deadline for deadline in deadlines if deadline is not None))
 
     def advance(self, now_ms: float) -> None:
-        """Do everything that is due."""
+        """Run all timers that have expired by `now_ms`."""
         self.at(now_ms)
-        # Gossip is due several times a second. If it is late, this process has not been running.
+        # The gossip timer fires several times a second. If it is late, this process was paused.
         late_ms = now_ms - self._gossip_ms
         if late_ms > self._config.probe_timeout_ms:
             # Extend the deadlines: answers from healthy nodes may be waiting unread in the sockets.
@@ -201,7 +201,7 @@ class SwimCore:
         context.send(ping.source or source, Ack(ping.seq_no, context.delegate.ack_payload()))
 
     def _refute_directly(self, accused: str, source: Address) -> None:
-        """Refute at once, straight to the node that accuses this one.
+        """If a message accuses us of being dead or suspect, tell its sender that we are alive.
 
         The accuser may have missed an earlier refutation that was spread by gossip. Unknown source
         addresses get no answer, because a forged source would let an attacker amplify traffic.
@@ -242,7 +242,7 @@ class SwimCore:
         """Announce that a node is dead, skipping the suspicion. If it is alive, it will refute."""
         context = self._context
         message = Dead(node.incarnation, node.name, context.name)
-        # We may not know the node, because a join skips suspects. Then only gossip the message.
+        # A join does not add suspected nodes to our list. If the node is unknown, just gossip.
         if context.nodes.get(node.name) is None:
             context.queue.add(node.name, encode(message))
         else:
@@ -257,7 +257,7 @@ class SwimCore:
         self._precedence.leave()
 
     def update_meta(self, meta: bytes) -> None:
-        """Change this node's meta. Raises `TooLarge` beyond `META_BYTES_MAX`."""
+        """Replace and announce this node's encoded tags. Raises `TooLarge` if they are too long."""
         self._precedence.change_meta(_validate_meta(meta))
 
     def forget(self, name: str) -> None:
@@ -303,7 +303,7 @@ class SwimCore:
 
     @property
     def health_score(self) -> int:
-        """0 is healthy. A node with a higher score waits longer before it suspects another node."""
+        """Our own health: 0 is best. The higher it is, the longer we wait to suspect others."""
         return self._context.health.score
 
     def statistics(self) -> dict[str, int]:

@@ -29,7 +29,8 @@ _NONCE_BYTES = 12
 _TAG_BYTES = 16
 _BLOCK_BYTES = 16
 
-#: Version 0 pads to whole blocks. Only very old agents send it, but every agent must read it.
+#: The two versions of the encryption format. Version 0 pads to whole blocks; only very old agents
+#: send it, but every agent must read it.
 PADDED, PLAIN = 0, 1
 
 
@@ -85,7 +86,7 @@ class Keyring:
         version: int = PLAIN,
         nonce: bytes | None = None,
     ) -> bytes:
-        """Encrypt with the primary key. `associated` is authenticated too, but not included."""
+        """Encrypt with the primary key. `associated` is AES-GCM's additional authenticated data."""
         nonce = nonce or self._new_nonce()
         assert len(nonce) == _NONCE_BYTES, "a nonce has 12 bytes"
         if version == PADDED:

@@ -49,7 +49,7 @@ from registry.membership.swim.wire import (
 #: Nodes to merge in one step, which takes about a millisecond.
 _NODES_PER_STEP = 50
 
-#: Delay between a join and the check that it was accepted. The other node merges in milliseconds.
+#: How long after a join we check that the peer has accepted us. It needs only milliseconds.
 _CONFIRM_AFTER_MS = 1000
 
 #: A *storm* means that at least 1/16 of the pool, and at least 8 nodes, have joined since the last
@@ -57,10 +57,10 @@ _CONFIRM_AFTER_MS = 1000
 _STORM_SHARE = 16
 _STORM_NODES_MIN = 8
 
-#: Pools up to this size use the configured interval, larger ones a longer interval.
+#: Up to this many nodes, states are exchanged at the configured interval; above it, less often.
 _UNSCALED_NODES = 32
 
-#: The merged reply of a push/pull, or why it failed.
+#: The result of a state exchange: the peer's reply, already merged, or the error.
 _Outcome: TypeAlias = PushPull | RemoteProtocolError
 
 
@@ -70,10 +70,10 @@ class Exchange:
         self._precedence = precedence
         self._next_ms = context.now_ms + context.rng.random() * self._interval_ms
         self._confirmations: deque[tuple[float, Address]] = deque()
-        #: The shared reply that waiting requests will get: one for joins, one for other requests.
+        #: `join` flag -> a function that builds one reply for the waiting requests with that flag.
         self._next_replies: dict[bool, Callable[[], StreamContent]] = {}
         self._newcomers = 0
-        #: When the extra push/pull after a storm of joins is due. Further joins do not delay it.
+        #: When the extra state exchange after a burst of joins is due. More joins do not delay it.
         self._after_storm_ms = math.inf
         precedence.newcomers.subscribe(lambda _: self._count_newcomer())
 
@@ -89,8 +89,8 @@ class Exchange:
         now_ms = self._context.now_ms
         while self._confirmations and self._confirmations[0][0] <= now_ms:
             _, address = self._confirmations.popleft()
-            # In a large pool, send only our own entry. The other node has just received our state,
-            # and may be busy with hundreds of joiners.
+            # Ask the node that we joined whether it lists us. In a large pool, send only our own
+            # entry: it has just received our state, and may be busy with hundreds of joiners.
             is_large = len(self._context.nodes) > _UNSCALED_NODES
             self._open(address, partial(self._confirm, address), join=False, is_brief=is_large)
         is_after_storm = now_ms >= self._after_storm_ms
@@ -102,7 +102,7 @@ class Exchange:
             self._sync()
 
     def _count_newcomer(self) -> None:
-        """Count a node that has joined or returned, and plan an extra push/pull after a storm."""
+        """Count a node that has joined or returned. After many, plan an extra state exchange."""
         self._newcomers += 1
         storm_nodes = max(_STORM_NODES_MIN, len(self._context.nodes) // _STORM_SHARE)
         if self._newcomers >= storm_nodes and self._after_storm_ms == math.inf:

@@ -29,8 +29,8 @@ _TABLE_FULL = (1 << _WIDTH_MAX) - 1
 #: The decoder reads this many codes into one integer. It must be a power of two.
 _CODES_AT_ONCE = 512
 
-#: Clearing the table is costly, so an input may use at most two tables, plus one for every 256
-#: input bytes. Only attackers hit this limit: real encoders clear the table after about 5 KB.
+#: Limits how often an input may clear the LZW table, which is costly. It may use two tables, plus
+#: one per 256 input bytes. Only attackers reach this: real encoders clear after about 5 KB.
 _TABLES_MIN, _TABLE_BYTES_MIN = 2, 256
 
 _LITERALS = [bytes([value]) for value in range(256)] + [b"", b""]
@@ -116,7 +116,7 @@ class _Table:
         self._previous = b""
 
     def next_run(self) -> tuple[int, int]:
-        """Return the width of the next codes, and how many of them to read."""
+        """Return the bit width of the next codes, and how many to read at that width."""
         top = len(self._firsts) - 1
         if (width := top.bit_length()) >= _WIDTH_MAX:
             return _WIDTH_MAX, _CODES_AT_ONCE
@@ -135,7 +135,7 @@ class _Table:
         except IndexError:
             raise RemoteProtocolError(f"compressed data is damaged: unknown code {code}") from None
         self._previous = previous
-        del entries[_TABLE_FULL + 1 :], firsts[_TABLE_FULL + 1 :]  # a full table takes no entries
+        del entries[_TABLE_FULL + 1 :], firsts[_TABLE_FULL + 1 :]  # the table's size is capped
         return b"".join(parts)
 
 

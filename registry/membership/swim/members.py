@@ -27,7 +27,7 @@ from registry.membership.swim.wire import Alive, NodeState, SwimNode, Versions
 
 @dataclass(slots=True, eq=False)
 class NodeEntry:
-    """What this node knows about one node.
+    """Our record of one node in the pool.
 
     Invariant: `suspicion` is set exactly while `state` is SUSPECT.
     """
@@ -41,8 +41,8 @@ class NodeEntry:
     changed_ms: float  # when `state` changed last
     suspicion: Suspicion | None = None
     is_dropped: bool = False
-    gossiped_ms: float = 0.0  # when this node was last picked as a gossip target
-    #: An alive message that this node sent from a new address. It is held back until the node is
+    gossiped_ms: float = 0.0  # when we last picked the node as a gossip target
+    #: An alive message that the node sent from a new address. We apply it only once the node is
     #: declared dead at its old address.
     alive_elsewhere: Alive | None = None
 

@@ -31,7 +31,7 @@ COMPOUND_ENTRY_BYTES = 2
 
 _NESTING_MAX = 4
 _PACKET_DECODED_BYTES_MAX = 64 << 10
-#: Limit for all layers of a packet together, as each layer may process the same bytes again.
+#: The limit on the bytes produced while unpacking one packet, summed over all nested layers.
 _PACKET_WORK_BYTES_MAX = _NESTING_MAX * _PACKET_DECODED_BYTES_MAX
 
 #: The largest accepted compression ratio. Normal data shrinks to a quarter, a list of identical
@@ -45,7 +45,7 @@ ENCRYPTED_REFUSED = "Remote state is encrypted and encryption is not configured"
 
 
 class _Compressed(msgspec.Struct, frozen=True):
-    algo: int  # 0: LZW
+    algo: int  # the algorithm; always 0, which is LZW
     buf: bytes
 
 
@@ -82,7 +82,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
     """Wraps and unwraps messages: encryption, checksum, compression and packing into one packet.
 
     To encrypt a running pool, first give all nodes keys with both flags off. Then turn on
-    `encrypts_outgoing` everywhere, and finally `verifies_incoming` (2.6).
+    `encrypts_outgoing` everywhere, and finally `verifies_incoming` (gossip.md, 2.6).
     """
 
     keyring: Keyring | None = None
@@ -139,14 +139,14 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
         return message
 
     def refuses_stream(self, data: bytes) -> bool:
-        """Whether a stream that begins with `data` must be refused, whatever follows."""
+        """Whether a TCP message's first byte shows that its encryption does not match our own."""
         is_encrypted = data[:1] == bytes([MessageType.ENCRYPT])
         if self.keyring is None:
             return is_encrypted
         return self.verifies_incoming and not is_encrypted
 
     def decode_stream(self, data: bytes) -> bytes:
-        """Return the message. Raises `OuterLayerError`, whose text is the reply to the sender."""
+        """Decrypt and decompress a TCP message. Raises `OuterLayerError` with a reply's text."""
         if self.refuses_stream(data):
             raise OuterLayerError(PLAIN_REFUSED if self.keyring else ENCRYPTED_REFUSED)
         try:
@@ -184,7 +184,7 @@ def _unwrap(data: bytes, depth: int, budget: _ByteBudget) -> Iterator[bytes]:
         yield from _unwrap(inner, depth - 1, budget)
         return
     for part in _parts(data):
-        # Nested layers may repeat the same bytes, so this limits the work as well as the memory.
+        # Charge the parts too: with nested messages, the same bytes are processed repeatedly.
         budget.spend(len(part))
         yield from _unwrap(part, depth - 1, budget)
 

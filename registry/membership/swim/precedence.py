@@ -95,7 +95,7 @@ class Precedence:
         return Alive(entry.incarnation, entry.name, entry.address, entry.meta, entry.versions)
 
     def _refute(self, entry: NodeEntry, incarnation: int) -> None:
-        """Refute a report about this node that carries `incarnation`."""
+        """Announce that we are alive, with an incarnation above the one in a false report."""
         is_ahead = is_newer(incarnation, entry.incarnation)
         entry.incarnation = _next_incarnation(incarnation if is_ahead else entry.incarnation)
         # We were probably accused for being slow, so be slower to accuse others (Lifeguard).
@@ -258,7 +258,7 @@ class Precedence:
         heapq.heappush(self._timers, timer)
 
     def postpone(self, by_ms: float) -> None:
-        """Extend the timeouts of all suspects."""
+        """Give every suspected node `by_ms` more time to refute."""
         self._timers.clear()
         for entry in self._context.nodes:
             if entry.suspicion is not None:
@@ -318,7 +318,7 @@ class Precedence:
     # Spreading.
 
     def _broadcast(self, entry: NodeEntry, message: Encodable) -> Broadcast:
-        """Spread a change, by gossip and in each later push/pull. Change the entry first."""
+        """Gossip a change that was just made to `entry`, and update its cached encoding."""
         self._context.nodes.listing.put(entry.view())
         return self._context.queue.add(entry.name, encode(message))
 

@@ -47,7 +47,7 @@ from registry.membership.swim.wire import (
     encode,
 )
 
-#: The `protocol_max` from which a node answers pings over TCP, and from which it sends nacks.
+#: The lowest `protocol_max` of a node that answers pings over TCP, and of one that sends nacks.
 _STREAM_PING_SINCE = 3
 _NACK_SINCE = 4
 
@@ -55,8 +55,8 @@ _NACK_SINCE = 4
 #: suspicion timeout, plus some spares.
 _CHALLENGERS = 8
 
-#: The most suspects that one node challenges at a time. A partition creates many suspects at once,
-#: and that must not cause a burst of packets.
+#: How many suspected nodes we probe out of turn at a time. A partition creates many suspects at
+#: once, and that must not cause a burst of packets.
 _CHALLENGES_MAX = 3
 
 #: `is_answered` turns False after this many probe intervals without any answer.
@@ -68,7 +68,7 @@ class Probe:
     """A running probe of one node. All its messages carry `seq_no`."""
 
     node: NodeEntry
-    incarnation: int  # as known when the probe began
+    incarnation: int  # the node's incarnation when the probe began
     seq_no: int
     sent_ms: float
     indirect_at_ms: float
@@ -94,7 +94,7 @@ class ProbeSchedule:
 
 
 class Prober:
-    """Probes all nodes in turn, probes the successor in the ring, and challenges suspects."""
+    """Pings other nodes to detect failures: each in turn, our ring successor, and new suspects."""
 
     def __init__(self, context: SwimContext, precedence: Precedence) -> None:
         self._context = context
@@ -159,7 +159,7 @@ class Prober:
             probe.deadline_ms += by_ms
 
     def challenge(self, suspect: NodeEntry) -> None:
-        """Probe a node that another node suspects, if this node is one of its challengers.
+        """Probe a newly suspected node at once, if we closely precede it in the ring.
 
         A suspect that has announced a new address is probed regardless of the ring, because this
         node may be the last to know the old address.
@@ -208,7 +208,7 @@ class Prober:
         return probe
 
     def _ping_without_broadcasts(self, probe: Probe) -> None:
-        """Send a ping without broadcasts, which would be wasted if the node is dead."""
+        """Send a ping without attaching gossip, which would be wasted if the node is dead."""
         context, node = self._context, probe.node
         messages = [encode(self._ping(probe))]
         if node.state is NodeState.SUSPECT:
@@ -237,7 +237,7 @@ class Prober:
         """Drop nodes that have been dead long enough for all nodes to know it.
 
         Left nodes stay until the Serf layer drops them. A delayed old alive message would bring
-        them back otherwise (5.7).
+        them back otherwise (gossip.md, 5.7).
         """
         context = self._context
         oldest_ms = context.now_ms - context.config.gossip_to_the_dead_ms
@@ -248,7 +248,7 @@ class Prober:
     def _ask_helpers(self, probe: Probe) -> None:
         context, config = self._context, self._context.config
         probe.has_asked_helpers = True
-        # The first ping, or its ack, may have been lost.
+        # Ping the node directly once more, because the first ping or its ack may have been lost.
         self._ping_without_broadcasts(probe)
         helpers = context.nodes.choose(
             config.indirect_checks,

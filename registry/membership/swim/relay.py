@@ -27,7 +27,7 @@ class _Relay:
 class Relays:
     def __init__(self, context: SwimContext) -> None:
         self._context = context
-        self._open: dict[int, _Relay] = {}  # by our own sequence number
+        self._open: dict[int, _Relay] = {}  # by the sequence number of our own ping
         # (deadline, sequence number). All relays have the same timeout, so this stays sorted.
         self._deadlines: deque[tuple[float, int]] = deque()
 

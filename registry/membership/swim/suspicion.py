@@ -75,7 +75,7 @@ class SuspicionLimits(msgspec.Struct, frozen=True):
 
     @property
     def accusers_max(self) -> int:
-        """Further accusers beyond this number are ignored."""
+        """How many accusers after the first can shorten the timeout. Any more are ignored."""
         is_shortened = self.confirmations > 0 and self.certain_ms < self.min_ms
         return self.confirmations + (_CERTAINTY if is_shortened else 0)
 

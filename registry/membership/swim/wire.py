@@ -38,7 +38,7 @@ NODES_MAX = 20_000
 STREAM_BYTES_MAX = 10 << 20
 
 
-#: The longest `meta` of a node (2.8).
+#: The size limit of a node's metadata, which holds its tags (gossip.md, 2.8).
 META_BYTES_MAX = 512
 
 
@@ -69,7 +69,7 @@ class NodeState(enum.IntEnum):
 
 
 class Versions(msgspec.Struct, frozen=True, gc=False):
-    """The six bytes of `Vsn`: the versions of both protocols that a node uses and understands."""
+    """The lowest, highest and current version of SWIM (`protocol`) and of Serf (`delegate`)."""
 
     protocol_min: int = 1
     protocol_max: int = 5
@@ -134,7 +134,7 @@ _Address: TypeAlias = Annotated[Address, WireType(_read_address, pack_ip, b"Port
 _Meta: TypeAlias = Annotated[bytes, WireType(_read_meta, nil_if_empty)]
 _Versions: TypeAlias = Annotated[Versions, WireType(_read_versions, Versions.pack)]
 _ListedVersions: TypeAlias = Annotated[Versions, WireType(_read_listed_versions, Versions.pack)]
-# An empty source is left out, as older agents do not know these fields.
+# The sender's address and name in a ping. They are omitted if empty, as old agents lack them.
 _Source: TypeAlias = Annotated[
     Address | None, WireType(_read_source, pack_ip, b"SourcePort", omits_empty=True)
 ]
@@ -196,7 +196,7 @@ class Dead(msgspec.Struct, frozen=True):
 
 
 class ErrorReply(msgspec.Struct, frozen=True):
-    """The reply to a stream whose outer layers could not be read."""
+    """An error text in reply to a TCP message, such as one that could not be decrypted."""
 
     error: str
 
@@ -273,7 +273,7 @@ def encode(message: Encodable) -> bytes:
 
 
 def encode_user(data: bytes) -> bytes:
-    """Return a user message for a packet."""
+    """Wrap a Serf message for a packet, by putting the type byte `USER` in front."""
     return bytes([MessageType.USER]) + data
 
 
@@ -287,13 +287,13 @@ def encode_push_pull(message: PushPull) -> bytes:
 
 
 def assemble_push_pull(nodes: Sequence[bytes], user_state: bytes, *, join: bool) -> bytes:
-    """Return a push/pull of nodes that are already encoded."""
+    """Build the message of a state exchange from nodes that are already encoded."""
     header = pack(to_map(PushPullHeader(len(nodes), len(user_state), join)))
     return b"".join([bytes([MessageType.PUSH_PULL]), header, *nodes, user_state])
 
 
 def decode_packet_message(data: bytes) -> PacketMessage:
-    """Decode one message of a packet, without outer layers. Raises `RemoteProtocolError`."""
+    """Decode one decrypted and unpacked UDP message. Raises `RemoteProtocolError`."""
     if not data:
         raise RemoteProtocolError("empty message")
     if data[0] == MessageType.USER:
@@ -310,12 +310,12 @@ def _decode_map(data: bytes) -> PacketMessage:
     return message
 
 
-#: Cached, because gossip brings the same news many times.
+#: Decodes with a cache, because gossip delivers the same message many times.
 _decode_cached = lru_cache(maxsize=1024)(_decode_map)
 
 
 def decode_stream_message(data: bytes, known: KnownNode = lambda _: None) -> StreamMessage:
-    """Decode one message of a stream, without outer layers. Raises `RemoteProtocolError`."""
+    """Decode one decrypted and decompressed TCP message. Raises `RemoteProtocolError`."""
     if not data:
         raise RemoteProtocolError("empty message")
     if data[0] == MessageType.USER:

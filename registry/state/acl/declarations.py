@@ -76,7 +76,10 @@ def validate_stored(permissions: Permissions, resource: str, name: str, access: 
 
 
 def unfiltered(self: Any, permissions: Permissions, value: Any) -> Any:
-    """The value needs no filter: `authorize` covers all of it, or the query filters as it reads."""
+    """A `visible` method that hides nothing.
+
+    Use it if `authorize` already covers the whole result, or if the query filters while it reads.
+    """
     return value
 
 

@@ -57,7 +57,7 @@ class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def grant_of(reader: Reader, secret: str) -> Grant | None:
-    """The grant of a secret, or None if it is unknown. "" is the anonymous token.
+    """Return the rules of the token with this secret, or None. "" is the anonymous token.
 
     The state has no clock, so the caller checks `Grant.is_expired`.
     """
@@ -77,7 +77,7 @@ def grant_of_token(reader: Reader, token: Token) -> Grant:
 
 
 def permissions_of(grant: Grant, default_policy: str, datacenter: str) -> Permissions:
-    """The permissions that a grant gives in a datacenter."""
+    """Parse a token's rule texts, and return the permissions that they give in `datacenter`."""
     rules: list[AclRule] = []
     try:
         for text in grant.texts:
@@ -118,7 +118,10 @@ def token_digest(token: str) -> bytes:
 
 
 def proof_of(digest: bytes, grant: Grant) -> bytes:
-    """Return a hash with which an agent proves that it knew a token's digest and grant."""
+    """Hash a token's digest together with its rules.
+
+    An agent sends this hash to ask whether its stored copy is still current (`OutdatedGrants`).
+    """
     encoded = msgspec.msgpack.encode(replace(grant, denies_by_default=False))
     return hashlib.sha256(digest + encoded).digest()
 
@@ -138,7 +141,7 @@ class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
     proofs: Annotated[tuple[tuple[str, bytes], ...], msgspec.Meta(max_length=PROOFS_MAX)]
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Allow every caller: a wrong proof only yields "outdated", which reveals nothing."""
+        """Allow every caller. Without a token's secret, the answer is always "outdated"."""
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (POLICIES.topic, ROLES.topic, *(accessor_topic(each) for each, _ in self.proofs))

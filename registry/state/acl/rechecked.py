@@ -26,7 +26,10 @@ OVERTAKEN: Final = Refused("another write changed the same record meanwhile; ret
 
 
 class CheckedPermissions(Permissions):
-    """Wraps `permissions`, and adds each allowed "resource:name" to `writes`, except KV keys."""
+    """Wraps `permissions` and records which checks succeeded.
+
+    Each is added to `writes` as a text such as "service:web". Checks on KV keys are not recorded.
+    """
 
     __slots__ = ("_permissions", "writes")
 
@@ -71,7 +74,7 @@ class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
     """Apply `command`, or return `OVERTAKEN` if it now needs permissions beyond `writes`."""
 
     command: Command
-    writes: tuple[str, ...]  # such as "service:web"
+    writes: tuple[str, ...]  # the permissions that the leader checked, such as "service:web"
 
     authorize = servers_only
 
@@ -86,7 +89,10 @@ class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
 
     @classmethod
     def for_decoding(cls, commands: Iterable[type[Command]]) -> type[Command]:
-        """Build a subclass whose field `command` can decode each type that `is_contested`."""
+        """Build a subclass for decoding, whose `command` is typed as a union of concrete classes.
+
+        The union has those of `commands` that set `is_contested`.
+        """
         contested = tuple(kind for kind in commands if kind.is_contested)
         field = ("command", Union[contested])  # noqa: UP007 - built from a tuple
         tag = cls.__struct_config__.tag

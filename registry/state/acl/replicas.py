@@ -36,7 +36,7 @@ ReplicaKind = Literal["policy", "role", "token"]
 
 
 class AclVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One record and the hash of its content."""
+    """The id of a policy, role or token, and the hash of its content."""
 
     kind: ReplicaKind
     id: str
@@ -73,7 +73,7 @@ class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_onl
 
 
 class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
-    """Fetch records by id, skipping unknown ids.
+    """Fetch policies, roles or global tokens by id. Unknown ids are skipped.
 
     Tokens include their secrets, so reading them needs acl write.
     """
@@ -99,7 +99,7 @@ class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
 
 
 class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, kw_only=True):
-    """Store records that the primary datacenter has validated."""
+    """Store policies, roles and tokens that were copied from the primary datacenter."""
 
     replicas: Replicas
 
@@ -121,7 +121,7 @@ class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, k
 
 
 class DropReplicas(InternalAclCommand, tag="acl-replicas-drop", frozen=True, kw_only=True):
-    """Delete records that the primary datacenter does not have."""
+    """Delete policies, roles or tokens that the primary datacenter no longer has."""
 
     kind: ReplicaKind
     ids: tuple[str, ...]

@@ -48,7 +48,8 @@ _MANAGEMENT: Final = Policy(
                 for each in NAMED
                 if each not in ("key", "service")
             ),
-            # Explicit, or `mesh = "read"` in a second policy would restrict a management token.
+            # Grant these explicitly. If they were only inherited from `operator`, a second policy
+            # with `mesh = "read"` would restrict a management token.
             *(f'{resource} = "write"' for resource in OPERATOR_PARTS),
         ]
     ),
@@ -83,7 +84,10 @@ def close_bootstrap(tx: Transaction) -> None:
 
 
 class SetUpAcl(InternalAclCommand, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
-    """Create the built-in objects that are missing. A master token counts as the bootstrap."""
+    """Create any missing built-in policies, the anonymous token and the configured master token.
+
+    If `master_secret` is set, the cluster counts as bootstrapped afterwards.
+    """
 
     master_secret: str = ""
 

@@ -31,11 +31,13 @@ from registry.values.acl import AclLink, AclRole, Policy, Token
 #: Touched by each change of a token, policy or role.
 PERMISSIONS_TOPIC: Final = table_topic("acl")
 
-#: Touched when a policy or role is created, renamed or deleted, which changes how links are shown.
+#: Touched when a policy or role is created, renamed or deleted. That changes how the tokens and
+#: roles that refer to it are shown.
 LINKS_TOPIC: Final = table_topic("acl-links")
 TOKENS_TOPIC: Final = table_topic("acl-tokens")
 
-#: The named indexes of policies and roles, of global tokens, and of local tokens.
+#: The names under which the index of the last change is stored: for policies and roles, for global
+#: tokens, and for local tokens.
 RULES_INDEX: Final = "acl-rules"
 TOKENS_INDEX: Final = "acl-tokens"
 _LOCAL_TOKENS_INDEX: Final = "acl-local-tokens"
@@ -44,7 +46,7 @@ _Named = TypeVar("_Named", bound=Policy | AclRole)
 
 
 class AclCommand(Command, frozen=True, kw_only=True):
-    """A change of access control. It needs acl write."""
+    """Base class of the commands that change ACLs. They need `acl:write`."""
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("acl", "", "write")
@@ -62,7 +64,7 @@ class AclCommand(Command, frozen=True, kw_only=True):
 
 
 class GlobalCommand(AclCommand, frozen=True, kw_only=True):
-    """A change that only the primary datacenter makes."""
+    """An ACL change that secondary datacenters forward to the primary."""
 
     def is_global(self, reader: Reader) -> bool:
         return True
@@ -93,10 +95,11 @@ class InternalAclCommand(AclCommand, frozen=True, kw_only=True):
 
 
 class AclQuery(Query, frozen=True, kw_only=True):
-    """A read of access control. It needs acl read."""
+    """Base class of the queries that read ACLs. They need `acl:read`."""
 
     waits_for: ClassVar[tuple[Topic, ...]] = (PERMISSIONS_TOPIC,)
-    #: Whether a datacenter without token replication must ask the primary datacenter.
+    #: Whether the query reads tokens. If so, a datacenter that does not replicate tokens must ask
+    #: the primary datacenter.
     reads_tokens: ClassVar[bool] = False
     #: Whether the query looks up a single replicated object. If a secondary datacenter does not
     #: have the object, it asks the primary.
@@ -116,7 +119,7 @@ class AclQuery(Query, frozen=True, kw_only=True):
 def note_change(
     tx: Transaction, name: str, old: object, new: object, *, is_routine: bool = False
 ) -> None:
-    """Add the event for a change of access control. None stands for a missing record."""
+    """Record an event that an ACL object was created (`old` is None), changed or deleted."""
     action = "created" if old is None else "deleted" if new is None else "changed"
     tx.events.append(Event("acl", action, name, is_routine=is_routine))
 
@@ -137,7 +140,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         self.topic = table_topic(name)
 
     def topic_of(self, link: AclLink) -> Topic:
-        """Touched by each change of the record that `find` returns for the link."""
+        """Return the topic that is touched whenever the linked policy or role changes."""
         return (
             (self.noun, "id", link.id.lower())
             if link.id
@@ -145,7 +148,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         )
 
     def link_topics(self, links: tuple[AclLink, ...]) -> tuple[Topic, ...]:
-        """The topics that are touched when the result of `current(links)` changes."""
+        """Return the topics that are touched when a linked record is added, renamed or deleted."""
         return tuple(
             (self.noun, "link", link.id.lower()) if link.id else self.topic_of(link)
             for link in links
@@ -160,7 +163,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         return self.get(reader, link.id.lower()) if link.id else self.named(reader, link.name)
 
     def linked(self, reader: Reader, links: tuple[AclLink, ...]) -> list[_Named]:
-        """The linked records that exist, each once."""
+        """Return the existing policies or roles that `links` refer to, without duplicates."""
         found = (self.find(reader, link) for link in links)
         return list({each.id: each for each in found if each is not None}.values())
 

@@ -28,7 +28,7 @@ _MAGIC = b"registry-state-%d\n" % FORMAT
 _ANY_MAGIC = re.compile(rb"registry-state-([0-9])\n")
 _FRAME = struct.Struct(">II")
 _FRAME_BYTES = 256 * 1024  # about one chunk of a snapshot transfer (R-53)
-_FRAME_BYTES_MAX = 64 * 1024 * 1024  # larger than any valid frame; limits a corrupt length
+_FRAME_BYTES_MAX = 64 * 1024 * 1024  # guards against a corrupt length field
 
 _encode_pairs = msgspec.msgpack.Encoder().encode
 _decode_pairs = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -61,7 +61,7 @@ class StateDump:
 
 
 def write_dump(reader: Reader) -> Iterator[bytes]:
-    """The state that `reader` sees, in chunks of about 256 KiB."""
+    """Serialize the whole state, and yield it in chunks of about 256 KiB."""
     digest = hashlib.sha256(_MAGIC)
     yield _MAGIC
     for payload in _payloads(reader):

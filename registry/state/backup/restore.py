@@ -77,7 +77,7 @@ CONFLICT: Final = Refused("another restore came in between; nothing was restored
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
-    """The restore whose pieces are being stored. `digest` covers the pieces so far (`chained`)."""
+    """How many pieces of a backup are stored so far, and their running digest (see `chained`)."""
 
     count: int
     digest: bytes
@@ -85,7 +85,7 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Switching(msgspec.Struct, frozen=True, array_like=True):
-    """A switch that has started, with the values that are needed to finish it after a crash."""
+    """Marks that a restore has begun to replace the state, so that it can resume after a crash."""
 
     log_index: int
     indexes: Indexes
@@ -173,7 +173,8 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
     is_rate_limited = False
     authorize = needs("acl", "write")
 
-    # This never returns None, but the annotation also decodes the result of `Restores.switch`.
+    # `Restores.switch` runs this command, not `apply`. The return annotation must still include
+    # None, because it selects the decoder of the result.
     def apply(self, tx: Transaction) -> Refused | None:
         return Refused("a restore cannot be part of another command")
 
@@ -198,7 +199,7 @@ class Restores:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        #: The last prepared state, with the digest of its pieces.
+        #: The backup that is ready to replace the state: (its digest, its invisible tables).
         self._prepared: tuple[bytes, Staged] | None = None
         if (raw := store.get(_SWITCHING)) is not None:
             self._finish(_decode_switching(raw))
@@ -209,10 +210,11 @@ class Restores:
     def preparation(
         self, digest: bytes, rows: RowReader | None = None
     ) -> Callable[[Throttle], None] | None:
-        """A function that prepares the switch to the staged state; run it with `in_background`.
+        """Return a function that loads the uploaded backup into invisible tables of the store.
 
-        Returns None if no staged state has this digest. If `rows` is given, the function also
-        validates every row. It raises `BadDump`, `BadRow` or `StorageError`.
+        Returns None unless the uploaded backup has this digest. Run the function with
+        `in_background`. If `rows` is given, it also validates every row. It raises `BadDump`,
+        `BadRow` or `StorageError`.
         """
         progress = restore_progress(self._store)
         if progress is None or progress.digest != digest:
@@ -244,7 +246,7 @@ class Restores:
             former[1].discard()
 
     def switch(self, log_index: int, command: SwitchState) -> Refused | None:
-        """Execute the command. This takes milliseconds if the staged state was prepared."""
+        """Replace the state with the uploaded backup. This is fast if `preparation` has run."""
         progress = restore_progress(self._store)
         if progress is None or progress.digest != command.digest:
             return CONFLICT

@@ -47,7 +47,7 @@ class RowReader:
             self._tables[table.prefix] = partial(self._read_record, table)
 
     def validate_rows(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
-        """Yield the same pairs. Raises `BadRow` at the first invalid one."""
+        """Validate each (key, value) pair and yield it. Raises `BadRow` at the first bad one."""
         for key, value in pairs:
             end = key.find(b"\x00\x00") + 2
             read = self._tables.get(key[:end])
@@ -64,9 +64,9 @@ class RowReader:
             yield key, value
 
     def _state_index(self, key: bytes, value: bytes) -> int:
-        """Return the backup's applied index. For the row `INDEXES_KEY`, add that row's offset.
+        """Return the backup's applied index, as far as the rows up to this one reveal it.
 
-        Rows come in key order, so `APPLIED` is read before the offset.
+        That index is the row `APPLIED` plus the offset in the row `INDEXES_KEY`, which comes later.
         """
         if key == APPLIED:
             self._applied_index = decode_u64(value)

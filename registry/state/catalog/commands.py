@@ -136,7 +136,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     rpc_name, timer = "Catalog.Register", "catalog.register"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        if refused := node_refusal(self.node, self.id):  # as in Consul, before the ACL check
+        if refused := node_refusal(self.node, self.id):  # as in Consul, validate before ACLs
             raise Rejected(refused.reason)
         if self._changed_node(reader) is not None:
             validate_node_write(permissions, reader, self.node, self.id)
@@ -252,7 +252,7 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
     has_size_limits = False
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Require write permission on the node, or else on the service concerned."""
+        """Require write permission on the node, or on the service that is affected."""
         owner = ""
         if not permissions.enforced.would_allow("node", self.node, "write"):
             check = get_check(reader, self.node, self.check_id)
@@ -302,7 +302,7 @@ MISSING_SERVICE = Refused("Missing service registration")
 
 
 def node_refusal(node: str, node_id: str) -> Refused | None:
-    """The reason why a node cannot be registered with this name and id, or None."""
+    """Return a `Refused` if the node's name is empty or its id is not a UUID, else None."""
     if not node:
         return Refused("Must provide node")
     if node_id and (error := strict_uuid_error(node_id)):
@@ -329,7 +329,7 @@ def prepare_service(service: Service) -> Service | Refused:
 
 
 def _check_type(spec: CheckSpec) -> str:
-    """The type of check that a definition describes: the first one that matches, or ""."""
+    """Infer a check's type, such as "http", from its definition. Return "" if none fits."""
     timed = spec.interval_ns > 0
     kinds = (
         ("grpc", bool(spec.grpc) and timed),
@@ -493,8 +493,8 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
             set_check(tx, check, has_node=True)  # copies the service's name and tags
     if service.adjusted or adjustment_of(existing):
         _store_drain(tx, service)
-    # Also wake the node's agent for a new instance, because the agent may still remember the
-    # adjustment of an earlier instance with this id.
+    # Notify the node's agent when an adjustment, such as a drain, changes. Do so for a new instance
+    # too, because the agent may remember the adjustment of an earlier one with this id.
     may_return = existing is None and max_index(tx, adjusted_index(service.node))
     if may_return or adjustment_of(service) != adjustment_of(existing):
         tx.mark_changed(adjusted_index(service.node), adjusted_topic(service.node))
@@ -602,7 +602,7 @@ def _store_check(tx: Transaction, check: Check, existing: Check | None) -> None:
     if existing is not None:
         _unlink_check(tx, existing)
         if fold(existing.service_id) != fold(check.service_id):
-            _mark_check_changed(tx, existing)  # the previous owner lost this check
+            _mark_check_changed(tx, existing)  # the check has left its former service or node
     key = (fold(check.node), fold(check.check_id))
     CHECKS.put(tx, check, *key)
     tx.catalog_changes.append((existing, check))
@@ -684,7 +684,7 @@ def _remove_check(tx: Transaction, node: str, check_id: str) -> None:
     tx.catalog_changes.append((check, None))
     _mark_check_changed(tx, check)
     if not check.service_id:
-        tx.mark_changed("services")  # as in Consul, although no service has changed
+        tx.mark_changed("services")  # Consul raises this index too, although no service changed
     sessions.invalidate_sessions_of_check(tx, node, check_id)
 
 
@@ -705,7 +705,7 @@ def _mark_service_changed(tx: Transaction, name: str) -> None:
 
 
 def _mark_instances_changed(tx: Transaction, name: str) -> None:
-    """Like `_mark_service_changed`, but also wakes readers that do not read checks."""
+    """Like `_mark_service_changed`, but also wake catalog reads, which ignore check changes."""
     tx.mark_changed(service_index(name), service_topic(name), instances_topic(name))
 
 

@@ -97,7 +97,7 @@ class GetCoordinates(Query, tag="coordinate-node", frozen=True, kw_only=True):
 
     uses_subject_index = True
     authorize = needs("node", "read", "node")
-    visible = rows_where(may_read_node)  # filter too: the stored name may differ in case
+    visible = rows_where(may_read_node)  # the stored name may differ in case, so check it too
 
     def run(self, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
         return max_index(reader, _INDEX), list(COORDINATES.scan(reader, fold(self.node)))
@@ -129,7 +129,7 @@ def _coordinates_by_segment(reader: Reader, node: str) -> dict[str, Coordinate]:
 
 
 def _distance_between(a: dict[str, Coordinate], b: dict[str, Coordinate]) -> float:
-    """The distance within the segment that both nodes are in.
+    """Estimate the round-trip time between two nodes, given their coordinates by segment.
 
     If one of the nodes has a coordinate in only one segment, that segment is used.
     """

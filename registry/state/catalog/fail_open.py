@@ -33,9 +33,9 @@ from registry.values.catalog import (
 )
 from registry.values.leases import LEASE_TYPE
 
-#: Checks run at different times, so one cause fails instances one by one. An instance is kept if it
-#: failed at most this long before the service fell below its threshold. Instances that failed
-#: earlier stay excluded.
+#: When a service fails open, it still excludes instances that had failed more than this long before
+#: it fell below its threshold. Later failures probably share one cause, which the checks only
+#: noticed at different times.
 SAME_CAUSE_MS: Final = 60_000
 
 
@@ -44,9 +44,10 @@ def may_fail_open(services: Iterable[Service]) -> bool:
 
 
 def mark_failing_open(reader: Reader, rows: list[InstanceHealth]) -> list[InstanceHealth]:
-    """Set `fails_open` where it applies. `rows` must be all instances of one service.
+    """Return `rows` with `fails_open` set on the unhealthy instances that discovery still returns.
 
-    If instances ask for different percentages, the lowest applies. Unmarked rows are not copied.
+    `rows` must be all instances of one service. If they ask for different percentages, the lowest
+    applies. Unmarked rows are not copied.
     """
     asking = {
         at: percent
@@ -60,7 +61,7 @@ def mark_failing_open(reader: Reader, rows: list[InstanceHealth]) -> list[Instan
 
 
 def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[int]:
-    """The positions of the rows that discovery keeps although they do not pass."""
+    """Return the positions of the non-passing instances to keep, if fewer than `percent` pass."""
     passing, warning, failed_ms = 0, set[int](), dict[int, int]()
     for at, row in enumerate(rows):
         if not _is_counted(row):
@@ -98,7 +99,10 @@ def _is_counted(row: InstanceHealth) -> bool:
 
 
 def _may_have_worked(row: InstanceHealth) -> bool:
-    """Whether the instance may fail open and its critical checks have run (they have output)."""
+    """Whether an instance without a check history may fail open.
+
+    Its critical checks must have run at least once, which their output shows.
+    """
     return _is_counted(row) and all(each.output for each in row.checks if each.status == CRITICAL)
 
 

@@ -68,7 +68,7 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
 
-#: The tables (and indexes) of queries over the whole catalog.
+#: The three tables of the catalog. Their indexes and topics have the same names.
 _TABLES = ("nodes", "services", "checks")
 
 #: How many nodes a read of many services caches. Each takes a few kilobytes.
@@ -96,7 +96,7 @@ class InstanceSelection(msgspec.Struct, frozen=True):
         raise NotImplementedError
 
     def among(self, instances: list[InstanceHealth]) -> Self:
-        """A copy without secrets, with these instances in place of the selected ones."""
+        """Return a copy of this result that contains `instances` instead, and no secrets."""
         raise NotImplementedError
 
 
@@ -254,7 +254,10 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[InstanceHealth]
     ) -> tuple[int, list[Any]]:
-        """Compute the result of `run_as` from all rows of `named_rows`. Ignores `connect`."""
+        """Filter and sort the rows from `named_rows`, and return `(index, instances)`.
+
+        The result equals that of `run_as`, except that `connect` is ignored.
+        """
         marked = mark_failing_open(reader, list(rows))
         tagged = [each for each in marked if has_tags(each.service.tags, self.tags)]
         first = first_instance(reader, self.name, tagged)

@@ -33,7 +33,8 @@ FLAPPING_WINDOW_MS: Final = 10 * 60 * 1000
 #: How many timestamps of status changes a history keeps.
 CHANGES_MAX: Final = 50
 
-#: A new check is critical until its first result. That time is no downtime, up to this limit.
+#: A new check is critical until its first result. If that result comes within this time, the wait
+#: does not count as downtime.
 START_MS_MAX: Final = 5 * 60 * 1000
 
 
@@ -75,7 +76,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def critical_shares(self, now_ms: int) -> list[tuple[int, float]]:
-        """Return (start time, fraction spent critical) for each period before `since_ms`.
+        """Return (start time, fraction spent critical) for each period between status changes.
 
         Past statuses are not stored, so they are inferred from each hour's downtime. If that is
         ambiguous, the downtime is spread over the periods that may have been critical.

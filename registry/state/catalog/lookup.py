@@ -29,10 +29,11 @@ from registry.storage.keys import SEPARATOR, decode_part, encode_part
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service
 
-#: Reads with `near` cannot rely on their topics: a changed coordinate reorders the result without
-#: touching them.
+#: The caching rule for queries that support `near`. With `near`, every write invalidates the cached
+#: result, because a new coordinate can reorder it without touching the query's topics.
 KEPT_BY_NODE = Kept(is_untracked=lambda query: query.near, is_stored=True)
-#: Reads with `connect` are untracked too: finding their topics costs as much as the read.
+#: The caching rule for queries of a service's instances. Every write invalidates a result with
+#: `near`, and also one with `connect`, whose topics cost as much to compute as the query itself.
 KEPT_INSTANCES = Kept(
     is_untracked=lambda query: query.near or query.connect, has_many_watchers=True, is_stored=True
 )
@@ -78,7 +79,7 @@ def rows_by_node(
 def instances_with_nodes(
     reader: Reader, name: str, start: bytes, stop: bytes | None
 ) -> Iterator[tuple[bytes, bytes, Node, Service]]:
-    """Like `rows_on_nodes`, but yield (key, lower-case node name, node, instance)."""
+    """Yield (key, lower-case node name, node, instance) for a service on a range of nodes."""
     last, node_name, node = b"", b"", None
     for key, raw in rows_on_nodes(reader, INSTANCES, name, start, stop):
         if (part := key.partition(SEPARATOR)[0] + SEPARATOR) != last:
@@ -90,7 +91,7 @@ def instances_with_nodes(
 
 
 def first_instance(reader: Reader, name: str, rows: list[Any]) -> Iterable[Service]:
-    """At most one instance of a service, which is enough for `instances_index`.
+    """Return one instance of the service, if it has any. `instances_index` needs no more.
 
     It is taken from `rows` if there are any, which saves a scan.
     """
@@ -110,7 +111,8 @@ def instances_index(
     """
     names = sorted({service_index(service.name) for service in found})
     if connect:
-        # Include the table's index: removing a proxy raises no index of the remaining proxies.
+        # Include the index of the whole table. Otherwise the result's index would not rise when a
+        # proxy is removed, because `names` covers only the remaining proxies.
         return max_index(reader, "services", *names)
     if not names:
         return max_index(reader, EXTINCTION_INDEX) or max_index(reader, *tables)

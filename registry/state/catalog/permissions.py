@@ -121,8 +121,8 @@ def validate_check_write(
     if check.service_name and not check.service_id:
         permissions.validate("service", check.service_name, "write")
     check_id = check.check_id or check.name
-    # The gossip check needs node write: on a node without an agent, it makes the leader delete the
-    # node.
+    # Writing `serfHealth` needs write on the node. If a node has this check but no agent, the
+    # leader deletes the node.
     if fold(check_id) == fold(SERF_CHECK_ID):
         validate_node_write(permissions, reader, node)
     replaced = get_check(reader, node, check_id)

@@ -128,7 +128,7 @@ _decode_tagged = msgspec.msgpack.Decoder(_Tagged).decode
 
 
 def tagged_instances(reader: Reader, name: str | None = None) -> Iterator[_Tagged]:
-    """The instances of one service, or of all in the order of their lower-case names."""
+    """Yield the name and tags of each instance of one service, or of all services if None."""
     start = INSTANCES.prefix if name is None else INSTANCES.key(fold(name))
     return (_decode_tagged(raw) for _, raw in reader.scan(start, prefix_stop(start)))
 
@@ -237,7 +237,10 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
     ) -> tuple[int, list[Any]]:
-        """Compute the result of `run_as` from all rows of `named_rows`. Ignores `connect`."""
+        """Filter and sort the rows from `named_rows`, and return `(index, instances)`.
+
+        The result equals that of `run_as`, except that `connect` is ignored.
+        """
         result = [
             each
             for each in rows
@@ -289,7 +292,8 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
         found = () if node is None else (node_topic(node.node), node_services_topic(node.node))
         if node is not None and fold(node.node) == fold(self.node):
             return found
-        # The answer may change if a node takes this name, or gets an id with this prefix.
+        # Nothing has this exact name yet. The result changes if a node takes the name, or gets an
+        # id that starts with it.
         by_id = (node_ids_topic(self.node),) if _ID_PREFIX.fullmatch(fold(self.node)) else ()
         return (node_topic(self.node), *by_id, *found)
 
@@ -420,10 +424,10 @@ _decode_addressed = msgspec.msgpack.Decoder(_Addressed).decode
 
 
 class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
-    """The owners of an IP address as an `AddressOwners`, in the order of node names.
+    """Find the nodes and services that have an IP address. Returns `AddressOwners`.
 
     Any spelling of the address matches. The query scans the tables: an index of addresses would
-    slow down every registration, and agents keep the answers.
+    slow down every registration, and agents cache the results.
     """
 
     address: str
@@ -445,7 +449,7 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
         text = b"" if ":" in self.address else self.address.encode("utf-8", "replace")
         for _, raw in rows_under(reader, table.prefix):
             if text not in raw and b"ffff:" not in raw.lower():
-                continue  # no need to decode: an IPv4 address is stored literally or IPv6-mapped
+                continue  # cannot match: the row has neither the IPv4 text nor an IPv6-mapped form
             address = _decode_addressed(raw).address
             if address and (ip_of(address) or address) == wanted:
                 yield table.decode(raw)
@@ -455,10 +459,10 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
 
 
 class FindHolder(Query, tag="holder", frozen=True, kw_only=True):
-    """The name of a node that has a service or check with this id; "" if there is none.
+    """Find another node that has a service or check with this id. Returns its name, or "".
 
-    The result is also "" if the node `asked_at` has the id. The query scans all nodes. It only
-    serves to explain a failed request, and an index of ids would slow down every registration.
+    If the node `asked_at` has the id itself, the result is "". The query scans all nodes: it is
+    only used to explain a failed request, and an index of ids would slow down every registration.
     """
 
     asked_at: str

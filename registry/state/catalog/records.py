@@ -115,7 +115,8 @@ def adjusted_index(node: str) -> str:
     return f"adjusted.{fold(node)}"
 
 
-#: Raised when any service loses its last instance. Readers of an unknown service see this index.
+#: The name of the index that rises when any service loses its last instance. A read of an unknown
+#: service reports this index.
 EXTINCTION_INDEX = "service_last_extinction"
 
 
@@ -192,12 +193,12 @@ def address_topic(address: str) -> Topic:
 def dotted_nodes_topic(name: str) -> Topic:
     """Touched when a node with a dotted name is added or removed.
 
-    Names that are equal after their last dot share one topic.
+    Names with the same last label, such as `a.eu` and `b.eu`, share one topic.
     """
     return ("names", "node " + fold(name).rpartition(".")[2])
 
 
-#: Touched together with each `address_topic`.
+#: Touched when any node or instance starts or stops using an address.
 ADDRESSES_TOPIC: Topic = ("names", "addresses")
 #: Touched when an instance is added or removed, if its service's name contains a dot.
 DOTTED_SERVICES_TOPIC: Topic = ("names", "services")

@@ -74,7 +74,7 @@ class SumUpServices(Listing, tag="health-summaries", frozen=True, kw_only=True):
 
 
 def sum_up(instances: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
-    """The summaries of the services that have these instances, by name."""
+    """Group the instances by service, and yield one summary per service, sorted by name."""
     by_name: defaultdict[str, _Sum] = defaultdict(_Sum)
     proxied: set[str] = set()
     for each in instances:

@@ -84,7 +84,7 @@ class Exporter:
 
     @contextmanager
     def record(self, kind: str, name: str) -> Iterator[None]:
-        """Count the record that the `with` block writes.
+        """Wrap the export of one record: count it, and attach warnings in the block to it.
 
         `kind` (a plural noun) and `name` may appear in the report, so `name` must not be a secret.
         """
@@ -96,12 +96,12 @@ class Exporter:
         self.report.taken[kind] = self.report.taken.get(kind, 0) + 1
 
     def warn(self, reason: str) -> None:
-        """Report a change or a limitation of the current `record`."""
+        """Add a warning to the report, about the record that is being exported."""
         kind, name = self._subject
         add_finding(self.report.warnings, kind, reason, name)
 
     def lose(self, reason: str) -> None:
-        """Report that a part of the current `record` is missing, or will not work."""
+        """Report that part of the record being exported is left out, or will not work in Consul."""
         self.skip(*self._subject, reason)
 
     def skip(self, kind: str, name: str, reason: str) -> None:
@@ -131,7 +131,7 @@ class Exporter:
         return value
 
     def settings(self, owner: str, table: tuple[Setting, ...], given: Settings) -> dict[str, Any]:
-        """Like `fields`, for mesh settings."""
+        """Convert service mesh settings to Consul's format, omitting fields that it lacks."""
         return {
             field.name: self._setting(field, value)
             for field in table

@@ -36,7 +36,7 @@ class GoTime(NamedTuple):
     zone_s: int = 0
 
     def packed(self) -> bytes | None:
-        """Go's binary form, or None if the time is not set."""
+        """Encode the time as Go's `time.Time` does. Return None if the time is not set."""
         seconds, ms = divmod(self.ms, 1000)
         nanoseconds = ms * 10**6 + self.rest_ns
         return pack_go_time(seconds + _YEAR_1970_S, nanoseconds, self.zone_s) if self.ms else None
@@ -139,7 +139,10 @@ class Fields:
         return one(value)
 
     def finish(self) -> None:
-        """Add the unread fields that have a value to `unknown` or `scopes`."""
+        """Record the non-empty fields that were never read.
+
+        Namespaces and partitions go to `scopes`, and the names of other fields to `unknown`.
+        """
         left, self._left = self._left, {}
         if not any(left.values()):
             return
@@ -187,7 +190,7 @@ def plain(value: Any, levels: int = NESTING_MAX) -> Any:
         return [plain(each, levels - 1) for each in value]
     if isinstance(value, dict):
         return {_text(key): plain(each, levels - 1) for key, each in value.items()}
-    if isinstance(value, float) and isfinite(value):  # Go reads each number of JSON as a float
+    if isinstance(value, float) and isfinite(value):  # Go stores JSON integers as floats
         return int(value) if value.is_integer() and abs(value) < 1 << 63 else value
     if value is None or isinstance(value, int):
         return value
@@ -222,7 +225,7 @@ _LEAVES: Final[dict[Any, _Read]] = {
 
 @cache
 def _readers(kind: type[msgspec.Struct]) -> tuple[tuple[str, bytes, _Read, Any], ...]:
-    """For each field: (name, name as `Fields` spells it, reader, default)."""
+    """For each field of `kind`: (name, lower-case lookup key, converter, default value)."""
     hints = get_type_hints(kind, include_extras=True)
     fields = msgspec.structs.fields(kind)
     return tuple(
@@ -252,4 +255,4 @@ def _reader(hint: Any) -> _Read:
         return lambda value, name, outer: origin(
             read(item, name, outer) for item in _scalar(list)(value, name, outer)
         )
-    return read  # `Annotated`
+    return read  # the hint is `Annotated[X, ...]`, which is read as X

@@ -90,7 +90,8 @@ class Importer:
         try:
             try:
                 yield
-            # Report an Enterprise namespace first: it may be the cause of a duplicate name.
+            # Even after an error, report an Enterprise namespace instead: namespaces may be the
+            # reason why two records have the same name.
             finally:
                 _validate_scopes(fields)
             if exact and fields.unknown:
@@ -131,9 +132,10 @@ def _validate_scopes(fields: Fields) -> None:
 class ConsulRecords(msgspec.Struct, frozen=True):
     """Declares how a state module converts its records from and to a Consul snapshot."""
 
-    #: Type of a record -> the function that converts its decoded value. It may raise `BadRecord`.
+    #: Consul's number for a record type -> the function that imports such a record. The function
+    #: gets the decoded value, and may raise `BadRecord`.
     converters: Mapping[int, Callable[[Importer, Any], None]]
     #: Writes the module's records into a snapshot for Consul.
     write: Callable[[Exporter], None]
-    #: Runs after the last record of the snapshot.
+    #: Called once after all records of a snapshot were imported.
     finish: Callable[[Importer, Throttle], None] = lambda importer, throttle: None
