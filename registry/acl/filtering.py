@@ -11,7 +11,7 @@ from registry.values.acl import ANONYMOUS_SECRET
 
 
 class Filtered(enum.IntEnum):
-    """What a caller is told about the completeness of a response."""
+    """Whether ACLs have removed results from a response, as reported to the caller."""
 
     NO = 0
     #: The caller is anonymous, and its rules hide some of the names that it asked for. As in
@@ -25,9 +25,10 @@ def is_anonymous(token: str) -> bool:
 
 
 def team_of(token: str, client: str) -> str:
-    """Identify a caller for fair sharing: by a hash of its token, or by address if anonymous.
+    """Return the key by which a caller gets its fair share of a limited resource.
 
-    The token's accessor id is not used, because looking it up needs the servers.
+    The key is a hash of the token, or the client's address if the caller is anonymous. The token's
+    accessor id is not used, because looking it up needs the servers.
     """
     if is_anonymous(token):
         return client
@@ -40,7 +41,8 @@ class FilteringPermissions(Permissions):
     __slots__ = ("_permissions", "has_hidden")
 
     def __init__(self, permissions: Permissions) -> None:
-        self.rules, self._tables = permissions.rules, permissions._tables  # already compiled
+        # Share the compiled rules.
+        self.rules, self._tables = permissions.rules, permissions._tables
         self.accessor, self.default_policy = permissions.accessor, permissions.default_policy
         self._permissions, self.has_hidden = permissions, False
 

@@ -12,7 +12,7 @@ from registry.values.hcl import quote_hcl, top_level_parts
 
 
 def translate_rules(text: str) -> str:
-    """Translate legacy rules into policy HCL. Raises `InvalidRules` for bad syntax.
+    """Translate legacy rules into the HCL of a policy. Raises `InvalidRules` for bad syntax.
 
     Access levels are not validated. A comment inside a rule moves above that rule.
     """

@@ -59,8 +59,8 @@ class ObservingPermissions(RecordingPermissions):
 
 
 def _is_always_enforced(resource: str, name: str | bytes, access: str) -> bool:
-    """Whether even observe mode enforces this permission: it reveals secrets or runs programs."""
+    """Whether observe mode still enforces a permission, as it reveals secrets or runs programs."""
     if resource in ("event", "key") and access == "write":
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
-        return text.partition("/")[0] == "_rexec"  # `registry exec`
+        return text.partition("/")[0] == "_rexec"  # the prefix that `registry exec` uses
     return resource in ("acl", "keyring") or access == "read-secret"

@@ -42,7 +42,8 @@ ACCESSES: Final[dict[str, tuple[str, ...]]] = {
     **dict.fromkeys(("intention", "operator", "keyring", "acl", *OPERATOR_PARTS), _READ_WRITE),
 }
 
-#: Level of a rule -> the accesses that it allows. A later level beats an earlier one.
+#: Maps the level of a rule to the accesses that it allows. If two rules have the same name, the
+#: level that is listed later here wins.
 _ALLOWED: Final = {
     "read": ("read",),
     "list": ("read", "list"),
@@ -53,8 +54,6 @@ _RANK: Final = {level: rank for rank, level in enumerate(_ALLOWED)}
 
 
 class _RuleTable:
-    """The rules for one resource."""
-
     __slots__ = ("_exact", "_lengths", "_prefixes", "everywhere", "rules")
 
     def __init__(self, rules: list[AclRule]) -> None:
@@ -75,7 +74,11 @@ class _RuleTable:
         return None
 
     def find_for_tree(self, prefix: str) -> AclRule | None:
-        """A rule below the prefix that forbids writing, or else the rule that covers the prefix."""
+        """Return the rule that decides whether all keys below `prefix` may be written.
+
+        This is any rule below the prefix that forbids writing. If there is none, it is the longest
+        prefix rule that matches.
+        """
         # Bytes are compared, because a prefix may end in the middle of a character.
         start = prefix.encode("utf-8", "surrogateescape")
         for rule in self.rules:
@@ -104,7 +107,8 @@ class Permissions:
         self.default_policy = default_policy
         self.rules = _merged(rules)
         by_resource: dict[str, list[AclRule]] = {}
-        for rule in (*_implied_intentions(self.rules), *self.rules):  # the later rule wins
+        # Explicit rules come last, so that they override the implied rules.
+        for rule in (*_implied_intentions(self.rules), *self.rules):
             by_resource.setdefault(rule.resource, []).append(rule)
         self._tables = {resource: _RuleTable(found) for resource, found in by_resource.items()}
         if "operator" in self._tables:
@@ -148,7 +152,11 @@ class Permissions:
         return not any(self._readable_below(resource, prefix))
 
     def _readable_below(self, resource: str, prefix: bytes) -> Iterator[bool]:
-        """Yield whether reading is allowed: for the prefix in general, then per rule below it."""
+        """Yield True or False for each group of names below `prefix`: may they be read?
+
+        The first value is for the names that no more specific rule covers. One value follows for
+        each rule below the prefix.
+        """
         yield self._decide(resource, prefix + b"\0", "read")[0]
         for rule in self._tables.get(resource, _NO_RULES).rules:
             if rule.name.encode().startswith(prefix):
@@ -259,7 +267,7 @@ def _merged(rules: Iterable[AclRule]) -> tuple[AclRule, ...]:
 
 
 def _implied_intentions(rules: tuple[AclRule, ...]) -> list[AclRule]:
-    """The permission to read a service includes the permission to read its intentions."""
+    """Derive intention rules: a token that may read a service may also read its intentions."""
     return [
         rule._replace(resource="intention", access="deny" if rule.access == "deny" else "read")
         for rule in rules

@@ -82,7 +82,7 @@ def read_document(text: str) -> dict[str, Any]:
 
 
 def rules_error(text: str, policy: str = "") -> str | None:
-    """The reason why the text cannot be the rules of a policy, or None."""
+    """Return the error message if `text` does not parse as the rules of a policy, else None."""
     try:
         parse_rules(text, policy, legacy=False)  # also fills the cache of `parse_rules`
     except InvalidRules as error:

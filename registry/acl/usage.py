@@ -56,7 +56,7 @@ class UsageLog:
 def fits_in_a_rule(name: str) -> bool:
     try:
         return len(name.encode()) <= NAME_BYTES_MAX
-    except UnicodeEncodeError:  # a key may be any bytes, but a rule is a text
+    except UnicodeEncodeError:  # keys may be arbitrary bytes, but rules must be valid UTF-8
         return False
 
 

@@ -1,4 +1,4 @@
-"""Plugins for commands that run without an agent."""
+"""Loads the plugins for commands that run without an agent."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def builtin_names() -> list[str]:
 def load_all(plugin_dirs: Sequence[str] = ()) -> Plugins:
     """Load the built-in features, the installed plugins and those in these directories.
 
-    A plugin in a directory replaces its installed copy, with which it would conflict.
+    If a plugin is both in a directory and installed, only the copy in the directory is loaded.
     """
     directories = [Path(path) for path in plugin_dirs]
     selection = PluginSelection(disable=installed_copies(directories))

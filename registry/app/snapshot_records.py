@@ -1,4 +1,4 @@
-"""The rows of a snapshot's `state.bin`, under Consul's names of types.
+"""Reads the rows of a snapshot's `state.bin`, and labels them with Consul's type names.
 
 `registry snapshot inspect` and `decode` read them without an agent.
 """
@@ -67,10 +67,11 @@ class SnapshotRow(NamedTuple):
 
 
 def read_state(archive: IO[bytes], state: IO[bytes]) -> ConsulReport | None:
-    """Write the state in a snapshot file to the empty file `state`, as a dump, and rewind it.
+    """Extract the state dump from the snapshot `archive` into the empty file `state`.
 
-    A Consul snapshot is converted first. Returns the report of that conversion, or None for our own
-    snapshots. Raises `SnapshotRefused`, `Corrupt`, `StorageError` and `OSError`.
+    `state` is rewound afterwards. A Consul snapshot is converted first. Returns the report of that
+    conversion, or None for our own snapshots. Raises `SnapshotRefused`, `Corrupt`, `StorageError`
+    and `OSError`.
     """
     meta = unpack_archive(archive, state, Unthrottled())
     register_state()

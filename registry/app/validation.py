@@ -30,7 +30,10 @@ _REST = {"data_dir": "/nonexistent", "bind_addr": "127.0.0.1", "enable_local_scr
 
 
 class Validation(NamedTuple):
-    """All findings, and the errors among them that make the configuration invalid on every host."""
+    """The result of `registry validate`.
+
+    `errors` omits problems that exist only on this host. `findings` includes them.
+    """
 
     findings: list[Finding]
     errors: ErrorCollector
@@ -103,7 +106,10 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
 
 
 def _previewed_import(examination: Examination, plugins: Plugins) -> list[Finding]:
-    """Return the findings for the data directory of a Consul client. Failures become errors."""
+    """Report what importing the data directory of a Consul client would do.
+
+    Failures are added to `examination.errors`. The other findings are returned.
+    """
     loaded, _, errors, is_finalized = examination
     findings = consul_import(plugins).preview(loaded, plugins) if is_finalized else []
     for each in findings:
@@ -131,7 +137,7 @@ def _place(sources: Sequence[ConfigSource], finding: Finding) -> str:
 
 
 def _without_disproved(findings: Sequence[Finding]) -> list[Finding]:
-    """Drop the verdict "works" for a subject that also has a verdict worse than a warning."""
+    """Drop the finding "works" for each subject that another finding shows not to work."""
     harmless = (Verdict.WORKS, Verdict.WARNING)
     judged = {(each.subject, each.place) for each in findings if each.verdict not in harmless}
     return [

@@ -212,7 +212,7 @@ class Client:
             except (AgentUnreachable, ApiError) as error:
                 _pause_after(error, failures, on_failure)
                 failures += 1
-                index = 0  # start over: after an outage the indexes may be lower
+                index = 0  # start over, because the state's index may be lower after an outage
                 continue
             failures = 0
             # Start over if the index went down, because the state was replaced. Otherwise use at

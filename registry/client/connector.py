@@ -94,13 +94,13 @@ class Connector:
         if isinstance(error, ConnectionRefusedError | FileNotFoundError | PermissionError):
             place = f"unix {self._unix}" if self._unix else f"tcp {urlsplit(self.url).netloc}"
             reason = f"dial {place}: connect: {reason.lower()}"
-        # The URL has the socket's path in place of the host.
+        # In error messages, a Unix socket's path takes the place of the host.
         url = f"http://{quote(self._unix, safe='')}" if self._unix else self.url
         return AgentUnreachable(method, url + target, reason)
 
 
 def _parse_address(address: str) -> tuple[str, str]:
-    """`(base url, unix socket path or "")`. Raises `ConfigError` if the address is invalid.
+    """Return `(base URL, Unix socket path or "")`. Raises `ConfigError` for a bad address.
 
     The path in an HTTP address is the prefix under which a reverse proxy serves the agent.
     """
@@ -207,8 +207,6 @@ class _TlsConnection(http.client.HTTPSConnection):
 
 
 class _UnixConnection(http.client.HTTPConnection):
-    """HTTP over a unix socket."""
-
     def __init__(self, path: str, timeout: float | None) -> None:
         super().__init__("localhost", timeout=timeout)
         self._path = path

@@ -30,7 +30,7 @@ _REASONS: Final[Mapping[str, str]] = {
 
 
 def is_absent(name: str, value: Any) -> bool:
-    """True if the field belongs to an absent feature and is empty, so that it can be ignored."""
+    """Whether a field can be ignored, because it is for an unsupported feature and is empty."""
     name = _folded(name)
     is_default = value == DEFAULT_SCOPE and name in ("namespace", "partition")
     return is_default or (name in _REASONS and is_empty(value))

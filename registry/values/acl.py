@@ -101,8 +101,7 @@ class TimeDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A secret and the permissions that it gives. The accessor names the token and is not
-    secret."""
+    """An ACL token: a secret and its permissions. `accessor_id` is its public identifier."""
 
     accessor_id: str = ""
     secret_id: str = ""
@@ -134,7 +133,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AclReplicationStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The replication from the primary datacenter. The indexes are those of the primary."""
+    """The status of ACL replication from the primary datacenter, with the primary's indexes."""
 
     enabled: bool = False
     running: bool = False

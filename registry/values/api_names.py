@@ -20,5 +20,5 @@ _ACRONYMS = {
 
 def api_name(name: str) -> str:
     """Return the API's spelling of a field name: "ServiceID" for "service_id"."""
-    words = name.removesuffix("_ns").split("_")  # the API names no units
+    words = name.removesuffix("_ns").split("_")  # the API's names have no unit suffix
     return "".join(_ACRONYMS.get(word, word.capitalize()) for word in words)

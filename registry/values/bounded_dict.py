@@ -26,7 +26,7 @@ class BoundedDict(MutableMapping[K, V]):
     def put(self, key: K, value: V, size: int) -> bool:
         """Add or replace an entry. Returns whether any entry was dropped.
 
-        An entry that exceeds `size_max` is dropped itself, instead of all the others.
+        An entry larger than `size_max` is not stored, so that it does not evict all other entries.
         """
         if key in self._entries:
             del self[key]

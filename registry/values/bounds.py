@@ -10,8 +10,8 @@ import msgspec
 class Bound:
     """A constraint in an annotation: `Annotated[int, Bound(ge=0)]`.
 
-    Takes the arguments of `msgspec.Meta`. A plain `Meta` would also constrain the decoder of the
-    log.
+    It takes the arguments of `msgspec.Meta`. With a plain `Meta`, the constraint would also be
+    checked whenever an entry of the Raft log is decoded.
     """
 
     def __init__(self, **constraints: Any) -> None:

@@ -1,4 +1,4 @@
-"""Judges checks, instances, nodes and services, and ranks services by their lost capacity.
+"""Summarizes the health of checks, instances, nodes and services, and ranks the failures.
 
 The web UI and the command line share these rules. An instance is healthy if no check of it or of
 its node is critical, as in DNS by default. An instance in maintenance, which includes a drained
@@ -185,7 +185,7 @@ def service_state(
 
 
 def is_severe(healthy: int, instances: int) -> bool:
-    """Whether a service with a failure is shown in red."""
+    """Whether under half of a service's instances are healthy, so that it is shown in red."""
     return 2 * healthy < instances
 
 
@@ -204,7 +204,10 @@ def ranked(services: Iterable[ServiceState]) -> list[ServiceState]:
 
 
 def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Triage:
-    """Select what needs attention. `nodes` has the deciding check of each node."""
+    """Pick out the failing and the recently recovered services and nodes.
+
+    `nodes` has, for each node, the check that determines its status.
+    """
     services = ranked(each for each in services if each.cause or each.recovery)
     nodes = sorted(nodes, key=lambda each: (URGENCY[each.status], each.node))
     others = [each for each in services if not each.is_failing]

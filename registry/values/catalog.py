@@ -198,7 +198,7 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     definition: CheckSpec = NO_DEFINITION
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
-    #: Set only in answers, if the reader may see the credentials in the check's definition.
+    #: Set in query results if the caller may see the credentials in `definition`.
     shows_credentials: bool = False
 
     name_limit = CHECK_NAME
@@ -311,7 +311,7 @@ def _metadata_pair_error(
     return None
 
 
-#: Returns the lower-case form by which names and ids are compared.
+#: Case-folds a name or id. The catalog compares names and ids in this form.
 fold: Callable[[str], str] = str.lower
 
 

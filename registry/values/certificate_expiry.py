@@ -41,13 +41,13 @@ class Expiry(msgspec.Struct, frozen=True):
         return f"The {subject} of {self.node} expires in {left}, on {date}"
 
 
-#: The gossip tags for the agent's certificate (False) and its authority (True). A tag is set only
-#: while the expiry is near.
+#: The gossip tags that announce an expiry time, keyed by `Expiry.is_authority`. An agent sets a tag
+#: only when the expiry is near.
 EXPIRY_TAGS = {False: "cert_expires", True: "ca_expires"}
 
 
 def announced_expiries(members: Iterable[Member]) -> list[Expiry]:
-    """The warnings of the live members, the earliest first. Invalid tags are ignored."""
+    """Return the certificate expiries that live members announce in their tags, earliest first."""
     found = [
         Expiry(member.name, is_authority, int(member.tags[tag]))
         for member in members
@@ -58,7 +58,7 @@ def announced_expiries(members: Iterable[Member]) -> list[Expiry]:
 
 
 def expiry_findings(members: Iterable[Member], now_s: float) -> list[Finding]:
-    """The earliest warnings of the live members."""
+    """Return a finding for each certificate that is about to expire, up to `FINDINGS_MAX`."""
     return [
         Finding(
             check="certificates",

@@ -52,7 +52,7 @@ class Finding(msgspec.Struct, rename="pascal"):
 class ConsulReport(msgspec.Struct, rename="pascal"):
     """The report of one conversion. The snapshot can be restored if `refused` is empty."""
 
-    #: The number of records by kind.
+    #: The number of converted records, by kind.
     taken: dict[str, int] = {}
     #: Counts of bookkeeping and history records, which the target program does not need.
     not_needed: dict[str, int] = {}
@@ -74,7 +74,7 @@ class ConsulReport(msgspec.Struct, rename="pascal"):
 
 
 def add_finding(findings: list[Finding], kind: str, reason: str, name: str = "") -> None:
-    """Count one record in a list of a report."""
+    """Add one record to the finding with this kind and reason, creating the finding if needed."""
     reason = printable(reason)
     found = next((each for each in findings if each.reason == reason and each.kind == kind), None)
     if found is None:

@@ -65,7 +65,7 @@ class ObjectKind(msgspec.Struct):
     fold: Callable[[str], str] = str.lower
     #: Whether an unknown member with this name and value is ignored. If not, it is an error.
     ignores: Callable[[str, Any], bool] = is_absent
-    #: For dialects whose errors name the type of the object.
+    #: The name of the object's type, which some dialects show in their error messages.
     type_name: str = ""
 
 
@@ -77,7 +77,7 @@ class Converted(msgspec.Struct, frozen=True):
 
 
 class Dialect(msgspec.Struct, frozen=True, kw_only=True):
-    """The rules of one source of data."""
+    """The rules for reading one kind of input, such as configuration files or request bodies."""
 
     kinds: Mapping[str, Kind] = msgspec.field(default_factory=dict)
     #: These functions take a value and its path. They return its items or members, or raise if it

@@ -31,7 +31,8 @@ from registry.values.steering import is_drain_id
 
 #: Nodes of a zone that fail within this time have failed together.
 WINDOW_MS: Final = 5 * 60_000
-#: The check of an instance may notice the failure of its node this much earlier than gossip.
+#: If an instance's check fails up to this long before gossip reports its node as failed, the node
+#: is still taken as the cause.
 NODE_LAG_MS: Final = 60_000
 _NAMED_NODES_MAX: Final = 20
 #: Matches the check output of a drain that covers a whole node or zone.
@@ -57,7 +58,7 @@ class ExaminedService(ServiceState, frozen=True):
 
 
 class Harm(Fact, frozen=True):
-    """A service, and how many of its instances are `lost` to one group of failures."""
+    """The effect of one group of failures on a service. `lost` counts its failed instances."""
 
     name: str
     instances: int
@@ -67,10 +68,11 @@ class Harm(Fact, frozen=True):
 
 
 class FailureGroup(Fact, frozen=True):
-    """Instances that failed together. Critical if under half of a service's instances are left.
+    """Instances that have probably failed for the same reason.
 
-    `nodes` lists the first few of `node_count` nodes. The worst service comes first. `since`,
-    `check` and `instance` describe the oldest of the worst failures.
+    The group is "critical" if it leaves a service with under half of its instances. `nodes` lists
+    the first few of `node_count` nodes. `services` begins with the worst hit. `since`, `check` and
+    `instance` describe the oldest failure with the worst status.
     """
 
     kind: Kind
@@ -171,7 +173,10 @@ def _drained_place(check: CheckState) -> tuple[Kind, str] | None:
 
 
 def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) -> dict[str, str]:
-    """Map each failed node to its zone if most of that zone has failed. Empty if all zones have."""
+    """Find the zones in which most nodes failed together, and map those nodes to their zone.
+
+    If that is true of every zone, the cause is not a zone, and the result is empty.
+    """
     sizes, down = Counter(zones.values()), defaultdict[tuple[Locality, str], dict[str, float]](dict)
     for each in nodes:
         if each.status == CRITICAL and (place := zones.get(fold(each.node))) and place.zone:

@@ -1,4 +1,4 @@
-"""What the registry finds when it checks itself. `registry.agent.self_checks` runs the checks."""
+"""The results of the registry's self-checks, which `registry.agent.self_checks` runs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 #: How urgent a `Finding` is.
 Severity = Literal["critical", "warning", "unknown", "note"]
 
-#: The worst first.
+#: All severities, the worst first.
 SEVERITIES: tuple[Severity, ...] = get_args(Severity)
 
 #: Names of the self-checks for "a server answers" and "it can use its log engine".

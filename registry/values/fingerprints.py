@@ -18,10 +18,10 @@ def fingerprint(key: bytes) -> str:
 class Fingerprints(msgspec.Struct, frozen=True, kw_only=True):
     """Fingerprints of the gossip key and RPC certificates that an agent last loaded."""
 
-    #: The key in `encrypt`, which the agent uses if it loses its keyring.
+    #: The fingerprint of the key in `encrypt`, which the agent uses if it loses its keyring.
     gossip_key: str = ""
     authorities: tuple[str, ...] = ()
-    #: The authority at the end of `cert_file`'s chain; "" if there is no `cert_file`.
+    #: The fingerprint of the CA at the end of `cert_file`'s chain; "" without a `cert_file`.
     issuer: str = ""
     #: Whether this server has ever met another datacenter, which may share its keys.
     was_federated: bool = False

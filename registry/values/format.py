@@ -21,7 +21,7 @@ _EARLIER: Final = (
 
 
 def format_error(found: int) -> str | None:
-    """Why this version cannot use data or an agent of this format, and what to do; or None.
+    """Return an error with advice if `found` is not this version's format, else None.
 
     The text continues a sentence whose subject the caller supplies, such as "the snapshot".
     """

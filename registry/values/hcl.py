@@ -115,7 +115,7 @@ class HclReader:
             value = self._value(member, depth + len(labels))
             for label in reversed(labels):
                 value = {label: value}
-            # An object may be repeated, with or without "=".
+            # A repeated block adds to a list. Any other repeated key replaces the earlier value.
             repeats = isinstance(value, dict) or (self._joins_lists and isinstance(value, list))
             if isinstance(value, dict):
                 value = [value]
@@ -194,7 +194,6 @@ class HclReader:
         return token
 
     def _scan(self, text: str) -> Iterator[_Token]:
-        """Yield the tokens, without comments and white space."""
         line, line_start = 1, 0
         for match in _TOKENS.finditer(text):
             kind, found = str(match.lastgroup), match.group()
@@ -216,7 +215,7 @@ class HclReader:
 
 
 def quote_hcl(text: str) -> str:
-    """The text as a string of HCL. `${` is escaped, because it would hide the closing quote."""
+    """Quote a string for HCL. `${` is escaped, because it would start an interpolation."""
     return quote(text).replace("${", r"\u0024{")
 
 

@@ -11,14 +11,15 @@ class KvVersions(Struct, frozen=True):
     An omitted setting keeps the cluster's value, so that a forgotten section deletes nothing.
     """
 
-    #: The keys with these prefixes have versions; "" is all keys. The versions below a prefix that
-    #: you remove are deleted. Empty: the cluster keeps its list, at first `["config/"]`.
+    #: Versions are kept for keys with these prefixes; "" matches all keys. Removing a prefix
+    #: deletes its versions. If the list is empty, the cluster keeps its current list, initially
+    #: `["config/"]`.
     prefixes: tuple[str, ...] = ()
-    #: The most versions of one key. 0: the cluster keeps its limit, at first 100.
+    #: The most versions of one key. 0 keeps the cluster's current limit, initially 100.
     versions_max: int = 0
-    #: How long a version is kept after it was replaced. 0: the cluster keeps its limit, at
-    #: first 90 days.
+    #: How long a version is kept after it was replaced. 0 keeps the cluster's current limit,
+    #: initially 90 days.
     age_max_ns: int = 0
-    #: The greatest size of all replaced versions. Beyond it, the oldest are deleted. 0: the
-    #: cluster keeps its limit, at first 64 MiB.
+    #: The maximum total size of all replaced versions. Beyond it, the oldest are deleted. 0 keeps
+    #: the cluster's current limit, initially 64 MiB.
     bytes_max: int = 0

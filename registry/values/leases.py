@@ -39,12 +39,15 @@ class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
 
 
 def lease_node(service_name: str) -> str:
-    """Return the node for all leased instances of a service. The case is kept, for ACL rules."""
+    """Return the name of the virtual node that holds a service's leased instances.
+
+    The case of the service's name is preserved, because ACL rules are case-sensitive.
+    """
     return _NODE_PREFIX + service_name
 
 
 def leased_service(node: str) -> str:
-    """The service whose leases this node has, or "" for any other node."""
+    """The inverse of `lease_node`: return the service's name, or "" for an ordinary node."""
     return node.removeprefix(_NODE_PREFIX) if node.startswith(_NODE_PREFIX) else ""
 
 

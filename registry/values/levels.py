@@ -47,7 +47,7 @@ class _Field(NamedTuple):
 def need_of(value: Any) -> Need:
     """Return the highest feature level that a struct or anything in it needs.
 
-    It inspects only fields whose types can declare a level, which for most types is none.
+    For speed, it skips the fields whose types cannot contain anything that declares a level.
     """
     kind: Any = type(value)
     level = getattr(kind, "level", 1)

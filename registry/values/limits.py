@@ -19,7 +19,7 @@ from registry.errors import TooLarge
 
 
 class Limit(NamedTuple):
-    """The largest size of a `subject`."""
+    """A size limit: `subject` may have at most `maximum` of `unit`, such as 1024 "bytes"."""
 
     subject: str
     maximum: int
@@ -57,7 +57,8 @@ CHECK_NAME: Final = Limit("name or id of a check", 2048, "bytes")
 KEY: Final = Limit("key", 16 << 10, "bytes")
 DEFINITION: Final = Limit("definition of a service or check", 1 << 20, "bytes")
 LIST: Final = Limit("list or map", 1024, "items")
-#: Limits tags times checks, because the catalog copies a service's tags into each of its checks.
+#: Limits the size of a service's tags multiplied by its number of checks, because the catalog
+#: copies the tags into each check.
 COPIED_TAGS: Final = Limit("tags of a service times its checks", 4 << 20, "bytes")
 TRANSACTION: Final = Limit("transaction", 128, "operations")
 TOPICS: Final = Limit("stream", 100, "topics")
@@ -91,9 +92,10 @@ _CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
 
 def validate_sizes(value: Any, where: str = "", levels: int = NESTING.maximum) -> int:
-    """Raise `TooLarge` for a name, key, list or nesting above its limit. Return all texts' length.
+    """Raise `TooLarge` if any name, key, list or nesting in `value` exceeds its limit.
 
-    The value is a struct or plain data. The class of a struct may set another `name_limit`.
+    Returns the total length of its strings. The value is a struct or plain data. The class of a
+    struct may set another `name_limit`.
     """
     length = 0
     if isinstance(value, msgspec.Struct):

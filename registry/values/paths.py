@@ -1,4 +1,4 @@
-"""Builds the paths of API requests. Every name that goes into a path passes `key_path`."""
+"""Builds the URL paths of API requests. Always use `key_path` to put a name into a path."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ _UPSTREAM_KINDS: Final = ("", "service", "prepared_query")
 _EXPOSED_PROTOCOLS: Final = ("http", "http2")
 _LOOPBACK: Final = "127.0.0.1"
 
-#: Settings for one destination service. A gateway cannot have them.
+#: Proxy settings that refer to a single destination service, and so are invalid for a gateway.
 _OF_ONE_SERVICE: Final = (
     "DestinationServiceName",
     "DestinationServiceID",

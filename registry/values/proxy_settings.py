@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
-#: The values of an object, in the spelling of the API.
+#: The fields of a mesh setting such as `Proxy`, keyed by their names in the API.
 Settings = Mapping[str, Any]
 
 _TABLE: Final = """
@@ -47,12 +47,12 @@ class Setting(NamedTuple):
         return list_of(one) if self.many == "[" else map_of(one) if self.many else one
 
 
-#: Objects -> their fields.
+#: Maps the name of an object, such as "Upstream", to its fields.
 SettingsTable = Mapping[str, tuple[Setting, ...]]
 
 
 def parse_settings(text: str, known: SettingsTable) -> SettingsTable:
-    """Return the `known` objects, and those that the lines of `text` describe."""
+    """Parse a table in the notation of `_TABLE`, and return it merged with the table `known`."""
     table = dict(known)
     for name, *written in map(str.split, filter(None, text.replace("\n  ", " ").splitlines())):
         table[name] = tuple(_setting(each, table) for each in written)

@@ -1,4 +1,4 @@
-"""Drains and weights: what an operator wants for instances, whatever their agents register.
+"""Drains and weights, with which an operator overrides what agents register for instances.
 
 `registry.features.steering` stores them, and combines those of an instance into one `Adjustment`.
 The functions here apply it to the instance's record, and take it off again.
@@ -52,7 +52,7 @@ class Target(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class Drain(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """Keeps a target out of discovery until `expires_ms` since 1970; 0 = for ever."""
+    """Keeps instances out of discovery until the Unix time `expires_ms`, or for ever if 0."""
 
     target: Target
     #: Names the program that set the drain, as in "eureka:DOWN", so that a program ends only its
@@ -93,7 +93,7 @@ def drain_check(service: Service) -> Check | None:
 
 
 def as_registered(service: Service) -> Service:
-    """The record without its adjustment."""
+    """Return the instance as it was registered, without the effects of drains and weights."""
     if (was := service.adjusted) is None:
         return service
     return replace(service, meta=was.meta, weights=was.weights, adjusted=None)

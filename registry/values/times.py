@@ -47,7 +47,7 @@ def pack_go_time(seconds: int, nanoseconds: int, zone_s: int = 0) -> bytes:
 def unpack_go_time(raw: bytes) -> tuple[int, int, int]:
     """Return the seconds since the year 1, the nanoseconds, and the zone's offset in seconds.
 
-    Raises `ValueError` with "not a time" or "out of range". The caller checks the last year.
+    Raises `ValueError` with "not a time" or "out of range". `seconds` has no upper limit here.
     """
     if len(raw) not in (_BINARY.size, _BINARY.size + 1):  # version 2 adds the seconds of the zone
         raise ValueError("not a time")

@@ -20,7 +20,10 @@ _SEEN_EVENTS_MAX = 2048
 
 
 class WatchType(NamedTuple):
-    """The endpoint and parameters of a type of watch. `required` goes into the path."""
+    """The endpoint and parameters of a type of watch.
+
+    `required` names the parameter whose value is appended to `path`, such as "key".
+    """
 
     path: str  # "": the type needs the service mesh, which is not supported
     required: str = ""
@@ -93,7 +96,7 @@ def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
 
 
 def for_handler(kind: str, answer: Any) -> Any:
-    """The data for the handler, from the endpoint's JSON (None for a 404)."""
+    """Convert an endpoint's JSON (None for a 404) into the data that a watch handler receives."""
     match kind:
         case "key":
             return _key(answer[0]) if answer else None
@@ -129,7 +132,7 @@ def _check(check: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def event_index(event_id: str) -> int:
-    """The index of an event list that ends with this id: the halves of the UUID, XORed."""
+    """Return the blocking index of an event list: the XOR of the halves of its last event's id."""
     number = uuid.UUID(event_id).int
     return (number >> 64) ^ (number & (1 << 64) - 1)
 

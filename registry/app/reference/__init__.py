@@ -1,4 +1,4 @@
-"""The references of the manual that are made from the code. Each module's `page` returns Markdown.
+"""Generates the manual's reference pages from the code. Each module's `page` returns Markdown.
 
     http_api   the endpoints, from the OpenAPI document
     settings   the configuration keys, from the types in `registry.config.values`

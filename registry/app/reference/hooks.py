@@ -15,7 +15,8 @@ from registry.app.reference.writing import blocks, code_block, comment_above, li
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
 
-#: Types from other modules that hooks and the API use, and that the reference includes, by module.
+#: The types that the hooks and the API import from other modules, by module. The reference
+#: describes these types too.
 _BORROWED = {
     "registry.storage.store": "Store Reader Snapshot Batch Staged prefix_stop",
     "registry.storage.format": "check_format",

@@ -15,7 +15,8 @@ from registry.http.extensions import http_hook
 from registry.http.requests.params import ABSENT, PRETTY
 from registry.testing.serving import make_facade
 
-#: Titles by the tags of the document, in the order of the page. Any other tag is its own title.
+#: Maps each OpenAPI tag to the title of its section, in page order. A tag that is not listed here
+#: is used as the title.
 _AREAS = {
     "agent": "Agent",
     "catalog": "Catalog",
@@ -77,7 +78,7 @@ class _Page:
         self._common = [ref for ref, count in uses.items() if count > _COMMON_FROM]
         errors = Counter(error for each in self._operations for error in self._errors(each))
         self._common_errors = sorted(each for each, count in errors.items() if count > _COMMON_FROM)
-        #: The named objects that the page has mentioned so far.
+        #: The names of the schemas linked to so far. The section "Objects" describes them.
         self._objects: list[str] = []
 
     def parts(self) -> Iterator[str]:
@@ -175,7 +176,7 @@ class _Page:
         yield from tables
 
     def _fields(self, schema: dict[str, Any], note: str) -> str:
-        """Return the table of an object's fields, or "". Required fields get the `note`."""
+        """Return a Markdown table of an object's fields. `note` marks the required fields."""
         required = schema.get("required", ())
         rows = (
             (f"`{name}`", self._type(field) + (f"; {note}" if name in required else ""))

@@ -13,7 +13,7 @@ from registry.values.metric_specs import MetricSpec
 
 
 def sections() -> dict[str, Sequence[MetricSpec]]:
-    """Return all metrics by the heading that says which agents have them."""
+    """Return all metrics, grouped by their heading on the reference page."""
     builtins.register_state()
     extensions = builtins.from_all_features(agent_hook, AgentConfig())
     features = [spec for each in extensions for spec in each.metrics]

@@ -36,7 +36,7 @@ _KINDS = {
 
 
 class Setting(NamedTuple):
-    """A key that takes effect, or a section of such keys."""
+    """A supported configuration key, or a section of keys, as the reference describes it."""
 
     key: Key
     # The key's path; NAME stands for a part that the user chooses: `audit.sink.NAME.path`.
@@ -119,7 +119,7 @@ def _short(duration: str) -> str:
 
 
 def _linked(text: str) -> str:
-    """Make a link of each key that the text names."""
+    """Turn each configuration key in `text` into a link to its entry."""
 
     def replace(found: re.Match[str]) -> str:
         key = KEYS.get(found[1])

@@ -1,4 +1,4 @@
-"""What the references share: pieces of Markdown, and the `#:` comments of source code."""
+"""Helpers for the reference pages: they write Markdown, and extract `#:` comments from source."""
 
 from __future__ import annotations
 

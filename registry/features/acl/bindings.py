@@ -27,7 +27,7 @@ _VARIABLE: Final = re.compile(r"\$\{([^${}]*)\}")
 
 _TEMPLATED: Final = "templated-policy"
 
-#: For each `BindType`, the function that says whether a bound name is valid.
+#: Maps each `BindType` to the function that validates the name of a role, policy or identity.
 _NAME_TESTS: Final[Mapping[str, Callable[[str], bool]]] = {
     "service": is_identity_name,
     "node": is_identity_name,
@@ -36,7 +36,7 @@ _NAME_TESTS: Final[Mapping[str, Callable[[str], bool]]] = {
     _TEMPLATED: TEMPLATES.__contains__,
 }
 
-#: Variable, such as `value.team` -> its value.
+#: Maps the name of a variable, such as `value.team`, to its value.
 _Variables = Mapping[str, str]
 _Lists = dict[str, list[str]]
 
@@ -49,7 +49,8 @@ class _Selectable(TypedDict):
 class Scope(NamedTuple):
     """How binding rules refer to the claims of one login type.
 
-    `word` begins each variable, as in `${value.team}`. `selectable` has the fields for selectors.
+    `word` is the prefix of the variables: "value" in `${value.team}`. `selectable` is the type
+    whose fields a selector may use.
     """
 
     word: str = "value"
@@ -124,7 +125,8 @@ def matching_rules(
 ) -> tuple[BindingRule, ...]:
     word, kind = scope
     item = {word: claims.values, "list": claims.lists}
-    # Compile strictly, or `value.mail matches "@corp$"` would select logins without a mail.
+    # With `strict`, `matches` is false for a missing claim. Otherwise `value.mail matches "@corp$"`
+    # would select logins that have no mail claim.
     return tuple(
         rule for rule in rules if compile_expression(rule.selector, kind, strict=True)(item)
     )
@@ -137,7 +139,10 @@ def bound_token(
     claims: LoginClaims,
     datacenter: str,
 ) -> Token:
-    """A token with the permissions of these rules. Raises `Rejected` for a bad name."""
+    """Build a login's token, with the roles, policies and identities that `rules` grant.
+
+    Raises `Rejected` if inserting the claims produces an invalid name.
+    """
     variables = scope.variables(claims.values)
     for_name = _name_variables(method, variables)
 

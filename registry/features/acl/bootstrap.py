@@ -19,7 +19,7 @@ from registry.values.acl import Token
 
 logger = logging.getLogger("registry.server.acl")
 
-#: A file in the data directory of the leader. It allows one more bootstrap.
+#: An operator creates this file in the leader's data directory to allow one more bootstrap.
 RESET_FILE: Final = "acl-bootstrap-reset"
 
 

@@ -33,8 +33,9 @@ _Holder = TypeVar("_Holder", Token, AclRole)
 
 _TOKEN, _POLICY, _ROLE, _RULE, _METHOD = 17, 19, 23, 25, 27
 
-#: The first version of Consul that supports each name in the tables below. Consul 1.17.0 still
-#: lacks two of the templates, and `oidc` exists only in the paid edition.
+#: The first version of Consul that supports each bind type and each type of auth method. Templated
+#: policies count from 1.17.1, because 1.17.0 lacks two templates. `oidc` is not listed, because
+#: only the paid edition has it.
 _BIND_TYPES: Final = {"node": (1, 8, 1), "templated-policy": (1, 17, 1), "policy": (1, 18)}
 _METHOD_TYPES: Final = {"kubernetes": (1, 5), "jwt": (1, 8), "aws-iam": (1, 12)}
 _MESH_RULES = _NO_LEGACY_TOKENS = (1, 11)
@@ -125,7 +126,7 @@ class _Holders:
         self._gains_mesh = lru_cache(1024)(self._would_gain_mesh)
 
     def gains_mesh(self, stored: Token) -> bool:
-        sources = Token(  # the cache key, which many tokens share
+        sources = Token(  # keep only what affects the result, so tokens share cache entries
             policies=stored.policies,
             roles=stored.roles,
             templated_policies=stored.templated_policies,
@@ -162,7 +163,10 @@ class _Holders:
         return (_is_from_consul(token) or has_old_words) and not rendered_policies(token)
 
     def _would_gain_mesh(self, token: Token) -> bool:
-        """Whether `operator` allows more than `mesh`, with any default policy and datacenter."""
+        """Whether the token has an access to `operator` that it lacks for `mesh`.
+
+        An old Consul ignores `mesh` rules and uses `operator`, so the token would gain that access.
+        """
         grant = grant_of_token(self._exporter.reader, token)
         datacenters = {"", *(each.lower() for text in grant.texts for each in text.datacenters)}
         return any(

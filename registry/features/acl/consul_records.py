@@ -280,7 +280,7 @@ def _validate_binding_rules(importer: Importer, throttle: Throttle) -> None:
 
 
 def _table_index(importer: Importer, record: Any) -> None:
-    """Import the index of the ACL bootstrap, so that a reset file needs the same number."""
+    """Import the index of the ACL bootstrap, so that the reset index stays as it was in Consul."""
     fields = Fields(record)
     if fields.take("Key", str) == "acl-token-bootstrap":
         _close_bootstrap(importer, fields.unsigned("Value"))

@@ -22,7 +22,8 @@ _BLOCK: Final = (
 )
 _USUAL_RULE: Final = rf'{_GAP}(?:{_BLOCK}|({"|".join(UNNAMED)})(?![ \t=]*+"list"){_LEVEL}|\Z)'
 
-#: A token with unreadable rules may do nothing, in Consul as here.
+#: Exported in place of rules that we cannot parse. Consul cannot parse this text either, so it
+#: denies the token everything, as we do.
 _UNREADABLE: Final = 'operator = "unreadable"\n'
 
 

@@ -156,7 +156,7 @@ class Logins:
         ]
 
     async def _prepare_method(self, command: SetAuthMethod) -> Command:
-        await self._state.admit(ReadOptions())  # a new leader may lack recent methods
+        await self._state.admit(ReadOptions())  # wait until a new leader has caught up
         method = _accepted(command.outcome(self._state.machine.reader))
         self._validate_locality(method)
         if isinstance(self._type_of(method), BrowserLoginType) and not method.max_token_ttl_ns:

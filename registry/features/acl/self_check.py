@@ -1,4 +1,4 @@
-"""Finds the auth methods with which no login can work, and a replication that fails."""
+"""Self-checks that report broken auth methods, and errors in ACL replication."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The calls that bring together the permissions which a token has used.
+"""The calls that collect, from all servers, the permissions that a token has used.
 
 Each server keeps its own record in memory: followers answer stale reads, and the leader changes.
 Agents report the decisions of their own authorizer to any server.
@@ -40,7 +40,7 @@ class ServerUsage(msgspec.Struct, frozen=True):
 
 
 class UsageCall(Call[TokenUsage], frozen=True, array_like=True):
-    """Asks one server for its record of a token. Raises `Rejected` if it has no records."""
+    """Asks one server which permissions a token has used. Raises `Rejected` if recording is off."""
 
     method = "acl-usage"
     authorize = needs("acl", "read")
@@ -60,7 +60,7 @@ class GatherUsageCall(Call[list[ServerUsage]], frozen=True, array_like=True):
 
 
 class ReportUsageCall(Call[None], frozen=True, array_like=True):
-    """Reports what the caller's token has used on an agent."""
+    """Tells a server which permissions the caller's token has used on an agent."""
 
     method = "acl-report-usage"
 

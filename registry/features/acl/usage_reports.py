@@ -17,7 +17,7 @@ PAUSE_S, RETRY_S = 0.1, 1.0
 
 
 async def report_usage(agent: AgentFacade) -> None:
-    """Report until cancelled. Each report is sent with the token that it is about."""
+    """Send usage reports until cancelled. Each report is sent with the token that it is about."""
     uses = agent.used_permissions
     assert uses is not None, "the configuration asks for the use of permissions"
     while True:

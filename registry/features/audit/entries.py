@@ -33,7 +33,7 @@ _LIST_BYTES_MAX: Final = 2048
 _SEARCHED_TOKEN_LENGTH_MIN: Final = 16
 
 _UUID: Final = re.compile(r"([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-#: The legacy API names a token by its secret.
+#: Legacy endpoints whose path ends with the secret of a token.
 _SECRET_ARGUMENTS: Final = ("/v1/acl/destroy/", "/v1/acl/info/", "/v1/acl/clone/")
 #: These paths take an accessor, but users often pass the secret by mistake.
 _ACCESSOR_ARGUMENTS: Final = ("/v1/acl/token/", "/v1/acl/rules/translate/", "/v1/acl/suggest/")
@@ -45,7 +45,8 @@ _SECRET_PARAMETER: Final = re.compile(
 
 def shown_endpoint(path: str, match: Match | None) -> str:
     """Return the path without secrets. An id that may be secret keeps its first eight digits."""
-    if match is None:  # possibly a mistyped form of a path with a secret
+    # Hide the end of an unknown path: it may be a mistyped path that contains a secret.
+    if match is None:
         parts = path.split("/", 3)
         return _UUID.sub(HIDDEN, "/".join([*parts[:3], HIDDEN] if len(parts) > 3 else parts))
     pattern, argument = match.endpoint.pattern, match.argument
@@ -76,12 +77,12 @@ def shown_parameters(query: Parameters, method: str, match: Match) -> dict[str, 
 
 
 def shown_subjects(subjects: Iterable[Subject]) -> list[str]:
-    """Return the paths of the subjects, with `*` appended to each prefix."""
+    """Return the paths that a request touches, with `*` appended to a path that is a prefix."""
     return [path + "*" * is_prefix for path, is_prefix in subjects]
 
 
 def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
-    """Return the fields with texts that are valid UTF-8, limited in size and without `token`."""
+    """Return `fields` ready for logging: each text truncated, valid UTF-8 and without `token`."""
     shown: dict[str, Any] = {}
     for name, value in fields.items():
         if name == "query_params":
@@ -113,7 +114,6 @@ def _cleaned_text(text: str, token: str) -> str:
 
 
 def _first_items(items: Iterable[T]) -> list[T]:
-    """Return the items from the start that fit into `_LIST_BYTES_MAX`."""
     fitting, size = [], 0
     for item in items:
         size += len(_encoded(item)) + len(",")

@@ -36,8 +36,8 @@ START, COMPLETE = AUDIT_STAGES
 
 NOT_LOGGED: Final = "The audit log cannot be written, so the request was not executed"
 
-#: How long a line waits for the accessor of a token. Without a leader, requests such as
-#: `/v1/status/leader` must still get a response.
+#: The time limit for looking up a token's accessor for the log. The lookup may need the leader, but
+#: requests such as `/v1/status/leader` must be answered without one.
 ACCESSOR_TIMEOUT_S: Final = 0.5
 
 #: The most refused requests without a valid token that are logged per period.
@@ -82,7 +82,7 @@ class AuditLog:
     ) -> ApiResponse:
         path = decode_path(incoming.raw_path)
         if (match := incoming.match) is None:
-            path = clean_path(path)  # the target of the redirect
+            path = clean_path(path)  # log the path to which the client will be redirected
             match = router.find(path)
         if not (stages := self._stages(incoming.method, path)):
             return await call_next(incoming)
@@ -129,9 +129,10 @@ class AuditLog:
                     sink.add(last)
 
     def _omits_refusal(self, is_limited: bool) -> bool:
-        """Count a refusal, and return whether to omit it.
+        """Count a refused request, and return whether to leave it out of the log.
 
-        A request that began below the limit has logged its first line, and is never omitted.
+        `is_limited` says whether the rate limit was already reached when the request began. If not,
+        its first line is in the log, so the second line is written too.
         """
         if self._refusals.is_full and not is_limited:
             return False
@@ -143,7 +144,7 @@ class AuditLog:
                 sink.add(event_line("OmittedRefusals", {"count": count}))
 
     def _stages(self, method: str, path: str) -> Sequence[str]:
-        """Return the stages of this request that no filter excludes."""
+        """Return which of a request's two lines, `START` and `COMPLETE`, no filter excludes."""
         stages: Sequence[str] = AUDIT_STAGES
         for each in self._agent.config.audit.filter.values():
             if _matches(method, each.operations) and _matches(path, each.endpoints):

@@ -1,4 +1,4 @@
-"""Puts the audit log around the HTTP requests of an agent with `audit.enabled`."""
+"""Adds the audit log to the HTTP pipeline, if `audit.enabled` is set."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ RETRY_S: Final = 1.0
 
 
 def open_sink(sink: AuditSink) -> LogFile:
-    """Open the private file of a sink. It may wait for the disk, and raises `OSError`."""
+    """Open a sink's log file. This blocks on the disk, and may raise `OSError`."""
     return LogFile(
         Path(sink.path),
         max_bytes=sink.rotate_bytes,
@@ -76,12 +76,15 @@ class AuditWriter:
         self._loop = asyncio.get_running_loop()
         self._batches: deque[_Batch] = deque()  # the thread is writing the first batch
         self._queued_bytes = 0
-        self._lost = 0  # lost lines that the file does not mention yet
+        self._lost = 0  # the number of lost lines not yet reported in the file
         self._to_thread: SimpleQueue[tuple[bytes, int] | None] = SimpleQueue()
         threading.Thread(target=self._write_batches, name=f"audit-{name}", daemon=True).start()
 
     async def deliver(self, line: bytes) -> bool:
-        """Add a line. Returns False if the sink is enforced and the line is not on the disk."""
+        """Queue a line. For an enforced sink, wait for the write and return whether it worked.
+
+        Other sinks always return True.
+        """
         batch = self.add(line)
         if not self.is_enforced:
             return True

@@ -71,12 +71,12 @@ NOT_BUILT = f"The web UI is not built: there is no {PAGE} in registry/ui/built. 
 
 
 def route_of(pipeline: RequestPipeline) -> ApiRoute:
-    """Return the mount of the files."""
+    """Return the route that serves the UI's files."""
     config = pipeline.agent.config
     mount = Mount(ui_path(config), UiFiles(config))
 
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
-        # HEAD needs the body too, for the length after compression.
+        # Handle HEAD like GET: `Content-Length` can only be computed by compressing the body.
         response = await call.response(mount.handle, request, method="GET")
         await call.wait_for_end()  # the handler closes the file after its last message
         response.is_file = True
@@ -123,7 +123,7 @@ class UiFiles(StaticFiles):
         return self._tagged(response, tag, scope)
 
     def _tagged(self, response: Response, tag: str, scope: Scope) -> Response:
-        """Return the response with its headers, or 304 if the client has this tag."""
+        """Add the ETag, caching and security headers. Answer 304 if the client's ETag matches."""
         if self.is_not_modified(Headers({"etag": f'"{tag}"'}), Headers(scope=scope)):
             response = Response(status_code=304)
         is_hashed = self._is_ours and self.get_path(scope).startswith(_HASHED)
@@ -133,10 +133,10 @@ class UiFiles(StaticFiles):
         return response
 
     def _insert_path(self, page: bytes, scope: Scope) -> bytes:
-        """Insert the path of the UI, as the browser knows it, into the page.
+        """Set the page's base URL to the UI's path, including any prefix of a reverse proxy.
 
-        Our UI derives the prefix of the API from the part of its base before `data-path`. Other UIs
-        may not expect a relative base.
+        Our UI finds the API by removing `data-path` from the end of the base URL. Only our UI may
+        get a relative base, because other UIs may not support that.
         """
         prefix = named_prefix(Headers(scope=scope), self._path)
         base = path = prefix + self._path

@@ -40,7 +40,7 @@ class _HealthCache(PagedCache):
         return not query.name and reads_whole_catalog(permissions)
 
     async def find(self, query: _Query, permissions: Permissions) -> tuple[int, Any]:
-        """Answer from the cache. Readers take turns, so that none repeats the work."""
+        """Answer from the cache. The lock keeps concurrent requests from filling it twice."""
         async with self._reading:
             query = msgspec.structs.replace(query, now_ms=self._now_ms())
             if abs(query.now_ms - self._began_ms) >= AGE_MAX_MS:  # a clock may be set back

@@ -27,8 +27,8 @@ addEventListener("click", (event) => {
 
 PAGE = f'<!doctype html><meta name="color-scheme" content="light dark"><script>{_SCRIPT}</script>'
 
-#: The Content-Security-Policy of a panel, plus permission to run `_SCRIPT`. The frame still has an
-#: opaque origin.
+#: The Content-Security-Policy of a panel, plus permission to run `_SCRIPT`. The sandbox still
+#: isolates the frame from the API's origin.
 POLICY = FRAME_POLICY.replace(
     "sandbox;", f"sandbox allow-scripts; script-src 'sha256-{hash_of(_SCRIPT)}';"
 )

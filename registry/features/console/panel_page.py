@@ -96,16 +96,16 @@ def hash_of(style: str) -> str:
     return base64.b64encode(hashlib.sha256(style.encode()).digest()).decode()
 
 
-#: A panel comes from a plugin and may show values that any client has written. The sandbox gives it
-#: an origin of its own, separate from the API's, and it cannot run scripts, send forms or load
-#: anything.
+#: The Content-Security-Policy of a panel. A panel comes from a plugin and may show values that any
+#: client has written. The sandbox gives it an origin of its own, separate from the API's, and it
+#: cannot run scripts, send forms or load anything.
 FRAME_POLICY = (
     "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'self'"
 )
 
-#: The list of panels contains no foreign HTML: only this style, frames from this agent, and no
-#: script.
+#: The Content-Security-Policy of the list of panels. It allows only our own stylesheet and frames
+#: from this agent, and no scripts.
 LIST_POLICY = (
     f"default-src 'none'; style-src 'sha256-{hash_of(_LIST_CSS)}'; frame-src 'self'; "
     "base-uri 'none'; form-action 'self'; frame-ancestors 'self'"
@@ -116,9 +116,10 @@ HEIGHT_PX_MIN, HEIGHT_PX_MAX = 80, 1600
 
 
 class PanelObject(ApiObject, frozen=True):
-    """A panel. `Page` is "overview", "node", "service" or "key".
+    """Describes a plugin's panel in the web UI.
 
-    For the last three, `Path` needs the name of the node, service or key as `?subject=`.
+    `Page` is where it appears: "overview", "node", "service" or "key". For the last three, append
+    `?subject=NAME` to `Path`.
     """
 
     plugin: str

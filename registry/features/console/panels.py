@@ -48,7 +48,7 @@ def _may_show(panel: IsolatedPanel, permissions: Permissions, node: str) -> bool
 
 
 def pages_of(config: AgentConfig) -> Routes:
-    """Return the pages below the path of the UI. They are not part of the API document."""
+    """Return the routes of the pages below `/ui/panels/`. The OpenAPI document omits them."""
     pages = Routes()
     pages.get(_base(config))(_page)
     return pages
@@ -71,9 +71,9 @@ async def _page(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     found = list(_panels(agent))
     if not request.argument:
-        # The list shows the state of the agent's plugins.
+        # The list of panels also shows the state of the plugins, which needs agent read.
         await request.authorize(Requires("agent", OWN_NODE, "read"))
-        # Relative links stay under the prefix of a proxy.
+        # Make the links relative, so that they work behind a proxy with a path prefix.
         base = _base(agent.config)
         shown = [replace(each, path=each.path.removeprefix(base)) for each, _ in found]
         html = panel_page.listed(agent.node_name, agent.datacenter, shown, agent.plugins.report())
@@ -93,7 +93,8 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel)
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
     query.pop("token", None)
     requires = Requires(*panel.needs)
-    # It is unknown which objects a panel shows, so declare all objects that its permission covers.
+    # `block_endpoints` and the audit log need to know which objects a request touches. For a panel
+    # we cannot tell, so assume all the objects that its permission covers.
     shown_objects = subjects.of_permission(requires, subject)
     request.declare(each._replace(is_prefix=requires.name == EACH) for each in shown_objects)
     permissions = await replace(request, argument=subject).authorize(requires)

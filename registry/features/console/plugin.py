@@ -30,7 +30,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.console.summary_cache import SummaryCache
     from registry.runtime.wall_clock import now_ms
 
-    warms_up = config.ui_config.enabled and not config.dev_mode  # a development agent starts empty
+    warms_up = config.ui_config.enabled and not config.dev_mode  # in dev mode there is no data yet
     return AgentExtension(
         query_caches=[
             lambda machine: ServiceHealthCache(machine, now_ms),

@@ -29,7 +29,7 @@ class SummaryCache(PagedCache):
     followed = (service_topic(""), connect_topic(""))  # a summary shows whether there is a proxy
 
     def __init__(self, machine: StateMachine, *, warms_up: bool = False) -> None:
-        """`warms_up`: summarize at the start, so that the first page need not wait for it."""
+        """With `warms_up`, the cache is filled at startup, so the first request need not wait."""
         super().__init__(machine)
         self._warms_up = warms_up
         self._reading = asyncio.Lock()
@@ -44,7 +44,7 @@ class SummaryCache(PagedCache):
     async def find(
         self, query: SumUpServices, permissions: Permissions = ALL_PERMISSIONS
     ) -> tuple[int, Any]:
-        """Return the index and the summaries. Readers take turns, so that none repeats the work."""
+        """Return the index and the summaries. The lock prevents duplicate work."""
         async with self._reading:
             return await super().find(query, permissions)
 

@@ -1,7 +1,8 @@
 """Runs the steps of the resolver: views and reads of the state, and recursors.
 
-A reply that depends only on views is kept until one of them changes, and `answer` uses it without
-a task. Other questions need `look_up`. In both cases, `_encode` makes the response from the reply.
+A *view* is the agent's continuously updated copy of a query's result. A reply built only from views
+is cached until one of them changes, and `answer` returns it synchronously. Other questions need the
+coroutine `look_up`.
 
 Each read must finish within `LIMIT_S`, because clients time out after about that long. An error in
 one question does not affect others.
@@ -69,7 +70,7 @@ RECURSING_MAX = 1024
 #: Time limit of each read. Clients time out after about as long.
 LIMIT_S = 5.0
 
-#: Answers of this age are counted in the metric `dns.stale_queries`.
+#: Answers from data that is at least this old are counted in the metric `dns.stale_queries`.
 STALE_MS = 5000
 
 #: The memory limit for cached replies.
@@ -91,9 +92,10 @@ class _FromViews(list[FromView]):
 
 
 class _LimitedUses:
-    """Limits how often a cached sample of instances is used.
+    """Expires a cached reply after a number of uses.
 
-    The limit is one use per record, so that the sampled instances get no burst of traffic.
+    The reply for a very large service has only a sample of its instances. Using that sample for
+    long would send all traffic to those instances.
     """
 
     def __init__(self, source: Source, uses: int) -> None:
@@ -145,7 +147,11 @@ class Answerer:
     def answer(
         self, packet: bytes, client: tuple[str, int], *, over_tcp: bool
     ) -> bytes | DnsRequest | None:
-        """Return the response, a request for `look_up`, or None to drop the question."""
+        """Answer a packet from the cache, or with an error, if that is possible.
+
+        Otherwise return the decoded request, which the caller passes to `look_up`. None means that
+        the packet gets no response.
+        """
         started = time.perf_counter_ns()
         try:
             request = messages.read_question(packet, client, over_tcp=over_tcp)
@@ -177,7 +183,7 @@ class Answerer:
         return kept
 
     async def look_up(self, request: DnsRequest) -> bytes:
-        """Return the response to a request from `answer`. Raises only `CancelledError`."""
+        """Resolve a request that `answer` did not find in the cache. Errors become SERVFAIL."""
         started, rules = time.perf_counter_ns(), self.rules
         try:
             lane, flow = running_lanes()[Urgency.USUAL], (current_caller.get(), "dns")
@@ -196,7 +202,7 @@ class Answerer:
         return answer
 
     async def probe(self, request: DnsRequest) -> None:
-        """Raise the error for which `look_up` would answer SERVFAIL. It is not logged or timed."""
+        """Resolve a request for a self-check: raise errors instead of answering SERVFAIL."""
         steps = resolve(request.question(self.rules), self.rules, self._rng, int(time.time()))
         await self._run_steps(request, steps, self.rules, [])
 
@@ -217,7 +223,7 @@ class Answerer:
         return messages.encode_reply(request, drawn, rules)
 
     async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:
-        replies = self._replies  # a reload may replace the cache and the rules meanwhile
+        replies = self._replies  # a reload may replace `self._replies` while we wait
         reads: list[Found] = []
         steps = resolve(request.question(rules), rules, self._rng, int(time.time()))
         reply = await self._run_steps(request, steps, rules, reads)
@@ -234,7 +240,7 @@ class Answerer:
         return self._encode(request, reply, rules)
 
     async def _forward(self, request: DnsRequest, rules: Rules) -> bytes:
-        """Return the response for a name that is not ours."""
+        """Answer a question about a name outside our domains, normally by asking the recursors."""
         if not rules.recursors:
             found = await self._resolve_unknown(request, rules)
             return found or encode_error(request, Rcode.SERVFAIL, rules)
@@ -269,7 +275,7 @@ class Answerer:
     async def _run_steps(
         self, request: DnsRequest, steps: Steps[Reply | None], rules: Rules, reads: list[Found]
     ) -> Reply | None:
-        """Return the reply. Adds the outcome of each read to `reads`."""
+        """Run the resolver's steps and return its reply. Each read's result is added to `reads`."""
         try:
             step = next(steps)
             while True:
@@ -311,7 +317,7 @@ class Answerer:
             if isinstance(step, Read):
                 reads.append(await self._read(agent, step, reads))
                 return reads[-1].result.value
-            # The feature for this kind is disabled.
+            # There is no lookup if the feature that provides it is disabled.
             if (lookup := self._lookups.get(step.kind)) is None:
                 return LookupResult()
             found = await lookup(agent, step.request, self._options)
@@ -326,8 +332,8 @@ class Answerer:
         self._count_stale(found.result)
         is_missing = found.result.value is None and agent.datacenter == self.agent.datacenter
         if is_missing and self._is_own_node(step.query):
-            # Sync first. An agent serves before its first sync, and resolvers would cache an
-            # NXDOMAIN for its own services.
+            # Our own node is not in the catalog, probably because the agent has not synced yet.
+            # Sync and read again, or resolvers would cache an NXDOMAIN for this node.
             await self.agent.sync_local()
             return Found(await read(agent, step.query, ReadOptions()))
         return found

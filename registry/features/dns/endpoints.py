@@ -74,9 +74,10 @@ class DnsExplanationObject(ApiObject, frozen=True):
 async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
     """Explain which instances of a service this agent returns in DNS answers.
 
-    It lists the instances that the request's token may read; none if the agent serves no DNS.
-    `Problems` keep all of them out of the answers. `Reasons` say why an instance is not included,
-    or what limits the answers that include it. `Datacenter` is "" unless the request names one.
+    The response lists the instances that the request's token may read, or none if the agent serves
+    no DNS. `Problems` are faults that keep all instances out of the answers. An instance's
+    `Reasons` say why it is excluded, or why only some answers have it. `Datacenter` is "" unless
+    the request names one.
     """
     agent = request.agent
     rules = Rules.from_config(agent.config)
@@ -119,7 +120,7 @@ def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
 
 
 async def _reading(request: ApiRequest, lookup: Lookup, rules: Rules) -> Lookup:
-    """Return how DNS splits a name into tag and service, judged by what the caller may read."""
+    """Split a dotted name into tag and service as DNS would, but with the caller's token."""
     steps, value = choose_reading(lookup, rules), None
     try:
         while True:
@@ -155,8 +156,8 @@ async def _read(request: ApiRequest, lookup: Lookup) -> ReadResult:
 async def _judge(
     request: ApiRequest, lookup: Lookup, rules: Rules, found: ReadResult
 ) -> tuple[list[str], list[DnsInstanceObject]]:
-    """Return the problems of the name, and the verdict on each instance."""
-    if not found.value:  # a caller that sees no instance learns nothing about the DNS token
+    """Return the problems that affect all instances, and whether DNS returns each instance."""
+    if not found.value:  # do not reveal the DNS token's rights to a caller that sees no instance
         return [], []
     name_error = explanation.name_error(lookup, rules) or await _ambiguity_error(
         request, lookup, rules

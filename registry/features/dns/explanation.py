@@ -71,7 +71,7 @@ class Judge:
 
     @cached_property
     def _weights(self) -> dict[tuple[str, str], int]:
-        """Return the weights of the instances that answers may have, by node and id."""
+        """Map `(node, service id)` to the weight, for each instance that DNS may return."""
         asked, rules = selected(self.lookup, self.instances), self.rules
         found = traffic.preferred(asked, rules.locality, only_passing=rules.only_passing)
         return {(each.node.node, each.service.id): traffic.weight_of(each) for each in found}
@@ -81,7 +81,7 @@ class Judge:
         return max(self._weights.values())
 
     def exclusions(self, instance: InstanceHealth) -> list[str]:
-        """Return why no answer has the instance; empty if answers may have it."""
+        """Return the reasons why DNS never returns this instance. Empty if it can be returned."""
         lookup, found = self.lookup, []
         if not traffic.is_healthy(instance, only_passing=self.rules.only_passing):
             found.append(_health_reason(instance))

@@ -32,7 +32,8 @@ from registry.values import limits
 
 HEADER_BYTES = 12
 
-#: A question has a name, perhaps an OPT record, and little else. These limits keep decoding short.
+#: The maximum size of a query, and its maximum number of additional records. Real queries are far
+#: smaller; the limits bound the time spent on decoding.
 QUESTION_BYTES_MAX = limits.DNS_QUERY.maximum
 QUESTION_ADDITIONAL_MAX = 4
 
@@ -84,7 +85,7 @@ class Unanswerable(Exception):
 
 
 class Malformed(Exception):
-    """The packet only gets an error code. `answer` is the complete response."""
+    """The query is invalid or unsupported. `answer` is the encoded error response to send."""
 
     def __init__(self, packet: bytes, rcode: Rcode) -> None:
         # Only a header, because the rest of the packet could not be decoded.
@@ -224,8 +225,9 @@ def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
     if not response.fill(answers):
         response = _Response(request, reply, rules, omits_txt=True)
         response.fill(answers)
-    # TC makes the client retry over TCP. `udp_answer_limit` asks for a sample of the instances, and
-    # a sample that fits is complete, unless `enable_truncate` is set.
+    # Set the TC (truncated) flag, which makes the client retry over TCP, if answers were dropped.
+    # Instances dropped only because of `udp_answer_limit` do not count, unless `enable_truncate` is
+    # set.
     is_sample = reply.are_instances and request.bytes_max == UDP_BYTES and not rules.truncate
     is_flagged = len(response.answers) < len(answers if is_sample else reply.answers)
     # Over TCP there is no retry, and a resolver may discard an answer that has the TC flag.
@@ -285,7 +287,8 @@ class _Response:
             if answer.additional and not self._add_additional(answer.additional):
                 if len(section) > 1:
                     del section[-1], self._additional[count:]
-                    self._room = 0  # no later name may point into the dropped answer
+                    # Add nothing more: a compression pointer could refer to the dropped answer.
+                    self._room = 0
                 return False
         return True
 
@@ -299,7 +302,6 @@ class _Response:
         return True
 
     def _add(self, section: list[bytes], record: Record) -> bool:
-        """Append a record to a section if there is room for it."""
         owner = record.owner
         encoded = (self._names.get(owner) or self._shortened(owner)) + record.body
         size = len(encoded)

@@ -28,7 +28,7 @@ _ARPA = dns.name.from_text("arpa.")
 
 class LookupKind(Enum):
     ZONE = "zone"  # the domain itself
-    BRANCH = "branch"  # only a part of other names, such as `service.dc1`
+    BRANCH = "branch"  # a suffix of valid names, such as `service.dc1`
     NODE = "node"
     SERVICE = "service"
     CONNECT = "connect"
@@ -99,7 +99,7 @@ def parse(name: Name, zone: Name, rdtype: int) -> Lookup | None:
 
 
 def _lookup(kind: LookupKind, before: list[str], after: list[str], rdtype: int) -> Lookup | None:
-    """`before` and `after` are the labels on both sides of the keyword."""
+    """Build the `Lookup` from the labels before and after a keyword such as `service`."""
     if kind is LookupKind.ADDRESS and before:  # an address does not depend on the datacenter
         return Lookup(kind, before[0]) if len(before) == 1 else None
     if (given := _qualifiers(after)) is None:
@@ -145,7 +145,7 @@ def other_readings(lookup: Lookup) -> Iterator[Lookup]:
     The longest service name comes first, because ACLs protect service names but not tags.
     """
     labels = lookup.labels
-    if len(labels) > 1 and not lookup.tag:  # `PORT.port`
+    if len(labels) > 1 and not lookup.tag:  # `PORT.port` could also be a tag
         yield (lookup := replace(lookup, tag=".".join(labels[:-1]), port=""))
     for at in range(len(labels) - 1):
         yield replace(lookup, tag=".".join(labels[:at]), name=".".join(labels[at:]))

@@ -25,7 +25,9 @@ from registry.values.catalog import Service, ip_of
 
 
 class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
-    """Returns whether any node's name, or any address's reverse name, lies below `name`.
+    """Returns whether any DNS name ends in `.NAME`.
+
+    `kind` selects the names of nodes ("node"), or the reverse names of addresses ("address").
 
     The query scans a table, but only negative answers need it.
     """
@@ -66,9 +68,9 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
 
 
 class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
-    """Returns the sorted service names that contain dots, each with its labels reversed.
+    """Returns the service names that contain dots, reversed (`a.b` becomes `b.a`) and sorted.
 
-    An agent needs only one view of this query for all DNS names.
+    The query has no arguments, so an agent can answer all DNS names from one cached result.
     """
 
     kept = Kept(is_stored=True)

@@ -37,14 +37,14 @@ NAME_BYTES_MAX = 255
 #: Largest TTL of a record, in seconds (RFC 2181, section 8).
 TTL_MAX = 2**31 - 1
 
-#: Metadata keys with this prefix are left out of the TXT record, which then has only the value.
+#: For a metadata key with this prefix, the TXT record has only the value instead of `key=value`.
 _VALUE_ONLY_PREFIX = "rfc1035-"
 
 #: Name of the tagged address for clients in other datacenters.
 _WAN = "wan"
 
-#: If an address has the wrong IP family for the question: (question type, address length in bytes)
-#: -> the family to look for instead.
+#: Maps `(question type, address length in bytes)` to the IP family that the question needs, for the
+#: two cases in which the address has the other family.
 _OTHER_FAMILY: dict[tuple[int, int], str] = {(A, 16): "ipv4", (AAAA, 4): "ipv6"}
 
 _OUTER_BLANKS = re.compile(r"\A[ \t]+|(?<![ \t])[ \t]+\Z")
@@ -78,7 +78,7 @@ class InstanceAddress(msgspec.Struct, frozen=True, gc=False):
 
     address: str
     port: int
-    own: bool  # the instance's own address, not its node's
+    own: bool  # False if the instance has no address and uses its node's
 
 
 def port_named(instance: InstanceHealth, name: str) -> ServicePort | None:
@@ -182,7 +182,7 @@ def name_bytes(labels: Iterable[bytes]) -> bytes:
 
 
 def below(zone: WireName, *labels: bytes) -> WireName | None:
-    """Return a name below a domain, or None if it is too long."""
+    """Prepend `labels` to the domain `zone`. Return None if the resulting name is too long."""
     name = name_bytes(labels) + zone
     return name if len(name) <= NAME_BYTES_MAX else None
 
@@ -196,7 +196,7 @@ def name_below(zone: WireName, name: str, kind: str, datacenter: str) -> WireNam
 
 
 def host_name(text: str) -> WireName | None:
-    """Return a host name that was registered as an address, or None if it is invalid."""
+    """Encode a host name in wire format. Return None if it is empty or invalid."""
     try:
         return name_bytes(domain_name(text).labels) if text else None
     except ValueError:
@@ -234,7 +234,7 @@ def _txt_data(text: str) -> bytes:
 
 
 def distinct(records: Iterable[Record], limit: int | None = None) -> list[Record]:
-    """Return up to `limit` distinct records in order. Instances on a node share an address."""
+    """Return the first `limit` distinct records. Instances on one node may give duplicates."""
     found: dict[Record, None] = {}
     for record in records:
         if len(found) == limit:

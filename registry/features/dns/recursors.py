@@ -30,7 +30,7 @@ from registry.runtime.shares import outgoing_slots
 
 logger = logging.getLogger("registry.agent.dns")
 
-#: Response codes that end the search: the name exists, or it does not.
+#: With these response codes, the remaining recursors are not tried.
 _FINAL = (Rcode.NOERROR, Rcode.NXDOMAIN)
 
 _ALIAS_TYPES = (RdataType.CNAME, RdataType.A, RdataType.AAAA)

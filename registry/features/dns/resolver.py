@@ -1,11 +1,11 @@
-"""The core: takes a question, yields the steps it needs, and returns a reply.
+"""Resolves a DNS question without doing any I/O.
 
 `resolve` is a generator. The caller performs each step and sends the result back:
 
 - `Read`: the value of a query on the state
 - `Find`: the instances that another feature finds for a name
 - `Recurse`: the records that a recursor returns for a name outside our domains
-- `MayKeep`: whether the caller can keep the reply, which makes a large pool worth its cost
+- `MayKeep`: whether the caller can cache the reply
 
 The caller throws an error of a read into the generator. Errors that the core does not handle come
 out again and become SERVFAIL.
@@ -14,9 +14,10 @@ out again and become SERVFAIL.
     step = next(steps)
     while True: step = steps.send(do(step))      # StopIteration holds the reply
 
-A reply of None means that the name is not ours: the caller forwards the question to a recursor.
-A reply that `is_reusable` also answers later questions, and `draw` shuffles it for each of them.
-Randomness comes from the `random.Random` passed in, time from an argument.
+A reply of None means that the name is not ours: the caller forwards the question to a recursor. A
+reply with `is_reusable` may be cached. For a service it holds a *pool*: the records of all eligible
+instances, from which `draw` picks a random few for each response. Randomness comes from the
+`random.Random` passed in, time from an argument.
 """
 
 from __future__ import annotations
@@ -81,8 +82,9 @@ ALIAS_RECORDS_MAX = 5
 #: Most records in an answer of any size.
 RECORDS_MAX = 4096
 
-#: Most SRV records in a pool, which is encoded in one step of the event loop. The pool of a larger
-#: service is a random sample of its instances. Addresses are cheap and need no limit.
+#: The most SRV records in a cached reply, because encoding them blocks the event loop. For a larger
+#: service, a random sample of the instances is cached. A and AAAA records are cheap and need no
+#: limit.
 SRV_POOL_MAX = 512
 
 _NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, RdataType.TXT)
@@ -92,9 +94,9 @@ _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
 class Question(msgspec.Struct, frozen=True):
     """One DNS question.
 
-    `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). Unless a reply is a
-    pool for later questions, it has up to `records_max` + 1 instances, so that the caller can see
-    that there are more.
+    `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). `records_max` is the
+    most records that fit into the response. A reply that is not cached has at most one instance
+    more than that, which shows the caller that it is truncated.
     """
 
     name: Name
@@ -110,12 +112,13 @@ class Read(msgspec.Struct, frozen=True):
 
     query: Query
     datacenter: str = ""
-    #: Whether the read only refines an earlier read. If so, its result may be None in an outage.
+    #: If true, the read may give None while the servers are unreachable. This is for reads that
+    #: only refine the result of an earlier read.
     is_optional: bool = False
 
 
 class Find(msgspec.Struct, frozen=True):
-    """Step: run the lookup of a kind of name, such as "query". Result: `LookupResult`."""
+    """Step: have a feature resolve a name, such as a prepared query. Result: `LookupResult`."""
 
     kind: str
     request: LookupRequest
@@ -147,15 +150,15 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     depends_on_subnet: bool = False
     #: Whether the answers are instances of a service, of which a client needs only a few.
     are_instances: bool = False
-    #: If not 0, the answers are a pool: each response draws up to this many of them.
+    #: If not 0, `answers` is a pool, from which each response takes up to this many at random.
     draws_max: int = 0
     #: Whether the pool has only a sample of the instances. It is then replaced often, so that the
     #: other instances get traffic too.
     is_sample: bool = False
-    #: For a pool of addresses with different weights: see `_cuts`.
+    #: If the addresses in `answers` have different weights: the odds for `draw`, from `_cuts`.
     cuts: Sequence[int] = ()
-    #: The reply depends only on the name and type of the question, the values of its reads, and
-    #: the time in its SOA record.
+    #: Whether the reply may be cached. It then depends only on the question's name and type, the
+    #: results of its reads, and the time in its SOA record.
     is_reusable: bool = False
     #: Whether the reply includes unhealthy instances, because their service fails open.
     fails_open: bool = False
@@ -168,7 +171,7 @@ Steps = Generator[Step, Any, T]
 def resolve(
     question: Question, rules: Rules, rng: random.Random, now_s: int
 ) -> Steps[Reply | None]:
-    """Answer a question by the DNS configuration of one agent."""
+    """Return the reply to a question, or None if a recursor must answer it."""
     may_be_reverse = question.rdtype in (RdataType.PTR, RdataType.ANY)
     if may_be_reverse and (address := reversed_address(question.name)):
         return (yield from _reverse(question, rules, address))
@@ -179,7 +182,7 @@ def resolve(
 
 
 def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
-    """Return the reply for one response. From a pool, draw up to `records_max` + 1 answers."""
+    """Pick up to `records_max` + 1 random answers from a pool. Return other replies unchanged."""
     if not reply.draws_max:
         return reply
     pool, count = reply.answers, min(reply.draws_max, records_max + 1)
@@ -190,7 +193,9 @@ def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
 
 
 def _cuts(weights: Iterable[int]) -> list[int]:
-    """For descending weights, return the cumulative odds of answering with the k heaviest.
+    """Return, for each k, the cumulative odds that a response has the k heaviest addresses.
+
+    `weights` must be in descending order.
 
     Ordering addresses by weight would not work: some clients use all addresses, and some resolvers
     rotate them. So a response has only the k heaviest, shuffled, with the odds k * (w[k] - w[k+1]).
@@ -210,7 +215,10 @@ def _sample(items: Sequence[T], count: int, rng: random.Random) -> list[T]:
 
 
 def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
-    """Answer a reverse name that no recursor knows: NODATA if our addresses lie below it."""
+    """Answer a reverse lookup that no recursor could answer.
+
+    The answer is NODATA instead of NXDOMAIN if an address in the catalog lies below the name.
+    """
     if (zone := reverse_zone_of(question.name)) is None:
         return None
     soa = records.soa_record(_wire(rules.domains[0]), rules.soa, now_s)
@@ -369,7 +377,10 @@ class _Search:
         return Reply([AnswerRecord(each) for each in answers], additional=additional)
 
     def _connect(self, lookup: Lookup) -> Steps[Reply]:
-        """Like Consul, ignore the labels before the service, unless they are part of its name."""
+        """Answer `SERVICE.connect`.
+
+        As in Consul, `a.web.connect` means the service `web`, unless there is a service `a.web`.
+        """
         if "." in lookup.name and not is_listed((yield from _dotted(lookup)), lookup.name):
             lookup = replace(lookup, name=lookup.name.rpartition(".")[2])
         return (yield from self._service(lookup))
@@ -407,7 +418,7 @@ class _Search:
         return self.rdtype == RdataType.SRV and len(found) > SRV_POOL_MAX
 
     def _may_pool(self, found: list[InstanceHealth]) -> bool:
-        """Whether to build a reusable pool of records. Not for host names: each needs a lookup."""
+        """Whether these instances' records can be cached. Host names need a lookup each time."""
         if not self.is_reusable:
             return False
         return all(records.ip_of(records.place_of(each, wan=self.is_wan).address) for each in found)
@@ -449,7 +460,10 @@ class _Search:
     def _instances(
         self, found: list[InstanceHealth], port: str = "", *, is_sorted: bool = False
     ) -> Steps[Reply]:
-        """Answer with healthy instances: a pool if the reply is reusable, else the first few.
+        """Build the reply for these instances.
+
+        A reply that will be cached has all of them, up to `SRV_POOL_MAX` for SRV. Any other reply
+        has only as many as one response needs.
 
         `port` is the name of a port. With `is_sorted`, the given order wins over the weights.
         """
@@ -537,7 +551,7 @@ class _Search:
         return list(answers.values())
 
     def _without_loop(self, instance: InstanceHealth) -> InstanceHealth:
-        """Use the node's address if the instance's address is the very name that was asked for."""
+        """Avoid a CNAME loop: if an instance's address is the name asked for, use its node's."""
         address = instance.service.address
         if address.lower().removesuffix(".") != self._asked:
             return instance
@@ -593,7 +607,7 @@ class _Search:
 def choose_reading(lookup: Lookup, rules: Rules) -> Steps[tuple[Lookup, list[InstanceHealth]]]:
     """Decide where a dotted name splits into tag and service. Also return the instances.
 
-    The first reading that has an instance wins. Health does not count, so that a failure never
+    The first split that matches an instance wins. Health does not count, so that a failure never
     sends clients to another service. With access control, `primary.db` keeps meaning the service
     `db` while no instance has that tag, since a service `primary.db` may have another owner.
     """
@@ -610,7 +624,10 @@ def choose_reading(lookup: Lookup, rules: Rules) -> Steps[tuple[Lookup, list[Ins
 
 
 def health_query(lookup: Lookup) -> ServiceHealth:
-    """All tags, ports and spellings of a service use the same query, and so share one view."""
+    """Return the query for a service's instances.
+
+    It ignores tag, port and case, so that all DNS names of the service share one cached result.
+    """
     return ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
 
 
@@ -627,9 +644,12 @@ def selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth
 
 
 def _has_names_below(lookup: Lookup, healthy: list[InstanceHealth]) -> bool:
-    """Whether longer names end in this name: dotted tags, `PORT.port` or `_SERVICE._TAG`."""
+    """Whether valid DNS names exist below this name, as `a.b.web` lies below `b.web`.
+
+    They arise from tags with dots, and from the forms `PORT.port` and `_SERVICE._TAG`.
+    """
     if lookup.name.startswith("_"):
-        return True  # assume that they do: finding out would need a scan of the catalog
+        return True  # assume so, because finding out would need a scan of the catalog
     ending = f"{lookup.port}.port" if lookup.port else lookup.tag
     names = [tag for each in healthy for tag in each.service.tags or ()]
     names += [f"{port.name}.port" for each in healthy for port in each.service.ports or ()]

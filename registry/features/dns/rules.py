@@ -44,7 +44,7 @@ class Rules(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_config(cls, config: AgentConfig) -> Rules:
-        """Raise `ValueError` if a domain name is invalid."""
+        """Build the rules from the configuration. Raise `ValueError` for an invalid domain."""
         given = config.dns_config
         ttls = {name.lower(): ttl_seconds(ttl) for name, ttl in given.service_ttl_ns.items()}
         prefixes = {name[:-1]: ttl for name, ttl in ttls.items() if name.endswith("*")}

@@ -1,4 +1,4 @@
-"""A self-check that asks a server's DNS for the servers' own service."""
+"""A self-check that tests a server's DNS by looking up `consul.service`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from registry.values.findings import Finding
 
 
 async def dns_answers(agent: AgentFacade) -> list[Finding]:
-    """Report if DNS fails. An empty answer passes, since the token may not see this service."""
+    """Return a finding if DNS fails. An empty answer is fine: ACLs may hide the service."""
     if not agent.config.listen_addresses("dns"):
         return []
     answerer, tokens = Answerer(agent), agent.tokens
@@ -22,7 +22,7 @@ async def dns_answers(agent: AgentFacade) -> list[Finding]:
     request = answerer.answer(packet, ("127.0.0.1", 0), over_tcp=False)
     assert isinstance(request, DnsRequest)  # a new answerer has no cached reply
     try:
-        # While recording, the probe would count as a use of the DNS token.
+        # Skip the lookup while ACL usage is recorded: it would count as a use of the DNS token.
         if not agent.config.acl.is_recording:
             await answerer.probe(request)
         await agent.acting_as(tokens.dns).permissions()

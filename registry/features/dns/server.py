@@ -169,7 +169,7 @@ class DnsServer:
             writer.transport.abort()
             return
         task = group.create_task(self._serve_connection(accepted, reader, writer))
-        # Do not wait for a client that did not read its answer in time.
+        # Abort instead of closing, which would wait for the client to read any unsent answer.
         task.add_done_callback(lambda _: writer.transport.abort())
 
     async def _serve_connection(

@@ -30,7 +30,7 @@ from registry.state.locks import KvLock
 logger = logging.getLogger("registry.agent")
 
 EVENT = "_rexec"
-#: Output is written in pieces of this size, or after this time.
+#: Buffered output is written to a key once it reaches this size, or after this time.
 PIECE_BYTES_MAX = 4096
 PIECE_SECONDS = 0.5
 #: Limit of concurrent jobs; further jobs wait.
@@ -93,7 +93,7 @@ class Output:
 
 
 class RemoteExec:
-    """Executes remote jobs while `run` runs."""
+    """Waits for the events of `registry exec`, and runs their jobs on this node."""
 
     def __init__(self, agent: AgentFacade) -> None:
         self._agent = agent
@@ -112,8 +112,7 @@ class RemoteExec:
                 await self._agent.events.wait(WAIT_SECONDS)
 
     async def _try_job(self, event: AgentEvent) -> None:
-        """Run one job. Catches all errors, so that a failed job affects neither others nor the
-        agent."""
+        """Run one job. Errors are only logged, so that they cannot stop other jobs or the agent."""
         try:
             note = msgspec.json.decode(event.payload, type=_Note)
             base = f"{note.prefix}/{note.session}"
@@ -166,8 +165,7 @@ class RemoteExec:
         return self._agent.acting_as(self._agent.tokens.agent)
 
     async def _job(self, key: str) -> RemoteCommand | None:
-        """Read the job. The read is consistent, because another server may not have the new key
-        yet."""
+        """Read the job in consistent mode, because a follower may not have the new key yet."""
         options = ReadOptions(datacenter=self._agent.datacenter, mode="consistent")
         entry = (await self._own().read(KvGet(key=key.encode()), options)).value
         if entry is None:
@@ -175,8 +173,7 @@ class RemoteExec:
         return msgspec.json.decode(entry.value, type=RemoteCommand)
 
     async def _publish(self, session: str, own: str, output: Output, heartbeat_s: float) -> None:
-        """Write output as it arrives. Empty pieces at intervals show that the job is still
-        running."""
+        """Write the command's output to keys as it arrives, with empty pieces as heartbeats."""
         loop = asyncio.get_running_loop()
         number, last = 0, loop.time()
         while (piece := await output.piece()) is not None:
@@ -208,7 +205,6 @@ async def _run(job: RemoteCommand, output: Output) -> int:
 
 @contextmanager
 def _script(content: bytes) -> Iterator[str]:
-    """Write the script to a temporary file that only this user can read and run."""
     with tempfile.TemporaryDirectory(prefix="registry-exec-") as directory:
         path = os.path.join(directory, "script")
         with open(path, "wb", opener=lambda path, flags: os.open(path, flags, 0o700)) as file:

@@ -28,7 +28,8 @@ OUTPUT_MAX = 4608
 #: The most checks in one list.
 LISTED_MAX = 2000
 
-#: "refused": this prober may not or cannot run the check, which says nothing about the target.
+#: The status that a prober found, or "refused" if it cannot or may not run the check. "refused"
+#: says nothing about the health of the target.
 Outcome = Literal["passing", "warning", "critical", "refused"]
 
 
@@ -57,14 +58,17 @@ class Work(msgspec.Struct, frozen=True):
 
 
 class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
-    """Reports results by the numbers of their jobs. `cursor` is that of the previous answer."""
+    """Sent by a prober to report its results and fetch changes to its jobs.
+
+    `results` pairs job numbers with results. `cursor` repeats the cursor of the previous answer.
+    """
 
     method = "prober-heartbeat"
 
     node: str = ""
     cidrs: tuple[str, ...] = ()
     cursor: str = ""
-    results: tuple[tuple[int, Result], ...] = ()  # pairs, since a call's maps need text keys
+    results: tuple[tuple[int, Result], ...] = ()  # not a dict: dicts in calls need str keys
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Require the exact rule for probers, or acl write, because jobs contain credentials.
@@ -79,9 +83,10 @@ class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
 
 
 class ExternalCheck(msgspec.Struct, frozen=True, rename="pascal"):
-    """A check with a definition. `Problem` says why it is not run, or is "".
+    """The state of an external check. `Problem` says why it is not run, or is "".
 
-    `Probers` has what each of its probers finds: a status, "refused" or "pending".
+    `Probers` maps each agent that was assigned the check to its result: a status, "refused" or
+    "pending".
     """
 
     node: str
@@ -106,7 +111,7 @@ class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_lik
 
         def is_shown(check: ExternalCheck) -> bool:
             if self.checks and check.service and may("service", check.service, "write"):
-                return True  # registering a service's check needs no permission on the node either
+                return True  # as for registering the check, no permission on the node is needed
             return may("node", check.node, "read") and (
                 not check.service or may("service", check.service, "read")
             )

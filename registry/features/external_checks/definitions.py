@@ -12,7 +12,7 @@ from registry.values.catalog import NO_DEFINITION, Check, CheckSpec
 from registry.values.durations import SECOND
 
 INTERVAL_NS_DEFAULT = 10 * SECOND
-#: Limited because each running probe holds one of the agent's file descriptors.
+#: The longest timeout of a check. Each running probe holds one of the agent's file descriptors.
 TIMEOUT_NS_MAX = 30 * SECOND
 #: The size limit for a definition with its notes, since each new status writes both to the log.
 SIZE_BYTES_MAX = 16 << 10
@@ -30,7 +30,7 @@ _COPIED = [
 
 
 def has_kind(spec: CheckSpec) -> bool:
-    """Whether a definition names something to probe, and so is meant to be run."""
+    """Whether the definition specifies a type of check, such as HTTP, TCP or TTL."""
     return spec != NO_DEFINITION and any(getattr(spec, name) for name in _KINDS + _OTHER_KINDS)
 
 

@@ -34,17 +34,17 @@ from registry.values.durations import SECOND
 WITNESSES = 2
 #: A prober loses its jobs after this time without a heartbeat.
 SILENT_TICKS = 10
-#: A failure that no other prober can confirm counts only once its prober has been known this long.
-#: After an election or an outage, the other probers may just be late.
+#: For this long after a prober's first heartbeat, a failure that only this prober reports is
+#: ignored. After an election or an outage, the probers that could confirm it may just be late.
 SETTLE_TICKS = 10
-#: If one prober finds a failure and the prober that contradicted it disappears, the failure counts
-#: only after this time. The missing prober may just be restarting.
+#: Suppose that a check fails on prober A and passes on prober B, and then B disappears. A's failure
+#: is ignored for this long, because B may just be restarting.
 RETURN_TICKS = 30
-#: A check goes to one more prober after this time without a first result.
+#: If a prober has reported no result for a check after this long, a second prober gets it too.
 OVERDUE_TICKS = 60
 #: The least `DeregisterCriticalServiceAfter`, as on an agent.
 REAP_TICKS_MIN = 60
-#: Limited because each prober costs the leader a call per tick, and a hash per check.
+#: The maximum number of probers. Each costs the leader a call per tick, and a hash per check.
 PROBERS_MAX = 64
 
 #: The node and the id of a check, in lower case.
@@ -81,7 +81,7 @@ class Dispatcher:
     """The probers and checks during one leader's term. Call `decide` for each key in `changed`."""
 
     def __init__(self, epoch: str) -> None:
-        """`epoch` must differ from that of each other dispatcher."""
+        """`epoch` is a unique id. It keeps an earlier leader's cursors from matching ours."""
         self._epoch, self._numbers, self._now = epoch, itertools.count(), 0
         self._waiting_since: dict[Key, int] = {}
         self._reap_at: dict[Key, int] = {}
@@ -90,7 +90,7 @@ class Dispatcher:
         self.changed: dict[Key, None] = {}
 
     def put(self, key: Key, check: Check, obstacle: str = "") -> None:
-        """Add or update a check. Its results stay as long as its definition does."""
+        """Add or update a check. The probers' results are discarded if its definition changed."""
         old = self.entries.get(key)
         if old and (old.check.definition, old.obstacle) == (check.definition, obstacle):
             old.check = check
@@ -106,7 +106,11 @@ class Dispatcher:
             _keep_runs(entry, {})
 
     def heartbeat(self, call: HeartbeatCall, *, is_alone: bool = False) -> Work:
-        """Take results, and return changed jobs. `is_alone`: the cluster has no other agent."""
+        """Record a prober's results, and return the changes to its jobs.
+
+        `is_alone` means that the cluster has no other agent, so no second prober need be waited
+        for.
+        """
         known = prober = self.probers.get(call.node)
         # The prober has restarted, or missed our last answer.
         if prober is None or prober.cursor != call.cursor:
@@ -153,7 +157,7 @@ class Dispatcher:
                     other.settled_at = self._now + RETURN_TICKS
 
     def decide(self, key: Key) -> Result | None:
-        """Give a check to its probers. Returns the result that counts, or None if none does yet."""
+        """Assign a check to probers. Return their combined result, or None if it is undecided."""
         if (entry := self.entries.get(key)) is None:
             return None
         self._assign(key, entry)

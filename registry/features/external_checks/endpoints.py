@@ -1,4 +1,4 @@
-"""Tells who runs the checks of the catalog, and which ones are not run."""
+"""Reports which agents run each external check, and which checks nobody runs."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _SERVICE = Parameter(
 
 @routes.get("/v1/internal/ui/external-checks", DATACENTER, _SERVICE)
 async def external_checks(request: ApiRequest) -> list[ExternalCheck]:
-    """List the checks whose definitions in the catalog are not run. At most 2,000."""
+    """List the external checks that no agent runs, at most 2,000."""
     service = _SERVICE.of(request)
     request.declare(
         subjects.of_service(service) if service else subjects.of_paths("/v1/health/state/any")

@@ -36,7 +36,10 @@ class _NodeList(msgspec.Struct, rename="pascal"):
 
 
 class Assignments:
-    """The nodes that healthy instances of consul-esm check. Valid until a topic is touched."""
+    """The nodes that healthy instances of consul-esm check.
+
+    It must be read again when a change of the state touches one of `topics`.
+    """
 
     def __init__(self, reader: Reader) -> None:
         self.nodes: set[str] = set()

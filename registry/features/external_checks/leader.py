@@ -1,4 +1,4 @@
-"""The leader's part: gives the catalog's definitions to a `Dispatcher`, and writes its results."""
+"""Runs on the leader: passes the catalog's checks to a `Dispatcher`, and stores their results."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ Row = TypeVar("Row", Check, Node)
 
 #: The most checks that are handled in one step of the event loop, and the most writes in flight.
 STEP = 64
-#: The most rows that one step of the search for definitions reads.
+#: A scan of the catalog yields to the event loop after this many rows.
 SCAN_STEP = 512
 #: A new leader gives the probers this time to call, before it lists a check as not run.
 ARRIVAL_S = 3.0
@@ -86,7 +86,10 @@ class ExternalChecks:
         return self._leadership
 
     def keep_statuses(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
-        """Keep a client's write from erasing the probers' status, or fields unknown to it."""
+        """Preserve the probed status of an external check when a client registers it again.
+
+        This also restores the fields of the definition that an older client has dropped.
+        """
         return proceed(replace(write, command=self._with_checks(write.command)))
 
     def _with_checks(self, command: Command) -> Command:
@@ -121,9 +124,9 @@ class _Leadership:
     def __init__(self, server: ServerParts) -> None:
         self._server = server
         self._dispatcher = Dispatcher(uuid.uuid4().hex)
-        #: The ids of the checks that have a definition, by node; also those of consul-esm.
+        #: The ids of the checks that have a definition, by node, including those run by consul-esm.
         self._defined: dict[str, dict[str, None]] = {}
-        #: The checks that must be read again.
+        #: The checks that may have changed in the catalog, and must be read again.
         self._stale: dict[Key, None] = {}
         self._must_scan, self._is_ready = True, False
         self._esm = esm.Assignments(self._reader)
@@ -134,7 +137,7 @@ class _Leadership:
         return self._server.state.machine.reader
 
     def note(self, topics: frozenset[Topic]) -> None:
-        """Remember which checks these changes of the state concern."""
+        """Mark the checks that a change of the state affects, so that they are read again."""
         concerns_esm = not self._esm.topics.isdisjoint(topics)
         if not concerns_esm and _TOPICS.isdisjoint(topics):
             return
@@ -225,7 +228,7 @@ class _Leadership:
             await asyncio.sleep(0)
 
     def _read(self, key: Key) -> None:
-        """Tell the dispatcher what the catalog has under this key."""
+        """Read one check from the catalog, and add, update or remove it in the dispatcher."""
         reader, (name, check_id) = self._reader, key
         node, check = get_node(reader, name), get_check(reader, name, check_id)
         is_ping = check_id == fold(_PING_ID) and _has_flag(node, "external-probe")
@@ -259,7 +262,7 @@ class _Leadership:
         try:
             if must_reap or _is_news(result, check):
                 await self._server.state.propose(_write_of(check, result, must_reap=must_reap))
-        except Rejected as error:  # a restored row may exceed the present limits
+        except Rejected as error:  # a check from a snapshot may exceed today's size limits
             self._dispatcher.put(key, check, f"its status cannot be written: {error}")
         except Unavailable as error:
             logger.debug("the status of an external check was not written: error=%s", error)
@@ -314,8 +317,11 @@ def _is_news(result: Result, check: Check) -> bool:
 
 
 def _write_of(check: Check, result: Result, *, must_reap: bool) -> Txn:
-    """Return the compare-and-set for a result. If it fails, the changed check is read again."""
-    # The catalog copies the tags from the service again.
+    """Return the transaction that stores a result, and with `must_reap` deletes the service.
+
+    It uses compare-and-set, so it fails if the check has changed meanwhile.
+    """
+    # Omit the service's tags: the catalog fills them in from the service.
     tags = None if check.service_id else check.service_tags
     check = replace(check, status=result.outcome, output=result.output, service_tags=tags)
     write = CheckOperation(verb="cas", check=check)

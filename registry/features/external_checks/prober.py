@@ -1,4 +1,4 @@
-"""An agent's part: runs the jobs that the leader gives it, and reports changes of their results."""
+"""The prober: runs the checks that the leader assigns to this agent, and reports status changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sets outdated files aside in a move from or to Consul. Only the user deletes them."""
+"""Moves outdated files into a backup folder, during a migration from or to Consul."""
 
 from __future__ import annotations
 

@@ -27,12 +27,12 @@ class _Registered(msgspec.Struct, frozen=True):
 
 
 def accepted_claims(payload: bytes, settings: JwtSettings, now_s: float) -> LoginClaims:
-    """The mapped claims of a token. Raises `LoginRefused` if it is not valid here and now."""
+    """Validate a token's claims, and map them for binding rules. Raises `LoginRefused`."""
     return mapped_claims(valid_claims(payload, settings, now_s), settings)
 
 
 def valid_claims(payload: bytes, settings: JwtSettings, now_s: float) -> dict[str, Any]:
-    """Like `accepted_claims`, but returns all claims as they are."""
+    """Check a token's times, issuer and audience, and return its claims. Raises `LoginRefused`."""
     try:
         claims: dict[str, Any] = msgspec.json.decode(payload)
         registered = msgspec.json.decode(payload, type=_Registered)

@@ -22,10 +22,7 @@ T = TypeVar("T")
 
 
 def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
-    """Return a TLS context that trusts `ca_cert`, or the system's CAs if "".
-
-    Raises `ValueError`.
-    """
+    """Return a TLS context that trusts `ca_cert`, else the system's CAs. Raises `ValueError`."""
     try:
         return ssl.create_default_context(cadata=ca_cert or None)
     except (ssl.SSLError, TypeError, ValueError):
@@ -48,7 +45,7 @@ async def request(
     import httpx
 
     method = "GET" if body is None else "POST"
-    # Without compression, the limit on the size also limits the memory.
+    # Refuse compression: a small compressed response could expand to exhaust the memory.
     headers = {"Accept-Encoding": "identity", **(headers or {})}
     authorities = _cached_trust(ca_cert, time.monotonic() // TRUST_TTL_S)
     document = bytearray()

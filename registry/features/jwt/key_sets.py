@@ -21,7 +21,7 @@ from registry.runtime.tasks import shielded
 
 logger = logging.getLogger("registry.server")
 
-#: A key that the issuer has withdrawn is accepted for this long at most.
+#: How long fetched keys are cached, and thus how long a withdrawn key may still be accepted.
 TTL_S: Final = 300.0
 #: The least time between two fetches. Anonymous clients must not be able to flood the issuer.
 FETCH_PAUSE_S: Final = 5.0
@@ -73,7 +73,7 @@ class RemoteKeySet:
 
 
 class Provider(msgspec.Struct, frozen=True):
-    """A discovery document. An issuer that only publishes keys has no endpoints."""
+    """An OpenID Connect discovery document. Only browser logins need the endpoints."""
 
     issuer: str
     jwks_uri: str

@@ -15,7 +15,7 @@ import msgspec
 from registry.features.jwt.settings import ALGORITHMS, KEYS_MAX
 from registry.hooks import LoginRefused
 
-#: RFC 7518, section 3.3.
+#: The minimum size of an RSA key (RFC 7518, section 3.3).
 RSA_BITS_MIN: Final = 2048
 
 _CURVES: Final = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}

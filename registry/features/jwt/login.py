@@ -20,7 +20,7 @@ KEY_SETS_MAX: Final = 256
 
 
 class JwtLogin:
-    """The functions of a `LoginType`, and the fetched keys of one server."""
+    """Implements the login type `jwt`, and caches the keys that it fetches from issuers."""
 
     def __init__(self) -> None:
         self._key_set = lru_cache(KEY_SETS_MAX)(RemoteKeySet)
@@ -52,7 +52,7 @@ class JwtLogin:
         return self.issuer(settings)
 
     def issuer(self, settings: JwtSettings) -> DiscoveredKeySet:
-        """The issuer at the `OIDCDiscoveryURL`."""
+        """Return the cached key set of the issuer at `OIDCDiscoveryURL`."""
         return self._discovered_key_set(settings.discovery_url, settings.discovery_ca_cert)
 
     async def payload(self, settings: JwtSettings, token: str) -> bytes:
@@ -70,5 +70,5 @@ class JwtLogin:
         if settings.public_keys:
             return await signed_by(await asyncio.to_thread(keys_of_pems, settings.public_keys))
         remote = self._remote(settings)
-        # If no known key fits, the issuer may have added one.
+        # If no cached key verifies the token, fetch the keys again: the issuer may have a new one.
         return await signed_by(remote.known()) or await signed_by(await remote.refreshed())

@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 class OidcLogin:
-    """The functions of a `BrowserLoginType`."""
+    """Implements the login type `oidc`, in which the user signs in with a browser."""
 
     def __init__(self, jwt: JwtLogin, clock: Callable[[], float] = time.time) -> None:
         self._jwt, self._clock = jwt, clock
@@ -126,7 +126,7 @@ def _validate_redirect(settings: OidcSettings, uri: str) -> None:
 
 
 def _id_token_error(claims: Mapping[str, Any], client_id: str, nonce: str) -> str | None:
-    """What an ID token needs beyond a valid JWT (OpenID Connect Core 1.0, 3.1.3.7)."""
+    """Return why a valid JWT is not a valid ID token, or None (OpenID Connect Core, 3.1.3.7)."""
     if not claims.get("sub") or claims.get("exp") is None:
         return "the ID token has no sub or no exp claim"
     audience = claims["aud"]

@@ -64,7 +64,7 @@ async def redeem_code(
     url = _endpoint(provider, "token_endpoint")
     status, document = await request(url, settings.discovery_ca_cert, headers, body)
     if status != 200:
-        # Only the code of the error: its description may repeat parts of the request.
+        # Report only the error's code: its description may repeat secrets from the request.
         error = re.search(rb'"error"\s*:\s*"([a-z_]{1,40})"', document)
         raise ValueError(f"status {status}" + (f", {error[1].decode()}" if error else ""))
     return decoded(document, Tokens, "token response")

@@ -16,7 +16,7 @@ _LOOPBACK: Final = re.compile(r"\A(http://(?:localhost|127\.0\.0\.1|\[::1\]))(?:
 
 
 class OidcSettings(JwtSettings, frozen=True, rename="pascal", forbid_unknown_fields=True):
-    """The rules for the ID token, and this registry as a client of the provider."""
+    """The settings of an `oidc` auth method: those of `jwt`, plus the OAuth client's."""
 
     client_id: str = field(default="", name="OIDCClientID")
     client_secret: str = field(default="", name="OIDCClientSecret")

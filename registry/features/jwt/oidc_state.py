@@ -35,13 +35,13 @@ _INVALID: Final = "the OIDC state is unknown, expired or already used; start the
 class PendingLogin(msgspec.Struct, frozen=True, array_like=True):
     redirect_uri: str
     nonce: str  # random; the ID token must repeat it
-    code_verifier: str  # random; RFC 7636
+    code_verifier: str  # the random secret of PKCE (RFC 7636)
     client: bytes  # from `client_digest`
     meta: dict[str, str]
 
 
 def client_digest(auth_method: str, client_nonce: str) -> bytes:
-    """Ties a state to its auth method, and to the client that started the login."""
+    """Return a hash that ties a `state` to its auth method and to the client that logs in."""
     return hashlib.sha256(msgspec.msgpack.encode([auth_method, client_nonce])).digest()
 
 
@@ -85,7 +85,7 @@ class UsedStates:
     """Remembers finished logins until their states expire, so that no state is used twice."""
 
     def __init__(self) -> None:
-        self._forget_s = OrderedDict[str, float]()  # by nonce, oldest first
+        self._forget_s = OrderedDict[str, float]()  # nonce -> expiry time, oldest first
 
     def validate_unused(self, login: PendingLogin) -> None:
         if login.nonce in self._forget_s:

@@ -14,13 +14,14 @@ from registry.redaction import INVALID_URL
 from registry.values.durations import parse_duration
 from registry.values.quote import quote
 
-#: Only algorithms with public keys. With HMAC, each reader of the key could sign tokens.
+#: The supported signature algorithms. HMAC is excluded, because anybody who can read its key could
+#: forge tokens.
 ALGORITHMS: Final = (
     *(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)),
     "EdDSA",
 )
 
-#: A token may be tried with each key, so their number limits the work for one login.
+#: The most keys per auth method. A login may have to try every key.
 KEYS_MAX: Final = 64
 
 

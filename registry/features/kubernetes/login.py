@@ -42,7 +42,7 @@ class _ServiceAccount(TypedDict):
 
 
 class Claims(TypedDict):
-    """What binding rules see of a login."""
+    """The claims of a Kubernetes login that binding rules can use."""
 
     serviceaccount: _ServiceAccount
 
@@ -101,12 +101,12 @@ async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
 
 
 async def probe(config: Mapping[str, Any]) -> None:
-    """Test the connection. Any verdict shows that the API answers and accepts our token."""
+    """Test that the Kubernetes API answers and accepts our token, by requesting a review."""
     await _review(config)
 
 
 async def _review(config: Mapping[str, Any], bearer_token: str = "") -> tuple[_Settings, _Status]:
-    """Ask Kubernetes to review a token; by default the token that authorizes our reviews."""
+    """Ask Kubernetes to validate `bearer_token`, or the auth method's own token if it is ""."""
     try:
         settings = await asyncio.to_thread(_settings, config)
     except ValueError as error:  # this leader may run outside Kubernetes
@@ -125,8 +125,8 @@ def _settings(config: Mapping[str, Any]) -> _Settings:
         isinstance(each, str) and each for each in audiences
     ):
         raise ValueError("Config.Audiences must be a list of names")
-    # Use the pod's own settings only if none is given. With a `Host` of their choice, operators
-    # could otherwise obtain the pod's token.
+    # Use the pod's own credentials only if the config sets nothing. If they filled in single
+    # fields, an operator could set `Host` to their own server and receive the pod's token.
     given = given or _own_cluster()
     for key in _KEYS:
         if not isinstance(given.get(key.lower()), str):

@@ -1,6 +1,7 @@
-"""Leases: instances without an agent, which the servers hold while any agent renews them.
+"""Leases: service instances without an agent, which stay registered while they are renewed.
 
-A leased instance is an ordinary row of the catalog with one check, so no read knows of leases.
+A leased instance is an ordinary row of the catalog with one check, so reads need no special
+handling.
 
     state      the record, and the commands that write it together with the catalog's rows
     timers     when a lease lapses, and when it is removed

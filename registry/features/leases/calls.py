@@ -1,4 +1,4 @@
-"""The calls for facts about leases that only the leader has, in its memory."""
+"""The call with which an agent asks the leader whether the servers may have lost leases."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ class History(msgspec.Struct, frozen=True):
 
     #: Identifies the servers' data. It changes with a restore, and when servers start without data.
     data_id: str
-    #: How long this server has been the leader, and the index of the last change of a lease before
-    #: its election.
+    #: `led_s` is how long this server has been the leader. `first_index` is the index of the last
+    #: change to any lease before its election.
     led_s: float
     first_index: int
-    #: The index of the last change of a lease under this and each former `data_id`.
+    #: Maps the current and each former `data_id` to the index of the last change to any lease.
     last_changes: dict[str, int]
 
 

@@ -37,7 +37,7 @@ _FIELDS = fields(service=SERVICE_KIND, ttl=duration, remove_after=duration, stat
     ErrorResponse(409, "…"),
 )
 async def register_lease(request: ApiRequest) -> bool:
-    """Register an instance that has no agent, or renew it if nothing differs.
+    """Register an instance that has no agent. Repeating a registration renews its lease.
 
     It has its `Status` until `TTL` passes without a renewal. Then it is critical, and is removed
     after `RemoveAfter` (one minute).
@@ -56,16 +56,13 @@ async def register_lease(request: ApiRequest) -> bool:
 
 
 def _ms(nanoseconds: int) -> int:
-    """Convert to milliseconds.
-
-    A huge value is clamped, so that it fails validation instead of encoding.
-    """
+    """Convert to milliseconds. A huge value is clamped, so that it cannot overflow the encoder."""
     return min(max(0, nanoseconds // MILLISECOND), 1 << 62)
 
 
 @routes.put("/v1/lease/renew", DATACENTER, _SERVICE, _ID, _UNKNOWN)
 async def renew_lease(request: ApiRequest) -> bool:
-    """Restart the TTL of a lease, also of a lapsed one whose instance is not removed yet."""
+    """Restart the TTL of a lease. An expired lease can be renewed until its instance is removed."""
     command = RenewLease(service=_SERVICE.of(request), id=_ID.of(request))
     if not await request.agent.part(LeaseRelay).hold(request.agent, command):
         raise _UNKNOWN.error()

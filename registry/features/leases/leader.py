@@ -50,7 +50,7 @@ from registry.values.leases import Lease
 
 logger = logging.getLogger("registry.server.expiry")
 
-#: How long a call waits for the tasks of a new leader.
+#: How long a call to a new leader waits for `LeaseKeeper.run` to start.
 _START_S: Final = 3.0
 
 

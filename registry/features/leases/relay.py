@@ -1,4 +1,4 @@
-"""An agent sends the writes of leases, and remembers each lease for its TTL.
+"""Forwards lease requests from an agent to the servers, and remembers each lease for its TTL.
 
 Servers that return without data or with an old state lack leases, and their holders only learn that
 at the next renewal. So the agent registers them again in its full sync, for which discovery waits
@@ -50,7 +50,8 @@ class _Entry(msgspec.Struct, kw_only=True):
     index: int
     registered_ms: int
     ttl_s: float
-    #: When the leader last answered, and when the holder last tried to renew.
+    #: `confirmed_s` is when the leader last confirmed the lease. `heard_s` is when its holder last
+    #: tried to renew it. Both are monotonic times.
     confirmed_s: float
     heard_s: float
 
@@ -72,9 +73,12 @@ class LeaseRelay:
         self._order = FairOrder[Key]()
 
     async def hold(self, agent: AgentFacade, command: RegisterLease | RenewLease) -> Lease | None:
-        """Return the lease, or None if its holder must register. Raises `CommandRefused`."""
+        """Register or renew a lease, and return it.
+
+        Returns None if the holder must register again. Raises `CommandRefused`.
+        """
         if entry := self._own_entry(agent, command.key):
-            entry.heard_s = time.monotonic()  # before the call, which may fail
+            entry.heard_s = time.monotonic()  # the holder is alive, even if the write fails
         receipt: Receipt | Refused = await agent.write(command)
         if isinstance(receipt, Refused):
             raise CommandRefused(receipt.reason, receipt.kind)
@@ -88,7 +92,7 @@ class LeaseRelay:
     async def deregister(self, agent: AgentFacade, command: DeregisterLease) -> bool:
         key = key_of(command.service, command.id)
         if self._own_entry(agent, key):
-            self._forget(key)  # before the call, which may fail
+            self._forget(key)  # never restore this lease, even if the write fails
         was_there: bool | Refused = await agent.write(command)
         if isinstance(was_there, Refused):
             raise CommandRefused(was_there.reason, was_there.kind)
@@ -161,7 +165,8 @@ class LeaseRelay:
 def _in_turns(entries: Iterable[tuple[Key, _Entry]]) -> Iterator[tuple[Key, _Entry]]:
     """Interleave the leases by token, and by service within a token.
 
-    Discovery waits only briefly for the sync, so no token or service may use up that time.
+    After a loss of data, service discovery resumes soon, even if this sync is unfinished. So one
+    large token or service must not delay the leases of the others.
     """
     of_token, of_service = (defaultdict[str, Iterator[int]](count) for _ in range(2))
     by_service = sorted(entries, key=lambda each: next(of_service[each[0][0]]))

@@ -50,7 +50,7 @@ Key = tuple[str, str]
 LEASES: Final = Table("leases", Lease)
 LEASES_INDEX: Final = "leases"
 
-#: A command touches this topic, and `(LEASE_TOPIC, *key)` for each of its leases.
+#: Each change of a lease wakes the watchers of `LEASES_TOPIC` and of `(LEASE_TOPIC, *key)`.
 LEASES_TOPIC: Final = table_topic("leases")
 LEASE_TOPIC: Final = "lease"
 
@@ -75,7 +75,7 @@ class LastChange(msgspec.Struct, frozen=True, gc=False):
     index: Unsigned
 
 
-#: It grows by one row with each restore.
+#: The last change to any lease, by `data_id`. The table grows by one row with each restore.
 LAST_CHANGES: Final = Table("lease-changes", LastChange)
 
 
@@ -148,11 +148,15 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
         return key_of(self.lease.service.name, self.lease.service.id)
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        # Pass no node, so that another service registered on the lease's node cannot block an id.
+        # Pass "" as the node, which skips the permission check on an instance that already has this
+        # id. Otherwise another service could block the id by registering it first.
         validate_service_write(permissions, reader, "", self.lease.service)
 
     def renews(self, reader: Reader) -> Lease | None:
-        """Return the stored lease if this registration is unchanged or outdated: a mere renewal."""
+        """Return the stored lease if this registration only renews it, else None.
+
+        That is the case if the registration is identical to the stored lease, or older.
+        """
         old = find_lease(reader, self.lease.service.name, self.lease.service.id)
         if old is None or 0 < self.lease.registered_ms <= old.registered_ms:
             return old
@@ -213,7 +217,7 @@ class RenewLease(Command, tag="lease-renew", frozen=True, kw_only=True):
         return Receipt(lease and _store(tx, replace(lease, has_lapsed=False)))
 
 
-#: A leader without the feature has no timers, so it must grant no lease.
+#: A leader with leases disabled refuses these commands, since it would never expire the leases.
 RENEWAL: Final = NeededStep("renew leases", "leases", (RegisterLease, RenewLease))
 
 
@@ -251,7 +255,7 @@ class ExpireLeases(Command, tag="lease-expire", frozen=True, kw_only=True):
 
 
 class GetLease(Query, tag="lease-get", frozen=True, kw_only=True):
-    """One lease, or None. It does not block."""
+    """Returns one lease, or None. It cannot be used as a blocking query."""
 
     service: str
     id: str

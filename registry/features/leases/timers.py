@@ -1,4 +1,4 @@
-"""The leader's timers of leases: one for each lease, until its lapse or its removal."""
+"""The leader's timers, one per lease. A timer runs until the lease lapses or is to be removed."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class LeaseTimers:
         self.has_stalled = False
 
     def start(self, key: Key, lease: Lease) -> None:
-        """Give a lease its whole TTL, or a lapsed one the time until its removal."""
+        """Restart a lease's timer: with its TTL, or with `remove_after_ms` if it has lapsed."""
         self.forget(key)
         self._timers[key] = _Timer(lease.has_lapsed)
         self._wait(key, (lease.remove_after_ms if lease.has_lapsed else lease.ttl_ms) / 1000)

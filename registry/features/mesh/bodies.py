@@ -192,7 +192,7 @@ def _shown(kind: str, /, **given: Any) -> dict[str, Any]:
 
 
 def _object_kind(kind: str) -> ObjectKind:
-    named: Callable[[str], Kind] = str  # the dialect resolves the names
+    named: Callable[[str], Kind] = str  # pass names of kinds on; `LENIENT_BODY` resolves them
     members = {
         folded(each.name): Member(each.name, each.as_type(named, ListKind, MapKind), each.name)
         for each in SETTINGS[kind]
@@ -207,7 +207,7 @@ def _integers(least: int, most: int) -> Leaf:
 
 _DURATION: Final = {"oneOf": [DURATION, {"type": "integer"}]}
 
-#: Reads the kinds of entries and objects in `SETTINGS`. It raises `ValueError` for a bad body.
+#: The parser for every kind of entry or nested object in `SETTINGS`. It raises `ValueError`.
 LENIENT_BODY: Final[Dialect] = Dialect(
     kinds={
         "text": Leaf(text, {"type": "string"}),

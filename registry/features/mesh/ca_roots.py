@@ -1,4 +1,4 @@
-"""`/v1/connect/ca/roots`: the authority of `auto_encrypt`, where Consul's clients look for it."""
+"""`/v1/connect/ca/roots`: serves the CA of `auto_encrypt` where Consul's clients expect it."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _PARTS: Parts = (
 
 @routes.get("/v1/connect/ca/roots", *_PARTS)
 async def roots(request: ApiRequest) -> ApiResponse:
-    """Show the authority that signs the certificates of `auto_encrypt`."""
+    """Return the certificate authority that signs the certificates of `auto_encrypt`."""
     query, created = GetAuthorityCertificate(), ""
     if (await ask(request, query, at_once=True)).value is None:
         auto = request.agent.config.auto_encrypt
@@ -63,7 +63,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
 
 @routes.get("/v1/agent/connect/ca/roots", OPEN, *_PARTS)
 async def agent_roots(request: ApiRequest) -> ApiResponse:
-    """Show the authority of `auto_encrypt`, like `/v1/connect/ca/roots`."""
+    """Return the certificate authority of `auto_encrypt`, like `/v1/connect/ca/roots`."""
     return await roots(request)
 
 

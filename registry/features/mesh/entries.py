@@ -27,7 +27,7 @@ _INDEX = "config-entries"
 #: The kinds of configuration entries.
 ENTRY_KINDS: Final = tuple(name for name in SETTINGS if name.islower())
 
-#: Consul's text for an entry without a name.
+#: Consul's error message for an entry without a name.
 NAME_MISSING: Final = "serviceName is required"
 
 
@@ -53,8 +53,10 @@ def _entry_topic(kind: str, name: str) -> Topic:
 
 
 def write_permission(kind: str, name: str) -> Permission:
-    """The permission to write an entry. Gateways and proxy defaults concern more than one
-    service."""
+    """Return the permission needed to write an entry.
+
+    Gateways and proxy defaults need `mesh`, because they affect more than one service.
+    """
     if kind.startswith("service-"):
         return Permission("service", name, "write")
     return Permission("mesh", "", "write")
@@ -116,7 +118,6 @@ class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
 
 
 def store_entry(tx: Transaction, entry: ConfigEntry, existing: ConfigEntry | None) -> None:
-    """Write an entry in place of `existing`."""
     ENTRIES.put(tx, tx.with_indexes(entry, existing), entry.kind, fold(entry.name))
     _mark_changed(tx, entry.kind, entry.name)
 
@@ -207,7 +208,10 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
     uses_subject_index = True
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        """An empty answer may hide an entry, since lookups ignore case and ACL rules do not."""
+        """Whether to report an empty answer as filtered by ACLs.
+
+        Lookups ignore case and ACL rules do not, so a token may ask for `web` and be denied `Web`.
+        """
         return is_empty and permissions.hides_some("service")
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

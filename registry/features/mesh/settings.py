@@ -68,5 +68,5 @@ terminating-gateway Kind Name Services:[LinkedService]! Meta:{text}
 """
 
 
-#: Kinds of configuration entries, and the objects in them -> their fields.
+#: The fields of each kind of configuration entry, and of each kind of nested object.
 SETTINGS: Final = parse_settings(_TABLE, PROXY_SETTINGS)

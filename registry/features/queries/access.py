@@ -1,5 +1,4 @@
-"""The permissions for prepared queries. A query without a name is protected only by its secret
-id."""
+"""Access control for prepared queries. An unnamed query is protected only by its secret id."""
 
 from __future__ import annotations
 
@@ -30,7 +29,10 @@ def validate_query_write(
 
 
 def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> PreparedQuery:
-    """Filter the read of one query. Raises `PermissionDenied` if the token may not read it."""
+    """Return a prepared query as the caller may see it, or raise `PermissionDenied`.
+
+    The token stored in the query is hidden unless the caller has acl write.
+    """
     if has_name(value):
         validate_stored(permissions, "query", value.name, "read")
     return value if permissions.would_allow("acl", "", "write") else without_token(value)

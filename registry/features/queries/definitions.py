@@ -31,14 +31,17 @@ class Failover(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServiceQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The conditions for instances. The API shows None and empty values differently."""
+    """Says which instances a prepared query selects.
+
+    None and empty collections are kept apart, because the API shows them differently.
+    """
 
     service: str = ""
     failover: Failover = Failover()
     only_passing: bool = False
     ignore_check_ids: tuple[str, ...] | None = None
     near: str = ""
-    tags: tuple[str, ...] | None = None  # all required; a tag after "!" is excluded
+    tags: tuple[str, ...] | None = None  # required tags; "!tag" excludes a tag
     node_meta: dict[str, str] | None = None
     service_meta: dict[str, str] | None = None
     connect: bool = False

@@ -186,7 +186,7 @@ class QueryObject(ApiObject, frozen=True):
 
 
 class QueryFoundObject(ApiObject, frozen=True):
-    """An instance as it is stored: unlike in listings, missing tags and checks are null."""
+    """An instance that a query found. Unlike elsewhere, missing tags and checks are null."""
 
     node: NodeObject
     service: NodeServiceObject
@@ -226,9 +226,9 @@ def query_object(query: PreparedQuery) -> QueryObject:
 
 
 def _about_read(meta: ReadResult) -> tuple[int, int, bool, str]:
-    """Return the fields of a result that describe the read.
+    """Return `Index`, `LastContact`, `KnownLeader` and `ConsistencyLevel` for a response body.
 
-    Times are in nanoseconds here, and in milliseconds in the headers.
+    `LastContact` is in nanoseconds here, although its header is in milliseconds.
     """
     return 0, meta.last_contact_ms * MILLISECOND, meta.known_leader, CONSISTENCY_NAMES[meta.mode]
 
@@ -298,7 +298,7 @@ _EXPLANATION: Parts = (*_BY_NAME, _EXPLAIN, indexed(QueryExplanationObject))
     "/v1/query/", *_EXPLANATION, summary="Return the prepared query that a name resolves to"
 )
 async def get(request: ApiRequest) -> ApiResponse:
-    """Return a prepared query in a list."""
+    """Return a prepared query, as a list of one element."""
     asked = _ID.of(request)
     if request.path.endswith(_EXECUTE):
         return await _execute(request, asked.removesuffix(_EXECUTE))
@@ -336,7 +336,7 @@ async def delete(request: ApiRequest) -> None:
 
 
 def _methods(request: ApiRequest) -> str:
-    # Also true for a query whose name is "execute" or "explain".
+    # This also matches the path of a query that is itself named "execute" or "explain".
     runs = request.path.endswith((_EXECUTE, _EXPLAIN))
     return "GET" if runs else "GET,PUT,DELETE"
 
@@ -381,7 +381,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
         agent_node=_AGENT.of(request) or request.agent.node_name,
         connect=bool(_CONNECT.of(request)),
     )
-    # Executing a query has no index to wait for.
+    # Ignore `?index` and `?wait`: executing a query never blocks.
     options = msgspec.structs.replace(request.options, min_index=0, wait_ms=0)
     forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
     client = _IP.of(request) or forwarded or request.client[0]
@@ -415,7 +415,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
 async def _run(
     request: ApiRequest, query: ExecuteQuery, options: ReadOptions, client: str
 ) -> tuple[QueryResult, Headers]:
-    """Return the result, and the headers of `?cached`. `Cache-Control` limits a view's age."""
+    """Execute a query, from the cache with `?cached`. Return the result and the cache headers."""
     agent = request.agent
     if not request.is_cached:
         return await execute(agent, query, options, client), []

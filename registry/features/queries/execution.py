@@ -38,8 +38,7 @@ logger = logging.getLogger("registry.agent")
 
 
 class QueryResult(msgspec.Struct, frozen=True):
-    """The result of a query, the datacenter it came from, and the number of other datacenters
-    tried."""
+    """A query's result and its origin. `failovers` counts the other datacenters tried."""
 
     meta: ReadResult
     datacenter: str
@@ -60,7 +59,8 @@ async def execute(
 
     If no datacenter has an instance, the last result is returned. The value is that of
     `ExecuteQuery`. Raises the errors of `AgentFacade.read` for this datacenter; other datacenters
-    that do not answer are skipped. With `is_cached`, views answer: do not change the value.
+    that do not answer are skipped. With `is_cached`, the value may come from a shared cache, and
+    must not be modified.
     """
     read = partial(reading.read_kept if is_cached else reading.read_shared, agent, options=options)
     first = shared_form(query) if is_cached else query
@@ -80,7 +80,7 @@ async def execute(
             query = replace(query, agent_node=nodes[0])
     if near in ("_agent", "_ip") and query != first:
         nearest = await reading.unless_away(meta, read(query))
-        if nearest and nearest.result.value:  # the second query's view may still be empty
+        if nearest and nearest.result.value:  # its cached result may still be None
             return QueryResult(nearest.result, agent.datacenter)
     return ran
 

@@ -255,7 +255,7 @@ class GetQuery(DiscoveryQuery, tag="query-get", frozen=True, kw_only=True):
 class ExplainQuery(DiscoveryQuery, tag="query-explain", frozen=True, kw_only=True):
     """The query for a name or id, with its template rendered: `PreparedQuery | None | Refused`.
 
-    Like `ExecuteQuery` it has no index, so it does not block.
+    Like `ExecuteQuery`, it returns the index 0 and cannot be used as a blocking query.
     """
 
     waits_for = (table_topic("queries"),)
@@ -275,15 +275,16 @@ class Execution(InstanceSelection, frozen=True):
 
     query: PreparedQuery
     instances: list[InstanceHealth]
-    is_filtered: bool = False  # only in the answer to a `FailoverCall`, which has no `ReadResult`
-    #: If the service prefers zones: where its other matching instances run.
+    is_filtered: bool = False  # whether ACLs hid instances; set only for a `FailoverCall`
+    #: The localities of the matching instances that are unhealthy. Set only if the service prefers
+    #: the client's zone, to decide whether that zone has enough healthy instances.
     unusable: tuple[Locality, ...] = ()
 
     def __bool__(self) -> bool:
-        """Be false without instances, so that the view cache treats the result as empty.
+        """Return False if there are no instances, so that the agent's cache sees an empty result.
 
-        A template matches any number of names without instances. Their views must not evict useful
-        views.
+        A template matches countless names that have no instances. Caching those results must not
+        evict useful results.
         """
         return bool(self.instances)
 
@@ -311,7 +312,7 @@ def _without_secrets(query: PreparedQuery) -> PreparedQuery:
     return msgspec.structs.replace(without_token(query), id="", session="")
 
 
-#: The requested name may be a query's id, which is secret.
+#: Agents may cache these queries on disk, unless the name could be a query's secret id.
 _KEPT_BY_NAME = Kept(is_stored=True, names_secret=lambda query: _UUID.fullmatch(query.name))
 
 
@@ -393,10 +394,10 @@ class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
 
 
 class HasQueriesBelow(Query, tag="query-names-below", frozen=True, kw_only=True):
-    """Whether the name of a query ends with `.name`: `bool`.
+    """Returns whether any prepared query has a name that ends in `.NAME`.
 
-    A template counts if it expects dots, because its names cannot be listed. The query scans the
-    table, but only negative answers of DNS need it.
+    A template with a dot in its name or regexp always counts, because the names that it matches
+    cannot be listed. This scans the table, but only negative DNS answers need it.
     """
 
     name: str

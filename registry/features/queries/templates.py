@@ -59,7 +59,7 @@ def render_template(query: PreparedQuery, name: str, segment: str = "") -> Prepa
 
 
 def _position(found: re.Match[str]) -> str:
-    """Line and column of the text in the braces."""
+    """Return "LINE:COLUMN" of the expression inside `${…}`, for an error message."""
     before = found.string[: found.start(1)]
     spaces = len(found.group(1)) - len(found.group(1).lstrip())
     return f"{before.count(chr(10)) + 1}:{len(before) - before.rfind(chr(10)) + spaces}"
@@ -72,7 +72,7 @@ def _unknown_error(inside: str) -> str:
 
 
 def _map_texts(value: Any, change: Callable[[str, str], str], place: str) -> Any:
-    """A copy in which `change(text, place)` replaced every text, except keys of dictionaries."""
+    """Return a deep copy with `change(text, place)` applied to every string but dict keys."""
     if isinstance(value, str):
         return change(value, place)
     if isinstance(value, tuple):

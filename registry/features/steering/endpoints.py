@@ -73,16 +73,17 @@ class DrainOutcomeObject(ApiObject, frozen=True):
 
 
 class ObstacleObject(_TargetObject, frozen=True):
-    """What keeps an instance out of service. `Kind` is `drain` or `maintenance`."""
+    """A reason why an instance stays out of service. `Kind` is `drain` or `maintenance`."""
 
     kind: str
     reason: str
 
 
 class UndrainOutcomeObject(ApiObject, frozen=True):
-    """The result of ending a drain. `StillOut` of the target's `Instances` stay out of service.
+    """The result of ending a drain.
 
-    `Obstacles` has up to 20 of the reasons, if the token may read them.
+    `Instances` counts the instances of the target, and `StillOut` those that stay out of service
+    for other reasons. `Obstacles` lists up to 20 of these reasons, if the token may read them.
     """
 
     was_drained: bool
@@ -101,7 +102,11 @@ class TargetWeightObject(_TargetObject, frozen=True):
 
 
 class WeightOutcomeObject(ApiObject, frozen=True):
-    """The result of setting a weight. Another target decides for `Shadowed` of the `Instances`."""
+    """The result of setting a weight.
+
+    `Instances` counts the instances of the target. `Shadowed` counts those that keep a different
+    weight, which was set for another target.
+    """
 
     had_weight: bool
     instances: int
@@ -158,7 +163,7 @@ async def drain(request: ApiRequest) -> DrainOutcomeObject:
 
     The target is a `Node`, a `Zone` or a `Service`; a service may be narrowed by `Zone`, or by
     `Node` and `ServiceID`. This replaces the drain of that target, but a drain with a `Label` never
-    replaces one without. The drain ends after `TTL`, or else at `ExpiresAt`.
+    replaces an unlabelled drain. The drain ends after `TTL`, or else at `ExpiresAt`.
     """
     given = await read_body(request, _DRAIN_FIELDS, "Drain")
     if (ttl_ns := given.get("ttl", 0)) and ttl_ns < SECOND:  # a bare number is nanoseconds
@@ -201,7 +206,7 @@ async def undrain(request: ApiRequest) -> UndrainOutcomeObject:
 
 @routes.get(_WEIGHTS_PATH, *READ, CACHED, FILTER, _OF_SERVICE)
 async def list_weights(request: ApiRequest) -> ReadResponse[list[TargetWeightObject]]:
-    """List the weights that are set in place of the registered ones."""
+    """List the weights that operators have set to override the registered weights."""
     query = ReadWeights(service=_OF_SERVICE.text_of(request))
     return await respond(request, query, JsonList(_weight_object, TargetWeightObject))
 

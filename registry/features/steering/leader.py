@@ -15,7 +15,7 @@ logger = logging.getLogger("registry.steering")
 
 _ACTION: Final = "end an expired drain"
 _RETRY_S: Final = 5.0
-#: The longest sleep. It is short because the wall clock may be corrected meanwhile.
+#: The longest sleep before the next expiry is checked again, in case the wall clock has changed.
 _WAIT_S_MAX: Final = 5.0
 
 

@@ -1,4 +1,4 @@
-"""Finds the instances of a target, and the drains and the weight of an instance."""
+"""Finds the instances that a drain or weight applies to, and the reverse."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Matcher:
         return list(filter(None, map(self._drain, self.targets(service))))
 
     def weight(self, service: Service) -> int | None:
-        """The weight of the most specific target that has one."""
+        """Return the most specific weight that an operator has set for an instance, or None."""
         found = filter(None, map(self._weight, reversed(self.targets(service))))
         return next((each.weight for each in found), None)
 

@@ -63,7 +63,7 @@ from registry.values.quote import first_few
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
 from registry.values.traffic import locality_of
 
-#: A result names at most this many services, or obstacles.
+#: The most services or obstacles that the result of a command lists.
 _NAMED_MAX: Final = 20
 
 
@@ -186,7 +186,10 @@ class SetDrain(_TargetCommand, tag="drain-set", frozen=True, kw_only=True):
 
 
 def _make_room(tx: Transaction, target: Target) -> bool:
-    """If a service has too many drains, delete the oldest drain of an instance that is gone."""
+    """Return whether another drain fits within the limit, making room if possible.
+
+    At the limit, this deletes the oldest drain of an instance that no longer exists.
+    """
     if not storage.is_group_full(tx, DRAINS, target):
         return True
     matcher, instances = Matcher(tx), instances_of(tx, target.service)
@@ -210,7 +213,7 @@ def _is_drained(by: Adjustment | None) -> bool:
 
 
 def _loses_last(reader: Reader, matcher: Matcher, name: str) -> bool:
-    """Whether a service is about to lose the last of its healthiest instances."""
+    """Whether the new drain would take out all of a service's healthiest instances."""
     before = after = 0
     for each in instances_of(reader, name):
         checks = *node_level_checks(reader, each.node), *checks_of_instance(reader, each)
@@ -231,7 +234,7 @@ def _loses_last_failing_open(reader: Reader, matcher: Matcher, name: str) -> boo
 
 
 class Obstacle(msgspec.Struct, frozen=True):
-    """A drain, or the maintenance of a node or an instance, that keeps an instance out."""
+    """A reason why an instance stays out of service: a drain, or maintenance mode."""
 
     kind: Literal["drain", "maintenance"]
     target: Target
@@ -337,7 +340,7 @@ class SetWeight(_TargetCommand, tag="weight-set", frozen=True, kw_only=True):
 
 @CatalogListener
 def after_command(tx: Transaction) -> None:
-    """Adjust the instances that are new, or that may have another name or zone."""
+    """Apply the stored drains and weights to instances that were registered or changed zone."""
     if not max_index(tx, storage.INDEX):
         return
     if moved := list(_moved(tx)):

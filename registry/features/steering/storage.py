@@ -25,7 +25,7 @@ from registry.values.steering import Drain, Target
 #: The most drains of one service, of one node, or of all zones together. Weights have the same
 #: limit.
 GROUP_MAX: Final = 1024
-#: Limited because each drained instance stores a copy of the reason or the label.
+#: The maximum lengths of a drain's reason and label. Each drained instance stores a copy.
 REASON_MAX: Final = 1024
 LABEL_MAX: Final = 64
 
@@ -89,7 +89,7 @@ def key_of(target: Target) -> tuple[str, ...]:
 
 
 def group_of(target: Target) -> tuple[str, ...]:
-    """Return the key prefix of the targets that share one limit, and need the same permission."""
+    """Return the storage key prefix of the targets that count towards the same `GROUP_MAX`."""
     return key_of(target)[: 1 if target.service else 2]
 
 
@@ -107,7 +107,6 @@ def get_weight(reader: Reader, target: Target) -> StoredWeight | None:
 
 
 def put_drain(tx: Transaction, stored: StoredDrain) -> None:
-    """Replace the drain of a target."""
     drain = stored.drain
     delete_drain(tx, drain.target)
     DRAINS.put(tx, stored, *key_of(drain.target))

@@ -41,7 +41,7 @@ KINDS: Final = (
 )
 LIMIT: Final = 100
 
-#: Larger pages are converted in the background. Each entry takes about 30 µs.
+#: Pages with more entries than this are converted in a thread. Each entry takes about 30 µs.
 _LOOP_ENTRIES_MAX: Final = 100
 
 _PATH: Final = "/v1/timeline"
@@ -52,7 +52,7 @@ _ID: Final = r"([0-9]{1,18})-([0-9]{1,9})"
 class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
     """One change, or the last of `Count` similar changes since `FirstTime`.
 
-    `Prefix`: it is about keys that start with `Key`. Empty fields are left out.
+    If `Prefix` is true, the entry covers the keys that start with `Key`. Empty fields are omitted.
     """
 
     id: str
@@ -192,7 +192,7 @@ def _entry_object(entry: Entry) -> TimelineEntryObject:
 
 
 async def _objects(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
-    """The entries, except those about things that `block_endpoints` covers."""
+    """Convert a page to API objects, omitting entries about paths in `block_endpoints`."""
     paths, entries = request.subjects, page.entries
     objects = (
         _entry_object(each) for each in entries if not paths or paths.allows(_subjects(each))
@@ -220,10 +220,12 @@ def _catalog_subjects(service: str, node: str) -> list[subjects.Subject]:
 async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     """List what has changed, when, and who changed it.
 
-    The oldest entry comes first. Without `after`, these are the newest entries, and `More` means
-    that there are older ones; with it, that there are newer ones: ask for those without `index`.
-    The token sees the entries of what it may read. `Author` needs acl read, except for the token's
-    own changes. The topic `timeline` of `/v1/stream` sends the same entries.
+    The oldest entry comes first. By default these are the newest entries, and `More` means that
+    older entries exist. With `after`, `More` means that newer entries exist; fetch them without
+    `index`, so that the request does not block.
+
+    The token sees only entries about objects that it may read. `Author` needs acl read, except for
+    the token's own changes. The topic `timeline` of `/v1/stream` sends the same entries.
     """
     until_ms = _UNTIL.of(request)
     query = ReadTimeline(
@@ -276,10 +278,12 @@ def _history_object(record: CheckRecord) -> CheckHistoryObject:
 async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     """List checks with the time of their last change of status, and their availability.
 
-    `Availability` is the share of the last day in which the check was not critical, and
-    `DowntimeS` the rest. `Changes` counts those of the last hour, up to 50. `Flapping` means four
-    changes or more in ten minutes, and `Recovered` that it passes again since less than an hour.
-    The checks of a service include those of its nodes. It never blocks.
+    `Availability` is the fraction of the last day in which the check was not critical. `DowntimeS`
+    is how many seconds it was critical. `Changes` counts the status changes in the last hour, up to
+    50. `Flapping` means at least four changes in ten minutes. `Recovered` means that the check
+    began to pass again within the last hour.
+
+    The checks of a service include those of its nodes. Blocking queries are not supported.
     """
     service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""
     request.declare(_catalog_subjects(service, node) or subjects.of_paths("/v1/health/state/any"))

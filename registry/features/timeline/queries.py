@@ -38,13 +38,13 @@ from registry.values.leases import leased_service
 FIRST: Final[Position] = (0, 0)
 LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
 
-#: The most entries of one read, whatever limit another agent sends.
+#: The maximum page size. The server enforces it even if an agent asks for more.
 LIMIT_MAX: Final = 1000
 
 KEY_KINDS: Final = ("key", "lock", "release")
-#: The kinds whose entries have a target, which may be a zone.
+#: Entries of these kinds may be about a whole zone, instead of a node or service.
 STEERING_KINDS: Final = ("drain", "weight")
-#: Entries of these kinds about a node concern each service on it.
+#: If an entry of these kinds is about a node, it is also shown for each service on that node.
 _HEALTH_KINDS: Final = ("check", "member", "maintenance", *STEERING_KINDS)
 
 
@@ -57,8 +57,8 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
     """Returns a `TimelinePage`: the `limit` entries after `after`, or else the newest entries.
 
     With `prefix` and also `service` or `node`, an entry has to match either the prefix, or the
-    service and node. The index is that of the last entry. Readers of a folded entry of keys wake at
-    most once a second.
+    service and node. The index is that of the last entry. When repeated writes of keys are merged
+    into one entry, a blocking read wakes at most once a second.
     """
 
     limit: int = 100
@@ -126,7 +126,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         return self.prefix is None or kind in KEY_KINDS
 
     def _in_order(self, permissions: Permissions, reader: Reader) -> Iterator[Entry]:
-        """Return the matching entries, in the direction in which the page is filled."""
+        """Return the matching entries: oldest first with `after`, otherwise newest first."""
         reverse = self.after is None
         found = runs(reader, self._has_kind, self.after or FIRST, self.before, reverse=reverse)
         if reverse:
@@ -172,7 +172,7 @@ def _is_of_zone(entry: Entry) -> bool:
 
 
 def _hosted_since(permissions: Permissions, reader: Reader, name: str, node: str) -> int:
-    """Return the index since which the node hosts the service, or the maximum if it does not."""
+    """Return the Raft index at which the service was registered on the node, else `LAST[0]`."""
     # Count only readable instances, or a node's entries would reveal where a hidden service runs.
     found = INSTANCES.scan(reader, fold(name), fold(node))
     readable = (each for each in found if permissions.allows("service", each.name, "read"))

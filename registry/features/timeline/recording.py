@@ -28,9 +28,9 @@ OUTPUT_MAX: Final = 512
 _KEY_MAX: Final = 512
 TEXT_MAX: Final = 256
 
-#: A source (such as a key or a folder) with this many entries in one window is busy, and its
-#: entries are merged into one. Wider sources have higher limits, so that a noisy key becomes busy
-#: before its folder does.
+#: Once a key, folder or other source has caused this many entries within `WINDOW_MS`, its further
+#: changes are merged into one entry. Wider sources have higher limits, so that one noisy key is
+#: merged without affecting the rest of its folder.
 SUBJECT_LIMIT: Final = 10  # one key, check, instance or node
 FOLDER_LIMIT: Final = 50  # the keys directly in a folder
 _SUBTREE_LIMIT: Final = 100  # all keys below a folder such as a/b/
@@ -41,7 +41,7 @@ _NO_ORIGIN: Final = WriteOrigin()
 
 
 class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
-    """Add an entry for something that no command does, such as an election."""
+    """Add a timeline entry for an event that is not itself a command, such as an election."""
 
     kind: str
     action: str
@@ -54,10 +54,7 @@ class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
 
 
 class AddNote(Command, tag="timeline-note", frozen=True, kw_only=True):
-    """Add a plugin's note about a service.
-
-    Notes have their own kind, so they cannot fake events.
-    """
+    """Add a plugin's note about a service. Its kind is always "note", so it cannot fake events."""
 
     service: Annotated[str, Bound(max_length=TEXT_MAX)]
     text: Annotated[str, Bound(max_length=TEXT_MAX)]
@@ -79,7 +76,7 @@ def after_command(tx: Transaction) -> None:
         for entry in _catalog_entries(tx):
             group = f"{entry.kind}\0{entry.service or entry.node}".encode()
             subject = f"{entry.kind}\0{entry.node}\0{entry.service_id}\0{entry.check_id}".encode()
-            # Never fold entries about maintenance, because each has its own reason.
+            # Never merge entries about maintenance, because each has its own reason.
             sources = [] if entry.kind == "maintenance" else [(subject, SUBJECT_LIMIT, None)]
             entry.sequence = sequence
             writer.add(tx, _completed(tx, entry, origin), group, sources)
@@ -103,9 +100,9 @@ def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
 
 
 def _who(kind: str, origin: WriteOrigin) -> bytes:
-    """Return the group in which a change is counted.
+    """Return the key under which one author's changes of this kind are counted.
 
-    Each author has its own group, so that a busy program cannot hide a person's edit.
+    Authors are counted separately, so that a person's edit is not merged with a busy program's.
     """
     who = f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.via}\0{origin.identity}"
     return who.encode()[:_KEY_MAX] + b"\0"
@@ -131,7 +128,10 @@ _ACQUIRED, _RELEASED = ("lock", "acquired"), ("lock", "released")
 
 
 def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[str, str], ...]:
-    """Return the kind and action of each entry. A write that comes with a lock adds no entry."""
+    """Return `(kind, action)` for each timeline entry that a change of a key causes.
+
+    Acquiring or releasing a lock also writes the key, but gives only the entry about the lock.
+    """
     holder = old.session if old else ""
     if new is None:
         return (_RELEASED, _DELETED) if holder else (_DELETED,)
@@ -158,7 +158,7 @@ def _record_key(
 
 
 def _key_sources(who: bytes, key: bytes) -> list[Source]:
-    """The sources of a change of a key, the narrowest first."""
+    """Return the counters that a write adds to: for its key, its folders, and all keys."""
     folder, tree = key[: key.rfind(b"/") + 1], key[: key.find(b"/") + 1]
     sources = [(who + b"k" + key, SUBJECT_LIMIT, None), (who + b"f" + folder, FOLDER_LIMIT, folder)]
     if subtree := key[: key.find(b"/", len(tree)) + 1]:
@@ -219,7 +219,7 @@ def _registration(old: object, new: object) -> str:
 
 
 def _check_entry(check: Check, old: Check | None, new: Check | None) -> Entry | None:
-    """The entry for a new status. A check that is passing from the start has none."""
+    """Return the entry for a check's change of status, or None for a new check that passes."""
     if is_maintenance_id(check.check_id):
         entry = Entry("maintenance", "enabled" if new else "disabled")
         entry.reason = new.notes if new else ""

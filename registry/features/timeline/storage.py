@@ -42,9 +42,9 @@ from registry.values.bounds import Bound, Unsigned
 WINDOW_MS: Final = 10 * 60_000
 
 BUSY: Final = "busy"
-#: The suffix that turns a kind into the name of its lane for frequent entries.
+#: Frequent entries are stored apart from rare entries, in the lane named `kind + FREQUENT`.
 FREQUENT: Final = ".frequent"
-#: The most entries in each lane. Other lanes have `_BUDGET`.
+#: The most entries to keep in each lane (one list per kind of entry). The default is `_BUDGET`.
 BUDGETS: Final = {
     **dict.fromkeys(("check", "service", "key"), 10_000),
     **dict.fromkeys(("check" + FREQUENT, "service" + FREQUENT, "key" + FREQUENT), 5_000),
@@ -53,29 +53,31 @@ BUDGETS: Final = {
 _BUDGET: Final = 2_000
 #: Entries are removed in batches of this size, so a lane can exceed its budget by almost as many.
 TRIMMED_AT_ONCE: Final = 64
-#: Trimming a full lane of rare entries removes one entry in this many.
+#: When a lane of rare entries is full, 1/`_TRIMMED_PART` of its entries are removed.
 _TRIMMED_PART: Final = 16
 
-#: The most busy sources that are folded at once, since every read sorts the folds. The entries of
-#: further sources are stored one by one.
+#: The most sources whose changes are being merged at any time. The limit exists because every read
+#: sorts their entries. Changes of further sources are stored as separate entries.
 FOLDS_MAX: Final = 128
-#: After this many entries without a pause, further entries of a group, or of a narrowest source,
-#: count as frequent.
+#: An entry counts as frequent once its group (such as one author's writes) or its source (such as
+#: one key) has had this many entries without a pause.
 GROUP_RARE_MAX: Final = 200
 SOURCE_RARE_MAX: Final = 5
-#: Groups are hashed into this many rows, so no row is ever removed. A collision resets the counts.
+#: The number of rows for activity counters. Groups are hashed into them, so the table needs no
+#: cleanup. If two groups collide, the counters start over.
 _RATE_SLOTS: Final = 16_384
 #: A group keeps counts for only this many sources, the most recently used.
 _SOURCES_MAX: Final = 32
 _TIDY_EVERY_MS: Final = 60_000
 
-#: Touched by each new entry.
+#: The topic that wakes blocking reads of the timeline when an entry is added.
 TOPIC: Final = feed_topic("timeline")
 
 #: The index of a command, and the number of an entry within it.
 Position = tuple[Unsigned, Annotated[int, Bound(ge=0, le=(1 << 32) - 1)]]
 
-#: The name of a source, its limit, and the prefix of its keys if it is a folder.
+#: Something whose changes are counted, such as a key or a folder: `(name, most entries per window,
+#: key prefix)`. The prefix is None except for folders.
 Source = tuple[bytes, int, bytes | None]
 
 
@@ -89,7 +91,7 @@ class Entry(msgspec.Struct, gc=False, array_like=True, omit_defaults=True):
     time_ms: int = 0
     author: Author | None = None
     key: bytes = b""
-    is_prefix: bool = False  # it is about keys that start with `key`
+    is_prefix: bool = False  # whether the entry covers all keys that start with `key`
     count: int = 0
     first_ms: int = 0
     reason: str = ""
@@ -107,7 +109,10 @@ class Entry(msgspec.Struct, gc=False, array_like=True, omit_defaults=True):
 
 
 class Fold(msgspec.Struct, array_like=True):
-    """Collects a busy source's changes in one `entry`, which is None until the first change."""
+    """Merges the changes of one busy key, folder or check into a single timeline entry.
+
+    `entry` is None until the first change in the current window.
+    """
 
     opened_ms: int
     limit: int
@@ -116,7 +121,7 @@ class Fold(msgspec.Struct, array_like=True):
 
 class Lane(msgspec.Struct, array_like=True):
     count: int = 0
-    #: No entry has a lower position. Scans begin here, to skip the deleted rows.
+    #: No entry of the lane lies before this position. Scans begin here, to skip deleted rows.
     start: bytes = b""
 
 
@@ -126,7 +131,7 @@ class Lanes(msgspec.Struct, array_like=True):
 
 
 class _Activity(msgspec.Struct, array_like=True):
-    checksum: int  # of the group's name
+    checksum: int  # the CRC-32 of the group's name, to detect collisions
     began_ms: int  # the start of the current window
     count: int  # entries since the last pause
     #: The number of entries in this window, by the checksum of their source. The most recently used
@@ -191,9 +196,9 @@ def runs(
     *,
     reverse: bool,
 ) -> Iterator[Iterator[Entry]]:
-    """Return sorted sequences of the entries between two positions.
+    """Yield several sorted iterators, which together have the entries between two positions.
 
-    They may include entries of unwanted kinds.
+    The caller merges them. It must also filter them, since `has_kind` only skips whole lanes.
     """
     folded = (fold.entry for fold in _folds(reader).values() if fold.entry)
     between = (entry for entry in folded if after < entry.position < before)
@@ -215,7 +220,7 @@ class Writer:
 
     @classmethod
     def of(cls, tx: Transaction) -> Writer:
-        """The writer for the current command. Once a minute, it first closes old folds."""
+        """Return the cached writer. Once a minute, also store the merged entries that are due."""
         writer: Writer | None = tx.decoded.get(_ENTRIES)
         if writer is None:
             writer = tx.decoded[_ENTRIES] = cls(_lanes(tx), _folds(tx))
@@ -225,10 +230,10 @@ class Writer:
         return writer
 
     def grow(self, tx: Transaction, sources: Sequence[Source], change: Entry, reason: str) -> bool:
-        """Fold a change into the entry of its first busy source. Return False if none is busy.
+        """Merge a change into an existing entry of a busy source. Return False if there is none.
 
-        This is the short form of `add` for a change that differs from the last only in its action,
-        sequence and reason.
+        This is a fast path for `add`, for a change that differs from the previous change only in
+        its action, sequence and reason.
         """
         if not (busy := self._folded(sources)):
             return False
@@ -244,9 +249,10 @@ class Writer:
         return True
 
     def add(self, tx: Transaction, entry: Entry, group: bytes, sources: Sequence[Source]) -> None:
-        """Store an entry, or fold it for the first of its sources that is busy.
+        """Store an entry, or merge it into a summary if one of its `sources` changes too often.
 
-        The narrowest source comes first. An entry without sources is never folded.
+        `sources` is ordered from narrow to wide, such as a key and then its folders. An entry
+        without sources is never merged.
         """
         if busy := self._folded(sources):
             return self._fold(tx, entry, *busy)
@@ -256,7 +262,7 @@ class Writer:
         return self._append(tx, entry.kind + FREQUENT if is_frequent else entry.kind, entry)
 
     def add_frequent(self, tx: Transaction, entry: Entry) -> None:
-        """Store an entry that is known to be one of many."""
+        """Store a routine entry among the frequent entries, where it cannot evict rare entries."""
         self._append(tx, entry.kind + FREQUENT, entry)
 
     def _folded(self, sources: Sequence[Source]) -> Source | None:
@@ -299,7 +305,7 @@ class Writer:
         tx.put(_LANES_KEY, _encode(self.lanes))
 
     def _close(self, tx: Transaction, name: bytes, fold: Fold) -> None:
-        """End the window of a fold. A source that was above its limit until now stays busy."""
+        """Store a merged entry when its window ends. Start the next if its source is still busy."""
         if (entry := fold.entry) is not None:
             self._append(tx, BUSY, entry)
         if entry and entry.count > fold.limit and abs(tx.now_ms - entry.time_ms) < WINDOW_MS:
@@ -311,12 +317,18 @@ class Writer:
 
 
 def _is_news(last: Entry, action: str, now_ms: int) -> bool:
-    """Whether a folded change wakes readers. For repeated writes, they wake once a second."""
+    """Whether merging a change into the entry `last` should wake blocking reads.
+
+    Repeated writes of a key wake them at most once a second.
+    """
     return last.kind != "key" or last.action != action or last.time_ms // 1000 != now_ms // 1000
 
 
 def _count(tx: Transaction, group: bytes, sources: Sequence[Source]) -> tuple[Source | None, bool]:
-    """Count one entry. Returns its first source that is busy, and whether the entry is frequent."""
+    """Count a new entry for its group and sources.
+
+    Returns the first source that is over its limit, if any, and whether the entry is frequent.
+    """
     checksum = zlib.crc32(group)
     key = b"%b%x" % (_RATES, checksum % _RATE_SLOTS)
     activity = _current_activity(tx.get(key), checksum, tx.now_ms)
@@ -336,13 +348,17 @@ def _count(tx: Transaction, group: bytes, sources: Sequence[Source]) -> tuple[So
 
 
 def _current_activity(raw: bytes | None, checksum: int, now_ms: int) -> _Activity:
-    """The activity of a group as of now. A window without entries resets it."""
+    """Decode a group's counters, and advance them to the current window.
+
+    They start over if a whole window has passed without entries.
+    """
     known = None if raw is None else _decode_activity(raw)
     if known is None or known.checksum != checksum or abs(now_ms - known.began_ms) >= 2 * WINDOW_MS:
         return _Activity(checksum, now_ms, 0)
     if abs(now_ms - known.began_ms) < WINDOW_MS:
         return known
-    # A frequent source stays frequent in the next window, but is not busy yet.
+    # Carry over enough of each count that a frequent source stays frequent, but not so much that it
+    # starts the new window over its limit.
     carried = {name: min(count, SOURCE_RARE_MAX) for name, count in known.by_source.items()}
     return _Activity(checksum, now_ms, known.count, carried)
 
@@ -367,7 +383,6 @@ def _trim_fairly(tx: Transaction, name: str, lane: Lane) -> None:
 
 
 def _trim(tx: Transaction, name: str, lane: Lane) -> None:
-    """Remove the oldest entries of a lane."""
     prefix = _lane_prefix(name)
     for key, _ in tx.scan(prefix + lane.start, prefix_stop(prefix), limit=TRIMMED_AT_ONCE):
         tx.delete(key)

@@ -36,7 +36,7 @@ REQUESTS_MAX: Final = 256
 #: The policy name under which the response lists the rules that the request has sent.
 GIVEN_POLICY: Final = "(given rules)"
 
-#: Parses rules that callers send. It is one separate thread, so that callers cannot occupy the
+#: The thread that parses the rules in a request. With a shared pool, callers could tie up the
 #: threads that write long responses.
 _parser: Final = ThreadPoolExecutor(1, thread_name_prefix="rules")
 
@@ -103,10 +103,11 @@ _BODY: Final = fields(accessor_id=text, rules=text, requests=ListKind(_PERMISSIO
     NOT_FOUND,
 )
 async def explain(request: ApiRequest) -> ExplanationObject:
-    """List the rules of a token, and decide requests without making them.
+    """List the rules of a token, and say whether it would be allowed each of `Requests`.
 
-    The subject is the caller's token, or the one with `AccessorID`, which needs acl read. `Rules`
-    are added to the token with `AccessorID`; without that field, only they count.
+    By default this examines the caller's token. `AccessorID` selects another token, which needs acl
+    read. With `AccessorID`, `Rules` are added to that token's rules. Without it, `Rules` are
+    examined alone.
     """
     body = await read_body(request, _BODY, "Explain")
     accessor, given = body.get("accessor_id", "").lower(), body.get("rules")
@@ -167,9 +168,9 @@ def _explanation(
 
 @routes.get("/v1/acl/suggest/", _ACCESSOR, DATACENTER, NOT_FOUND)
 async def suggest(request: ApiRequest) -> SuggestionObject:
-    """Write the smallest policy for what a token has done while the servers recorded.
+    """Return the smallest policy that allows all the recorded activity of a token.
 
-    `Complete` is false if a server has an `Error`. A deleted token keeps its record.
+    `Complete` is false if a server has an `Error`. This also works for a deleted token.
     """
     accessor = _ACCESSOR.of(request).lower()
     records = await request.agent.backend.ask(GatherUsageCall(accessor, request.token))

@@ -82,7 +82,7 @@ async def update(request: ApiRequest) -> LegacyIdObject:
 
 @routes.put("/v1/acl/destroy/", _SECRET, KNOWN_DATACENTER, _ANONYMOUS)
 async def destroy(request: ApiRequest) -> bool:
-    """Delete the token with a secret."""
+    """Delete a token, given its secret."""
     await write(request, DestroyLegacyToken(secret=_SECRET.of(request)))
     return True
 
@@ -101,7 +101,7 @@ async def clone(request: ApiRequest) -> ReadResponse[LegacyIdObject]:
 
 @routes.get("/v1/acl/info/", _SECRET, *READ)
 async def info(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
-    """Return a legacy token in a list, which is empty if it does not exist."""
+    """Return a legacy token as a list of one element, or an empty list if it does not exist."""
     query = GetOwnToken(secret=_SECRET.of(request))
     meta = await ask(request, query)
     found = [_object(meta.value)] if meta.value and legacy_type_of(meta.value) else []

@@ -99,7 +99,7 @@ async def get_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
 
 @routes.get("/v1/acl/policy/name/", _POLICY_NAME, *READ, _NO_NAME)
 async def get_named_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
-    """Return the policy with a name."""
+    """Return a policy, given its name."""
     # The Go client escapes the "/" of a name twice.
     query = GetPolicy(link=AclLink(name=unquote(_POLICY_NAME.of(request))))
     return await respond_with_one(request, query, policy_object, _NO_NAME)
@@ -139,7 +139,7 @@ async def get_role(request: ApiRequest) -> ReadResponse[RoleObject]:
 
 @routes.get("/v1/acl/role/name/", _ROLE_NAME, *READ, _NO_ROLE)
 async def get_named_role(request: ApiRequest) -> ReadResponse[RoleObject]:
-    """Return the role with a name."""
+    """Return a role, given its name."""
     query = GetRole(link=AclLink(name=_ROLE_NAME.of(request)))
     return await respond_with_one(request, query, role_object, _NO_ROLE)
 

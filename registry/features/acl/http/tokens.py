@@ -79,7 +79,11 @@ _UNDELETABLE: Final = rejections("… not permitted…", "Accessor ID is missing
 
 @leaf(type="string", format="date-time")
 def _expiry(value: Any, path: str) -> dict[str, int]:
-    """Parse an expiry time. Keep its time zone, or Terraform would replace the token."""
+    """Parse an expiry time into the fields of a `Token`.
+
+    The time zone is stored too. If Terraform read the time back in another zone, it would see a
+    change and replace the token.
+    """
     if text.read(value, path) == NO_TIME:
         return {}
     try:
@@ -123,7 +127,7 @@ async def set_token(request: ApiRequest) -> TokenObject:
     """Replace the description and the permissions of a token."""
     given = await read_body(request, _FIELDS, "ACLToken", _BAD_BODY)
     token = msgspec.convert(given | given.get("expiration_time", {}), Token)
-    if token.local:  # only a global token may ignore an unknown datacenter
+    if token.local:  # Reject an unknown `?dc` for a local token. For a global token it is ignored.
         request = in_datacenter(request, KNOWN_DATACENTER.of(request))
     command = _command(ACCESSOR.text_of(request), token, given.get("expiration_ttl", 0))
     return token_object(await write(request, command))

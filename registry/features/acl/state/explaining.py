@@ -13,7 +13,7 @@ from registry.storage.store import Reader
 
 
 class CallerPermissions(msgspec.Struct, frozen=True):
-    """The permissions of the caller, with the settings of the server that decides."""
+    """The rules of the caller's token, with the answering server's default policy and ACL mode."""
 
     accessor: str = ""
     default_policy: str = "allow"

@@ -32,7 +32,7 @@ from registry.values.acl import ANONYMOUS_SECRET, MANAGEMENT_POLICY_ID, Token
 def legacy_type_of(token: Token) -> str:
     """Return a token's type for the legacy endpoints, or "" if they must not show the token.
 
-    As in Consul, they also show the first management tokens.
+    As in Consul, the bootstrap token and the configured master token count as legacy tokens.
     """
     is_first = token.description in (CONFIGURED, BOOTSTRAPPED)
     is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
@@ -74,7 +74,7 @@ class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=Tru
 
 
 class DestroyLegacyToken(GlobalCommand, tag="acl-legacy-destroy", frozen=True, kw_only=True):
-    """Delete the token with a secret, if it exists. It need not be a legacy token."""
+    """Delete the token with this secret, if it exists. It need not be a legacy token."""
 
     secret: str
 

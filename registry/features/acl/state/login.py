@@ -4,8 +4,8 @@
     acl-bindings        name of the method, id -> BindingRule
     acl-binding-ids     id -> name of the method
 
-Only a plugin understands the configuration of a method, and `apply` must not call one. So the
-leader validates configurations, selectors and bearer tokens before
+Only a plugin understands the configuration of a method, and `apply` must not call plugins. So the
+leader validates configurations, selectors and bearer tokens before it proposes a command
 (`registry.features.acl.logins`).
 """
 
@@ -296,7 +296,7 @@ class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
 
 
 class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
-    """The auth method with a name, or None. Its client secret needs acl write."""
+    """Returns the auth method with this name, or None. Hides its secrets without acl write."""
 
     name: str
 
@@ -326,7 +326,7 @@ class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only
 
 
 class ListOidcMethods(AclQuery, Listing, tag="acl-oidc-methods", frozen=True, kw_only=True):
-    """The auth methods of the type `oidc`, with nothing but their names. They are public."""
+    """Lists only the names of the auth methods of the type `oidc`. This needs no permission."""
 
     authorize = any_token
     uses_subject_index = True
@@ -340,7 +340,7 @@ class ListOidcMethods(AclQuery, Listing, tag="acl-oidc-methods", frozen=True, kw
 
 
 class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
-    """The binding rule with an id, or None."""
+    """Returns the binding rule with this id, or None."""
 
     id: str
 

@@ -91,7 +91,7 @@ class DeletePolicy(GlobalCommand, tag="acl-policy-delete", frozen=True, kw_only=
 
 
 class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
-    """The policy with an id or a name, or None."""
+    """Returns the policy with the id or name in `link`, or None."""
 
     finds_replica = True
 
@@ -158,7 +158,7 @@ class DeleteRole(GlobalCommand, tag="acl-role-delete", frozen=True, kw_only=True
 
 
 class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
-    """The role with an id or a name, or None."""
+    """Returns the role with the id or name in `link`, or None."""
 
     finds_replica = True
 

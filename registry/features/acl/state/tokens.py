@@ -54,7 +54,7 @@ from registry.values.quote import quote
 from registry.values.uuids import strict_uuid_error
 
 LIFETIME_NS_MIN: Final = 60 * SECOND
-LIFETIME_NS_MAX: Final = 2**63 - 1  # the longest duration of Go
+LIFETIME_NS_MAX: Final = 2**63 - 1  # the maximum of Go's `time.Duration`
 
 RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 
@@ -246,7 +246,7 @@ def _shown(permissions: Permissions, token: Token) -> Token:
 
 
 class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
-    """The token with an accessor, or None. Only acl write shows its secret."""
+    """Returns the token with this accessor, or None. Seeing its secret needs acl write."""
 
     uses_subject_index = True
     reads_tokens = True
@@ -306,7 +306,7 @@ class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=
 
 
 class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
-    """The token with a secret, or None."""
+    """Returns the token with this secret, or None."""
 
     uses_subject_index = True
     reads_tokens = True
@@ -327,7 +327,7 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
 
 
 class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True):
-    """The tokens that are valid at a time and match each filter that is set.
+    """Lists the tokens that have not expired at `at_ms` and match all the filters that are set.
 
     A caller with acl write sees the secrets, and gets the tokens sorted by secret, as in Consul.
     Other callers get them sorted by accessor, because an order by secret would leak information.
@@ -371,9 +371,9 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
 
 
 def ordered_by_secret(reader: Reader, tokens: Iterable[Token]) -> Iterator[Token]:
-    """Yield the encoded tokens, sorted by secret.
+    """Yield the stored records of `tokens`, sorted by secret.
 
-    A heap sorts them a little with each row, which avoids one long pause.
+    A heap spreads the work over the rows, whereas `sorted` would cause one long pause.
     """
     heap: list[tuple[str, str]] = []
     for token in tokens:

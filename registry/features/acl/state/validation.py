@@ -29,8 +29,8 @@ _POLICY_CHARACTERS: Final = "Only alphanumeric characters, a single '/', '-' and
 _NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
 #: The most links or identities of one kind in a token or role. It bounds the time of a command.
 _ITEMS_MAX: Final = 1000
-#: Secondary datacenters replicate a record in a single command. A record too large for a command
-#: would stop the replication.
+#: The size limit of a token, policy or role. Secondary datacenters replicate each record in a
+#: single command, so a record too large for a command would stop the replication.
 _RECORD_BYTES_MAX: Final = 512 * 1024
 
 

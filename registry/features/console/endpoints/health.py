@@ -51,7 +51,7 @@ async def _list(
 async def service_states(request: ApiRequest) -> ReadResponse[list[ServiceState]]:
     """List the services with their healthy instances, their last change and their availability.
 
-    What changes with time alone may be a minute old.
+    Values that depend on the current time, such as the availability, may be a minute old.
     """
     request.declare(subjects.of_service(name := _SERVICE.of(request)))
     return await _list(request, ServiceStates(now_ms=now_ms(), name=name), ExaminedService.summary)
@@ -59,7 +59,7 @@ async def service_states(request: ApiRequest) -> ReadResponse[list[ServiceState]
 
 @routes.get("/v1/internal/ui/health/nodes", *READ)
 async def node_states(request: ApiRequest) -> ReadResponse[list[CheckState]]:
-    """List the deciding check of each node that does not pass, flaps or has recovered."""
+    """List the nodes that fail, flap or have recovered, each with its most relevant check."""
     request.declare(subjects.of_node(""))
     return await _list(request, NodeStates(now_ms=now_ms()), _unchanged)
 
@@ -71,7 +71,7 @@ async def node_states(request: ApiRequest) -> ReadResponse[list[CheckState]]:
     SuccessResponse(Diagnosis, headers=INDEX_HEADERS),
 )
 async def triage_of_all(request: ApiRequest) -> ApiResponse:
-    """List the groups of failures by their harm, what fails, recoveries and maintenance.
+    """List failures, recoveries and maintenance, and group the failures by probable cause.
 
     `registry status` shows the same lists.
     """

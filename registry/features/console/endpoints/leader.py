@@ -57,8 +57,8 @@ class LeaderObject(ApiObject, frozen=True):
 async def leader(request: ApiRequest) -> LeaderObject:
     """Return why there is no leader; `Outage` is null if there is one.
 
-    Each client gets the addresses of the servers. Their names and states need node read, and an
-    agent of their datacenter.
+    Any client sees the addresses of the servers. To see their names and states, it needs node read
+    and must ask an agent in the same datacenter.
     """
     request.declare(subjects.of_paths("/v1/status/leader", "/v1/status/peers"))
     try:

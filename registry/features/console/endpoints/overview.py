@@ -95,8 +95,9 @@ _AccessControl = Literal["off", "enforce", "observe"]
 class StartObject(ApiObject, frozen=True):
     """What the UI needs before a sign-in. `AccessControl` is "off", "enforce" or "observe".
 
-    `KeyPlugins` names the features in use among those that the page of keys needs. `Version`
-    is that of this program, not that of Consul. `Timeline` is false if that feature is disabled.
+    `KeyPlugins` lists which of the plugins "appconfig" and "kv" are enabled. `Version` is the
+    registry's own version, not the Consul version that it reports elsewhere. `Timeline` says
+    whether the timeline is enabled.
     """
 
     datacenter: str
@@ -128,11 +129,11 @@ async def summary(request: ApiRequest) -> TotalsObject:
 
 @routes.get("/v1/internal/ui/times", *READ)
 async def times(request: ApiRequest) -> ReadResponse[list[list[int]]]:
-    """Return when changes were made.
+    """Return a table that maps indexes to the approximate times of their changes.
 
-    Pairs of an index and a time in milliseconds since 1970, ascending by index. A change with some
-    `ModifyIndex` was made at the time of the last pair whose index is not greater. The error is
-    some seconds, or 2% of the time since then. The times of older changes are unknown.
+    The rows are `[index, Unix time in milliseconds]`, sorted by index. To date a `ModifyIndex`,
+    take the last row whose index is not greater. The result may be off by a few seconds, or by 2%
+    of its age. Changes before the first row cannot be dated.
     """
     query = ChangeTimes()
     meta = await ask(request, query, at_once=True)
@@ -176,10 +177,10 @@ async def overview(request: ApiRequest) -> OverviewObject:
 
 @routes.get("/v1/internal/ui/absent-nodes", DATACENTER)
 async def absent_nodes(request: ApiRequest) -> list[AbsentNode]:
-    """List the nodes that are healthy in the catalog although gossip misses them.
+    """List the nodes that the catalog shows as healthy, although they are absent from gossip.
 
-    The agent is `restarting`, or answers the servers but has `no-gossip`. Or it is `unknown`
-    to a new leader, and still has time to connect.
+    There are three reasons. `restarting`: the agent is being restarted. `no-gossip`: it answers the
+    servers, but not over gossip. `unknown`: a new leader is still waiting for it to connect.
     """
     request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
     return await request.agent.backend.ask(AbsentNodesCall())
@@ -189,7 +190,7 @@ async def absent_nodes(request: ApiRequest) -> list[AbsentNode]:
 async def blocked_records(request: ApiRequest) -> list[BlockedRecord]:
     """List the nodes, services and checks that their agents cannot write to the catalog.
 
-    At most 32 of each agent, and 2,000 in all.
+    The list has at most 32 records per agent, and 2,000 in all.
     """
     service = _SERVICE.of(request)
     request.declare(
@@ -202,7 +203,7 @@ async def blocked_records(request: ApiRequest) -> list[BlockedRecord]:
 async def cluster(request: ApiRequest) -> ClusterObject:
     """Return how far each server has replicated the log.
 
-    As the leader knows it. `CommitIndex` is the last committed entry that a server has,
+    The figures come from the leader. `CommitIndex` is the last committed entry that a server has,
     `AppliedIndex` the last one in its state, and `LagEntries` the number of committed entries that
     it lacks. `LastContactMs` is how long its response is overdue, -1 if there was none.
     """
@@ -222,8 +223,8 @@ async def cluster_history(request: ApiRequest) -> list[SampleObject]:
     """Return how the log has advanced in the last half hour, oldest first.
 
     The leader takes a sample every two seconds and keeps it in memory, so a new leader starts with
-    none. `LagEntries` has the followers by ID. Needs the permissions of both the metrics and the
-    state of autopilot.
+    none. `LagEntries` maps each follower's ID to its lag. Needs the permissions of both the metrics
+    and the state of autopilot.
     """
     request.declare(subjects.of_paths("/v1/agent/metrics", "/v1/operator/autopilot/state"))
     samples = await request.agent.backend.ask(ReplicationHistoryCall())

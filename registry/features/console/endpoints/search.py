@@ -26,7 +26,10 @@ class FoundObject(TypedDict):
 
 
 class PlaceObject(ApiObject, frozen=True):
-    """An instance, or a node if it has no `Service`. `Exact`: the text is a whole id or address."""
+    """A search result: a service instance, or a node if `Service` is empty.
+
+    `Exact` is true if the search text equals its whole id or address.
+    """
 
     node: str
     service: str

@@ -1,1 +1,1 @@
-"""The tables, commands and queries of the web UI. Servers keep them even if it is disabled."""
+"""The web UI's tables, commands and queries. They exist even if the UI is disabled."""

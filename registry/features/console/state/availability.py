@@ -35,15 +35,15 @@ from registry.values.catalog import CRITICAL, PASSING, Check, Service
 #: their last instance.
 REMOVALS_MAX: Final = 1000
 
-#: Instances that are older than a service's history are counted gradually: this many with each
-#: change of the service.
+#: When a service gets its history, it may already have many instances. They are not counted all at
+#: once, but this many with each change of the service.
 _OLDER_PER_CHANGE: Final = 8
 
 
 class ServiceHistory(msgspec.Struct, frozen=True, array_like=True):
     history: CheckHistory  # like a check's history: critical while no instance is healthy
-    healthy: int = 0  # the number of its rows in `_COUNTED`
-    uncounted: bytes | None = b""  # the key at which counting older instances continues
+    healthy: int = 0  # the number of healthy instances; each has a row in `_COUNTED`
+    uncounted: bytes | None = b""  # the key where `_count_older` resumes; None when it is done
     removal: int = 0  # the number of its `Removal`, or 0 while it has instances
 
     @property
@@ -68,7 +68,10 @@ _REMOVALS: Final = Table("availability.removals", Removal)
 
 
 def availability(reader: Reader, name: str, now_ms: int) -> float | None:
-    """The share of the last day with a healthy instance. None if nothing was observed."""
+    """Return the fraction of the last day in which the service had a healthy instance.
+
+    Returns None if the service has no history.
+    """
     found = _HISTORIES.get(reader, fold(name))
     return found.history.past(found.status, now_ms).availability if found else None
 
@@ -142,7 +145,10 @@ def _update(tx: Transaction, name: str, gain: int) -> None:
 
 
 def _count_older(tx: Transaction, name: str, record: ServiceHistory) -> ServiceHistory:
-    """Count a few instances that predate the history, and continue until one is healthy."""
+    """Add the next few instances that predate the service's history to `record.healthy`.
+
+    The scan does not stop before it has found a healthy instance, so the status is always right.
+    """
     if record.uncounted is None:
         return record
     prefix, healthy = INSTANCES.key(name), record.healthy

@@ -1,4 +1,4 @@
-"""The health of services and nodes with its history, as `registry.values.capacity` judges it.
+"""Queries for the health and history of services and nodes. See `registry.values.capacity`.
 
 The answers depend on the time, so these queries do not block.
 """
@@ -36,7 +36,7 @@ _CACHED_NODES_MAX: Final = 10_000
 
 
 class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
-    """The services at `now_ms`, by name. All services if `name` is ""."""
+    """Lists the health at `now_ms` of the service `name`, or of all services if `name` is ""."""
 
     now_ms: int
     name: str = ""
@@ -106,7 +106,7 @@ class NodeZone(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NodeZones(Listing, tag="node-zones", frozen=True, kw_only=True):
-    """Where each node runs."""
+    """Lists the region and zone of each node."""
 
     filtered_by = ("node", "service")
     authorize = any_token
@@ -137,7 +137,8 @@ def _hides_all_instances(permissions: Permissions) -> bool:
 def _readable_instances(permissions: Permissions, reader: Reader) -> Iterable[InstanceHealth]:
     """Return the health of the instances that the token may read.
 
-    The cache does not serve limited tokens, so filter first and skip the checks of hidden rows.
+    Tokens that cannot read everything bypass the cache. To save work, instances are filtered before
+    their checks are read.
     """
     if _hides_all_instances(permissions):
         return ()

@@ -15,7 +15,7 @@ from registry.state.tables import rows_under
 from registry.state.topics import kv_prefix_topic, kv_topic
 from registry.storage.store import Reader
 
-#: Counting more keys takes too long.
+#: `KvCount` stops at this number of keys, because counting more would take too long.
 COUNTED_MAX: Final = 10_000
 
 

@@ -24,7 +24,7 @@ from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values.catalog import Node, fold
 
-#: How many keys and places a search returns at most.
+#: The maximum number of results of a key search, and of a catalog search.
 KEYS_MAX, PLACES_MAX = 200, 12
 
 
@@ -67,18 +67,18 @@ def _keys(text: str, permissions: Permissions, reader: Reader) -> Iterator[bytes
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """An instance, or a node if it has no `service`."""
+    """A result of a catalog search: a service instance, or a node if `service` is empty."""
 
     node: str
     service: str = ""
     service_id: str = ""
     address: str
-    #: Whether the text is a whole id or address.
+    #: Whether the search text equals the whole id or address.
     exact: bool
 
 
 class FoundPlaces(msgspec.Struct, frozen=True):
-    """The exact matches and then the others, by node. `more` says whether further places match."""
+    """The results of a catalog search, exact matches first. `more` is true if some were cut off."""
 
     places: tuple[Place, ...]
     more: bool

@@ -29,7 +29,8 @@ from registry.storage.store import Reader
 
 GAP_MS: Final = 5_000
 
-#: A row is removed if the time between its two neighbours is less than its age / `_PRECISION`.
+#: Old rows are thinned out: a row is deleted if the time between its two neighbours is less than
+#: 1/`_PRECISION` of its age.
 _PRECISION: Final = 50
 
 #: After this number of new rows, unneeded rows are removed. The table has about 1,500 rows after
@@ -101,7 +102,7 @@ def _thin(tx: Transaction) -> None:
 
 
 class ChangeTimes(Query, tag="change-times", frozen=True, kw_only=True):
-    """Pairs of index and time in ms, in ascending order of the index.
+    """Returns the recorded `(index, Unix time in ms)` pairs, sorted by index.
 
     A change was made at the time of the last row whose index is not higher. The time of changes
     before the first row is unknown.

@@ -55,7 +55,7 @@ logger = logging.getLogger("registry.agent")
 
 
 class _Pending(NamedTuple):
-    """What Consul's directory has that was not imported yet."""
+    """The files in Consul's directory that still have to be imported."""
 
     changed: dict[str, bytes]
     #: Whether Consul has run since the last import. Its registrations then replace ours.
@@ -68,7 +68,7 @@ class _Pending(NamedTuple):
 
 def _pending(source: Path, own: Path) -> _Pending | None:
     if awaits_consul(source):
-        return None  # we wrote these files ourselves, in a hand-back
+        return None  # we wrote these files ourselves, for a return to Consul
     files = read_files(source)
     digests = {name: digest_of(raw) for name, raw in files.items()}
     before = imported_digests(own)
@@ -84,7 +84,7 @@ def _pending(source: Path, own: Path) -> _Pending | None:
 def import_directory(
     source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
 ) -> None:
-    """Store in `own` what is new in Consul's directory `source`.
+    """Import the new and changed files of Consul's directory `source` into our directory `own`.
 
     An unusable file is logged and skipped. Raises `StorageError` if the directories cannot be
     used, and `ConfigError` if gossip would lose its only key.
@@ -116,9 +116,9 @@ def import_directory(
 
 
 def _keep_registrations(own: Path) -> None:
-    """Back up our registrations and warn, since Consul has run here without a hand-back.
+    """Back up our registrations before Consul's replace them, and log a warning.
 
-    Only the user knows which registrations are right.
+    Consul may have been started here by mistake. Only the user knows which registrations are right.
     """
     file = own / REGISTRATIONS_FILE
     if kept := set_aside(own, [file, crc_path(file)], shutil.copy):
@@ -202,7 +202,7 @@ def _filed_checks(loaded: LoadedConfig) -> dict[str, CheckDefinition]:
 def _running_checks(
     loaded: LoadedConfig, stored: Mapping[str, StoredCheck]
 ) -> list[CheckDefinition]:
-    """Return the checks that Consul ran. Those from configuration files win."""
+    """Return the checks that Consul ran. A check in a configuration file overrides a stored one."""
     checks = {key: each.check for key, each in stored.items() if not each.type}
     return list((checks | _filed_checks(loaded)).values())
 

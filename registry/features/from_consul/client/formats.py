@@ -78,7 +78,7 @@ def read_service_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) 
 
 
 def read_check_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) -> StoredCheck:
-    """Read a check's file. An unsupported check with an id and an owner becomes `UNUSABLE`."""
+    """Parse a check's file. An invalid or unsupported definition gives an `UNUSABLE` check."""
     file = msgspec.json.decode(raw, type=_CheckFile)
     check = file.check
     _validate_scope(check.namespace, check.partition)

@@ -1,4 +1,4 @@
-"""Reads the data directory of a Consul client, and notes what cannot be imported. Only reads."""
+"""Reads the data directory of a Consul client, and reports what cannot be imported."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class ConsulFiles:
         self, source: Path, files: Mapping[str, bytes], types: Sequence[CheckType]
     ) -> None:
         self._source, self._files, self._types = source, files, types
-        #: What was not imported so far. The verdict is `FAILS` for a service or a check.
+        #: The problems found so far. A service or check that is lost gets the verdict `FAILS`.
         self.findings: list[Finding] = []
 
     def copies(self, config: AgentConfig) -> dict[str, bytes]:

@@ -8,7 +8,7 @@ import msgspec
 
 
 class Finding(msgspec.Struct, frozen=True, rename="pascal"):
-    """A finding, as the commands print it."""
+    """A problem with returning to Consul, in the form in which the commands print it."""
 
     level: Literal["note", "warning", "blocker"]
     topic: str
@@ -19,7 +19,7 @@ class Finding(msgspec.Struct, frozen=True, rename="pascal"):
 class ConsulFilesObject(msgspec.Struct, frozen=True, rename="pascal"):
     #: Whether Consul can start in the directory.
     written: bool
-    #: The index and the peers in a server's snapshot.
+    #: On a server: the Raft index and the peers in the snapshot that was written for Consul.
     index: int
     servers: list[dict[str, Any]]
 

@@ -51,8 +51,8 @@ _SHARED = (
     "serf/remote.snapshot",
 )
 
-#: Our other files (compatibility.md, section 10). They are listed because the directory may also
-#: contain the user's files.
+#: The files that only the registry uses (compatibility.md, section 10). They are listed by name,
+#: because the directory may also contain the user's files.
 _OWN = (
     "auto_encrypt",
     "check-states",
@@ -68,12 +68,12 @@ _OWN = (
     "views",
 )
 
-#: Consul's old files, to set aside. With an old `server_metadata.json`, a Consul server refuses to
-#: start after `server_rejoin_age_max`.
+#: Files left from Consul's last run, which are moved away before new ones are written. With an old
+#: `server_metadata.json`, a Consul server refuses to start after `server_rejoin_age_max`.
 _OUTDATED = (SERVICES, CHECKS, "server_metadata.json")
 
-#: Once Consul has run on the files of a hand-back, `HANDED_BACK_FILE` is kept under this name in
-#: our own directory.
+#: A copy of `HANDED_BACK_FILE` in our own directory. It records that Consul has run on the files
+#: that we wrote for it.
 _USED_FILE = "consul-has-run"
 
 #: A dangling symlink that exists while a client's files are incomplete. Consul fails to read it,
@@ -84,11 +84,11 @@ _CANARY = {"Check": {"CheckID": CANARY_ID, "ServiceID": CANARY_ID}, "Source": "r
 
 
 class Handover(msgspec.Struct, frozen=True):
-    """The content of `HANDED_BACK_FILE`."""
+    """The content of `HANDED_BACK_FILE`, which marks a directory as prepared for Consul."""
 
-    #: The oldest Consul that reads the files.
+    #: The oldest version of Consul that can read the files.
     version: Version
-    #: The index of the freeze; 0 on a client.
+    #: The Raft index at which writes were frozen; 0 on a client.
     index: int = 0
 
 
@@ -128,8 +128,8 @@ def begin(data_dir: Path, handover: Handover) -> None:
         (data_dir / _UNFINISHED).symlink_to("nowhere")
         sync_directory(data_dir / SERVICES)
     write_files(data_dir, {CANARY_FILE: msgspec.json.encode(_CANARY)})
-    # Sync the canary file first. `HANDED_BACK_FILE` without the canary file means that Consul has
-    # run.
+    # Consul deletes the canary file when it starts, so `HANDED_BACK_FILE` without it means that
+    # Consul has run. The canary must therefore reach the disk first.
     sync_directory(data_dir)
     write_files(data_dir, {HANDED_BACK_FILE: msgspec.json.encode(handover)})
 
@@ -140,7 +140,10 @@ def finish(data_dir: Path) -> None:
 
 
 def shared_files(data_dir: Path) -> dict[str, bytes]:
-    """Return our files of `_SHARED`, unless they already are where Consul reads them."""
+    """Read the `_SHARED` files that must be copied from our subdirectory for Consul.
+
+    Returns nothing if we use the top level of `data_dir`, where Consul finds them anyway.
+    """
     own, found = own_directory(data_dir), {}
     for name in _SHARED if own != data_dir else ():
         with suppress(FileNotFoundError):
@@ -151,7 +154,8 @@ def shared_files(data_dir: Path) -> dict[str, bytes]:
 def write_registrations(data_dir: Path, files: Mapping[str, bytes]) -> None:
     """Write these files of services and checks, and remove all others.
 
-    A failed start of Consul may have left renamed copies. Consul would then delete both files.
+    A failed start of Consul may have left a copy of a file under another name. If that copy stayed,
+    Consul would delete both files.
     """
     write_files(data_dir, files)
     for name in read_files(data_dir).keys() - files.keys():
@@ -177,7 +181,7 @@ def write_files(data_dir: Path, files: Mapping[str, bytes]) -> None:
 
 
 def undo(data_dir: Path) -> None:
-    """Remove the mark of the hand-back. Consul's files stay, and count as imported."""
+    """Cancel a hand-back. The files written for Consul stay, but will not be imported again."""
     if (own := own_directory(data_dir)) != data_dir:
         digests = {name: digest_of(raw) for name, raw in read_files(data_dir).items()}
         write_checksummed(own / IMPORTED_FILE, msgspec.json.encode(digests))

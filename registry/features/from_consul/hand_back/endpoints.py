@@ -31,9 +31,9 @@ _NO_DIRECTORY = ErrorResponse(400, "This agent has no data directory")
 
 @routes.get(_PATH, _CHECK, _NO_DIRECTORY, AGENT_WRITE)
 async def consul_files(request: ApiRequest) -> ConsulFilesReport:
-    """Tell whether Consul's files are written, and what Consul would lose in this agent's place.
+    """Report whether the data directory is ready for Consul, and what a switch would lose.
 
-    All three methods also need `operator:write`.
+    GET, PUT and DELETE on this path also need `operator:write`.
     """
     from registry.features.from_consul.hand_back.keeper import HandBack, is_outdated
     from registry.features.from_consul.hand_back.losses import Examiner
@@ -54,7 +54,8 @@ async def consul_files(request: ApiRequest) -> ConsulFilesReport:
 async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
     """Write Consul's files into the data directory, and refuse registrations from now on.
 
-    A server must have handed over (`/v1/operator/freeze`), and also writes its state.
+    A server also writes a snapshot of its state. Its freeze (`/v1/operator/freeze`) must have
+    reached the stage "handed-over".
     """
     from registry.features.from_consul.hand_back.keeper import HandBack
 
@@ -73,9 +74,10 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
 
 @routes.delete(_PATH, _NO_DIRECTORY, AGENT_WRITE)
 async def withdraw_consul_files(request: ApiRequest) -> None:
-    """Accept registrations again. On a server, Consul can no longer start in the directory.
+    """Undo the preparation for Consul, and accept registrations again.
 
-    It also clears `Outdated`, which gives up the writes that Consul has taken.
+    On a server, Consul can then no longer start in the directory. This also clears `Outdated`, so
+    any writes that Consul has accepted are given up.
     """
     from registry.features.from_consul.hand_back.keeper import HandBack
 

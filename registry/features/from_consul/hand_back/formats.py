@@ -63,7 +63,8 @@ _FAMILIES = {"lan_ipv4": 4, "wan_ipv4": 4, "lan_ipv6": 6, "wan_ipv6": 6}
 def _lacking(version: Version) -> frozenset[str]:
     """Return the fields that this Consul's agent lacks. Consul skips a file that has any of them.
 
-    `lacking_fields` describes the catalog, which got `Body` later than the agent did.
+    This differs slightly from `lacking_fields`, which describes Consul's catalog. For example, the
+    agent supported `Body` before the catalog did.
     """
     of_the_agent = {"CheckSpec.FailuresBeforeWarning"} if version < (1, 11) else set()
     return lacking_fields(version) - {"CheckSpec.Body"} | of_the_agent

@@ -1,4 +1,4 @@
-"""Begins and undoes the hand-back of one agent, and keeps Consul's files current meanwhile."""
+"""Writes an agent's data as files for Consul (a *hand-back*), and keeps those files current."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ REFRESH_S = 0.5
 
 
 class Records(NamedTuple):
-    """The services and checks of an agent, in lists that a thread can read."""
+    """Copied lists of an agent's services and checks, which another thread can safely iterate."""
 
     services: list[LocalService]
     checks: list[LocalCheck]
@@ -48,7 +48,10 @@ class Records(NamedTuple):
         return cls(list(agent.local.services.values()), list(agent.local.checks.values()))
 
     def kept(self, data_dir: str) -> Records:
-        """Drop the records of plugins, which nothing would deregister in Consul. Blocks."""
+        """Return the services and checks that Consul should take over. This reads the disk.
+
+        Services of plugins are left out, because nothing would ever deregister them in Consul.
+        """
         is_stored = stored_services(data_dir)
         services = [
             each
@@ -123,7 +126,8 @@ class HandBack:
             stored = partial(directory.stored_handover, Path(agent.config.data_dir))
             handover = self.handover or await _on_disk(stored)
             machine = _machine(agent)
-            # After a restart, the state may be older than the freeze for a moment.
+            # Undo the hand-back if the freeze has changed since. Test with `>` and not `!=`,
+            # because the state may lag for a moment after a restart.
             if machine is not None and freeze_of(machine.reader).modify_index > handover.index:
                 await self._undo(agent)
             elif self.handover is None:
@@ -166,7 +170,7 @@ class HandBack:
 
 
 async def is_outdated(agent: AgentFacade) -> bool:
-    """See `raft.is_outdated`."""
+    """Whether Consul may have accepted writes that this server lacks. False on a client."""
     if (machine := _machine(agent)) is None:
         return False
     data_dir, freeze = Path(agent.config.data_dir), freeze_of(machine.reader)
@@ -188,18 +192,22 @@ def _registrations(agent: AgentFacade, records: Records, version: Version) -> It
 def _ttl_states(checks: list[LocalCheck], now: float) -> Iterator[File]:
     """Yield the state files of the TTL checks.
 
-    Programs cannot report during the switch, so a state gets the same grace as after a restart.
+    Programs cannot send heartbeats during the switch to Consul, so each state stays valid for at
+    least `REPORT_S_MAX`.
     """
     for check in checks:
         if ttl_s := check.definition.ttl_ns / SECOND:
             left_s = max((check.progress.ran_at or now) + ttl_s - now, REPORT_S_MAX)
-            # Rounded, so that few refreshes change the file.
+            # Round up to 10 seconds, so that the file need not be rewritten at every refresh.
             expires = math.ceil((time.time() + left_s) / 10) * 10
             yield formats.state_file(check, expires)
 
 
 async def _on_disk(work: Callable[[], T]) -> T:
-    """Run `work` in a thread, and wait for it even if cancelled, so that the lock covers it."""
+    """Run `work` in a thread.
+
+    If cancelled, still wait for the thread, so that the caller holds its lock until the work ends.
+    """
     try:
         running = asyncio.get_running_loop().run_in_executor(None, work)
         return await wait_despite_cancellation(running)

@@ -1,4 +1,4 @@
-"""Finds what a Consul in this agent's place would refuse or lose."""
+"""Finds the settings and data that Consul would reject or lose if it replaced this agent."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from registry.state.backup.consul.versions import Version
 from registry.values.catalog import CRITICAL, PASSING
 from registry.values.quote import first_few
 
-#: The level, the text and the remedy, by topic. A warning is for data that Consul will not have.
+#: Maps the topic of a finding to its level, text and remedy. "warning" means that data is lost.
 _TOPICS: dict[str, tuple[Literal["note", "warning", "blocker"], str, str]] = {
     "watch-handlers": (
         "blocker",

@@ -94,9 +94,9 @@ def withdraw(data_dir: Path) -> None:
     is_fenced = fence_text(data_dir).startswith(MOVED)
     if is_fenced:
         log = [path for path in raft.iterdir() if path.stem != "peers"]
-    else:  # the log of a failed start
+    else:  # a failed start of Consul may have left a log
         log = [raft / "wal", *filter(Path.is_file, [data_dir / BARRIER])]
-    set_aside(data_dir, log, shutil.move)  # `raft` may be a volume of its own
+    set_aside(data_dir, log, shutil.move)  # move, not rename: `raft` may be on another volume
     for each in (raft, data_dir / BARRIER):
         make_private_directory(each)
     sync_directory(raft)
@@ -106,7 +106,10 @@ def withdraw(data_dir: Path) -> None:
 
 
 def is_outdated(data_dir: Path, freeze: Freeze) -> bool:
-    """Whether Consul has run on the snapshot of this freeze, or the snapshot has been removed."""
+    """Whether Consul may have accepted writes since this server handed over.
+
+    That is assumed if Consul has run on the snapshot that we wrote, or if the snapshot is gone.
+    """
     if freeze.stage != "handed-over":
         return False
     is_here = any((data_dir / name).is_dir() for name in (BARRIER, _SNAPSHOT))
@@ -124,8 +127,9 @@ def peers(data_dir: Path) -> list[dict[str, Any]]:
 def crc64(file: IO[bytes]) -> bytes:
     """Return the CRC-64 (ECMA) of a file that is not empty, highest byte first.
 
-    The standard library has it only as the check of an xz stream. That ends with the check, an
-    index, and a footer of 12 bytes with the size of the index ("The .xz File Format").
+    The standard library computes this CRC only as part of an xz stream, so compress the file and
+    extract the CRC. A stream ends with the CRC, an index, and a 12-byte footer that gives the size
+    of the index ("The .xz File Format").
     """
     compressor = lzma.LZMACompressor(check=lzma.CHECK_CRC64, preset=0)
     while piece := file.read(1 << 20):

@@ -30,22 +30,23 @@ from registry.runtime.private_files import replace_private_file
 from registry.state.backup.consul.versions import Version, parse_version
 from registry.values.quote import first_few
 
-#: In the data directory: the output of the last `consul validate`, if that has failed.
+#: If `consul validate` fails, its output is saved under this name in the data directory.
 OUTPUT_FILE = "consul-validate.log"
 
-#: Each run takes a fraction of a second on an idle host.
+#: The time limit for one run of Consul, which normally takes a fraction of a second.
 _RUN_LIMIT_S = 10
 
 _NAMES_SHOWN = 20
 
 _VERSION = re.compile(r"^Consul v(\S+)", re.MULTILINE)
-#: Under the name `consul`, our own program prints a version of Consul too.
+#: Identifies the registry in the output of `consul version`. When the registry is run under the
+#: name `consul`, it prints a Consul version too.
 _OUR_REVISION = "Revision registry-"
 _FLAG = re.compile(r"^  -([\w-]+)", re.MULTILINE)
 _UNKNOWN_KEY = re.compile(r"\* invalid config key ([\w.\[\]-]{1,128})$", re.MULTILINE)
 
-#: Keys that flags set are passed under their former name, such as `ui` for `-ui`, because all
-#: versions of Consul know that name.
+#: Maps configuration keys to their former names. When flags such as `-ui` are written to a file for
+#: `consul validate`, the former names are used, because all versions of Consul know them.
 _FORMER_NAMES = {new: old for old, new in OLD_NAMES.items()}
 
 
@@ -109,12 +110,14 @@ class InstalledConsul:
     ) -> str | None:
         """Run `consul validate`, and return None if it succeeds.
 
-        It accepts no flags for settings, so these are passed as temporary files.
+        Otherwise return a text that names the unknown keys, or "". `consul validate` reads only
+        files, so the agent's flags are written to temporary files.
         """
         values: dict[str, Any] = {}
         for _, key, value in _given(flags):
             values = merged(values, nested(_FORMER_NAMES.get(key, key), value))
-        # The flag applies to all files, and the HCL parser also reads JSON.
+        # `-config-format=json` applies to all files, so convert the HCL fragments. The reverse is
+        # not needed, because the HCL parser also reads JSON.
         if flags.config_format == "json":
             fragments = [json.dumps(load_hcl(Path("-hcl"), each)) for each in fragments]
         files = {f"fragment-{number}.hcl": text for number, text in enumerate(fragments)}
@@ -168,6 +171,6 @@ def _is_path_for_plugins(path: str, sources: Sequence[ConfigSource]) -> bool:
 
 
 def _given(flags: AgentFlags) -> Iterator[tuple[str, str, Any]]:
-    """Yield the name, the key and the value of each given flag that sets a key."""
-    leaves = flags.values | flattened(flags.values)  # `node_meta` is a map
+    """Yield `(flag name, configuration key, value)` for each setting given as a flag."""
+    leaves = flags.values | flattened(flags.values)  # keep whole maps too, for `node_meta`
     return ((flag.name, key, leaves[key]) for flag, key in AGENT_FLAGS if key in leaves)

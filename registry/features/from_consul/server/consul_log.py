@@ -36,7 +36,7 @@ PROGRAM_FILE = "consul-program"
 
 MOUNTS = Path("/proc/self/mountinfo")
 
-#: Consul reads a state of some gigabytes in this time.
+#: The time limit for one run of Consul. It is enough to read a state of some gigabytes.
 _RUN_LIMIT_S = 600
 
 _CONFIGURATION = re.compile(r"[Ii]nitial configuration\b[^[\n]*\[((?:\{Suffrage:.*\})?)\]")
@@ -65,7 +65,7 @@ def installed_program(data_dir: Path) -> str | None:
 
 
 def find_program(data_dir: Path) -> str:
-    """Return the path of Consul. Raises `StorageError` with the commands that provide it."""
+    """Return the path of Consul, or raise `StorageError` with instructions for providing it."""
     if found := installed_program(data_dir):
         return found
     kept, container = data_dir.absolute() / PROGRAM_FILE, _container_id() or "CONTAINER"
@@ -129,7 +129,7 @@ def servers_in(output: str) -> tuple[Peer, ...] | None:
 
 
 def _run(program: str, scratch: Path) -> str:
-    # A bound socket keeps the kernel from handing out the port. Consul can still listen on it,
+    # Reserve a free port by keeping a socket bound to it. Consul can still listen on the port,
     # because both sockets set SO_REUSEADDR and ours does not listen.
     with socket.socket() as reserved:
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -170,7 +170,7 @@ def _run_on_port(program: str, scratch: Path, port: int) -> str:
 
 @contextmanager
 def _agent_api() -> Iterator[str]:
-    """Answer `/v1/agent/self` at the yielded address.
+    """Run a fake agent API that answers `/v1/agent/self`, and yield its address.
 
     Consul 1.22 and later ask there for their bind address when an entry needs a virtual IP. Without
     an answer, the recovery drops that entry, and still succeeds.

@@ -1,6 +1,7 @@
-"""Keeps Consul from starting: it refuses a `raft/peers.json` that it cannot parse.
+"""Keeps Consul from starting on outdated data, by means of a *fence* file.
 
-One atomic write does that and records the step of the move. Renaming `raft` would not do: Consul
+The fence is a `raft/peers.json` that Consul cannot parse, so Consul exits. Its text also records
+how far the move has got, so one atomic write does both. Renaming `raft` would not work: Consul
 would start without data. All functions raise `OSError`.
 """
 
@@ -36,7 +37,7 @@ def write_fence(data_dir: Path, step: bytes) -> None:
     if not is_fenced(data_dir):
         set_aside(file.parent, [file])
     if not (info := file.with_name("peers.info")).exists():
-        info.touch()  # otherwise Consul deletes the fence unread
+        info.touch()  # without this file, Consul deletes `peers.json` unread
     replace_private_file(file, b"%s\n%s\n" % (step, _ADVICE[step]))
     sync_directory(file.parent)
 

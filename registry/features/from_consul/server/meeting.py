@@ -1,6 +1,7 @@
-"""The calls between servers that move, on the server port with its usual protection.
+"""Lets the servers that move from Consul tell each other what their logs contain.
 
-There is no gossip yet, because Consul's servers may still run in the pool.
+They talk over the server port, with its usual encryption. They cannot use gossip yet, because
+Consul's servers may still run in the pool.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ class _Listener(RpcServer):
     def log_refusal(self, host: str, reason: str) -> None:
         """Log a refused connection only at DEBUG.
 
-        Consul's agents keep connecting during a move, and a refused server of ours logs the error
-        itself.
+        Refusals are expected, because Consul's agents keep connecting during a move. If one of our
+        own servers is refused, that server logs the error.
         """
         logger.debug("%s: peer=%s", reason, host)
 
@@ -96,7 +97,10 @@ class Meeting:
             return getattr(error, "reason", str(error)) or "no answer"
 
     async def configured_addresses(self) -> set[str]:
-        """Return the server port of each host to join. A new container may have a new address."""
+        """Resolve the hosts in `retry_join` and `start_join` to addresses with the server port.
+
+        This finds a server whose address differs from Consul's log, as in a new container.
+        """
         entries = (*self._config.retry_join, *self._config.start_join)
         return set().union(*await asyncio.gather(*map(self._resolve, entries)))
 

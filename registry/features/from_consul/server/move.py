@@ -1,7 +1,7 @@
-"""The steps of one server's move. `rules` explains their order.
+"""Converts one Consul server into a registry server. `rules` explains the order of the steps.
 
-Only the fence records progress. Until it says `MOVED` the new store has never run, so the start
-after a crash does everything again.
+Progress is recorded only in the fence file (see `fence`). Until that says `MOVED`, the new store
+has never been used, so after a crash the move simply starts over.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ logger = logging.getLogger("registry.agent")
 #: An operator creates an empty file with this prefix and a server's id, in our directory, to stop
 #: waiting for that server.
 _WITHOUT = "move-without-"
-#: An operator creates this empty file in `data_dir` to move although something is lost.
+#: An operator creates this empty file in `data_dir` to accept that the move loses some data.
 _ACCEPT = "move-despite-losses"
 #: An operator creates this empty file to move although Consul's clients would not be served.
 _NO_BRIDGE = "move-without-bridge"
@@ -70,7 +70,7 @@ _SEARCH_AFTER_S = 1.0
 
 
 def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
-    """See `ConsulImport.move_server`."""
+    """Convert this Consul server's data directory. Implements `ConsulImport.move_server`."""
     config, source = loaded.config, Path(loaded.config.data_dir)
     try:
         program = _validated_program(loaded, plugins)
@@ -93,7 +93,7 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
                 _Move(config, plugins, own, log, stack).run(former_cluster)
             write_fence(source, MOVED)
             for decision in (*own.glob(f"{_WITHOUT}*"), source / _ACCEPT, source / _NO_BRIDGE):
-                # The operator's decision must not apply to a later move.
+                # Delete the operator's override files, so that they do not affect a later move.
                 decision.unlink(missing_ok=True)
     except OSError as error:
         raise StorageError(error_text(error, source)) from error
@@ -101,7 +101,7 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
 
 
 def preview_move(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
-    """Return what `move_server` needs on this host. Consul may still run."""
+    """Check whether `move_server` can work on this host. Consul may still be running."""
     config = loaded.config
     try:
         program = _validated_program(loaded, plugins)
@@ -174,7 +174,7 @@ def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: Consu
         return ""
     with closing(open_store(config, own, plugins)) as store:
         found, freeze = stored_identity(store), freeze_of(store)
-        # A hand-back gives Consul a snapshot with the index of the freeze.
+        # After a proper return to Consul, its log starts at the index where we froze writes.
         own_index = freeze.modify_index if freeze.is_on else state_index(store)
     if (log.position.index if log else 0) < own_index:
         raise StorageError(
@@ -208,7 +208,7 @@ def _live_clients(dump: IO[bytes]) -> dict[str, str]:
 
 
 def _remember_members(file: Path, addresses: Mapping[str, str], gossip_port: int) -> None:
-    """Add missing members to the file, assuming that they use our gossip port.
+    """Add missing clients to the file of gossip members, assuming that they use our port.
 
     Consul buffers its file, so after a kill it may lack the clients that have joined last. A
     server that finds no client would take them all for gone, and end their sessions.

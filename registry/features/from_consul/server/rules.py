@@ -27,7 +27,7 @@ from registry.server.cluster.seeding import is_seeded
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True):
-    """What one server has found in Consul's log."""
+    """What a moving server tells the others: the last position and the peers in Consul's log."""
 
     server_id: str
     address: str
@@ -65,7 +65,10 @@ class Missing(msgspec.Struct, frozen=True):
 
 
 def related_offers(own: Offer, answers: Mapping[str, Answer]) -> dict[str, Offer]:
-    """Return this cluster's offers by id, including `own`. Other clusters may reuse an address."""
+    """Return the offers of this cluster's servers by server id, including `own`.
+
+    A server of another cluster may answer at a reused address. Its offer is left out.
+    """
     known = {own.server_id, *(each.id for each in own.servers)}
     return {
         each.server_id: each
@@ -79,8 +82,8 @@ def next_step(
 ) -> Wait | Missing | Fence | Found | Follow:
     """Decide what this server does next, from the `answers` by address.
 
-    `lost` has the ids of the servers that an operator has given up. This server belonged to
-    `former_cluster` before it went back to Consul.
+    `lost` has the ids of the servers that an operator has declared lost. If this server ran the
+    registry before and went back to Consul, `former_cluster` is the id of that earlier cluster.
     """
     offers = related_offers(own, answers)
     # Count only voters. Consul also lists our former servers that rejoin its pool, but without a

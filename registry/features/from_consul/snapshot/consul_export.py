@@ -1,7 +1,8 @@
 """Writes the keys, sessions, catalog, coordinates and autopilot settings for Consul.
 
-Records keep their indexes. Each list gets the index of the snapshot, which is not lower than any
-index that a client has seen. So a client that has missed a change is answered at once.
+Records keep their indexes. Each table gets the index of the snapshot, which is at least as high as
+any index that a client has seen. So the blocking query of a client that has missed a change returns
+at once.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _REGISTER, _KEY, _SESSION, _TOMBSTONE, _COORDINATES, _AUTOPILOT, _METADATA = 0, 
 #: The default of `limits.kv_max_value_size`, here as in Consul.
 USUAL_VALUE_BYTES: Final = 512 << 10
 
-#: Consul's HTTP server redirects or rejects such paths.
+#: Matches key names that Consul's HTTP server redirects or rejects in a URL.
 _ODD_KEY: Final = re.compile(r"^[/ ]| $|//|(^|/)\.\.?(/|$)|\ufffd")
 
 _CATALOG_INDEXES: Final = (
@@ -59,7 +60,7 @@ def write_records(exporter: Exporter) -> None:
     _autopilot(exporter)
     for table in "kvs", "sessions", "coordinates":
         exporter.write_index(table)
-    if not exporter.is_before(1, 9):  # the leader writes the rest of the system metadata
+    if not exporter.is_before(1, 9):  # Consul's leader writes the other system metadata itself
         exporter.write(_METADATA, {"Key": "intention-format", "Value": "config-entry"})
 
 
@@ -67,7 +68,8 @@ def _keys(exporter: Exporter) -> None:
     reader = exporter.reader
     for key, raw in exporter.throttle.through(rows_under(reader, kv.ENTRIES), items_per_look=4):
         entry: kv.KvEntry | None = kv.decode_entry(raw)
-        if entry and entry.session:  # Consul would never release the lock of an ended session
+        # If the session has ended, release its lock now, because Consul never would.
+        if entry and entry.session:
             entry = kv.entry_to_change(Transaction(reader, exporter.index, 0), key)
         if entry:
             _key(exporter, key, entry)
@@ -88,7 +90,8 @@ def _key(exporter: Exporter, key: bytes, entry: kv.KvEntry) -> None:
     }
     with exporter.record("keys", name):
         exporter.write(_KEY, record)
-        # The index of a listing is the highest of its keys and tombstones, for any prefix.
+        # Consul gives a listing the highest index among its keys and tombstones. A tombstone for
+        # each key thus raises every listing to the snapshot's index.
         exporter.write(_TOMBSTONE, {"Key": key, "ModifyIndex": exporter.index})
         if _ODD_KEY.search(name) or not name.isprintable():
             exporter.warn("Consul lists them, but may not take their names in a URL")
@@ -112,11 +115,12 @@ def _catalog(exporter: Exporter) -> None:
             if is_alive and exporter.target.omits_serf_health:
                 continue
             with exporter.record("checks", f"{node.node}/{check.check_id}"):
-                fields = _check(exporter, check) | {"Node": node.node}  # spelled like the node
+                # Use the name from the node record, since the check may spell it in another case.
+                fields = _check(exporter, check) | {"Node": node.node}
                 exporter.write(_REGISTER, request | {"Check": fields})
     for name in exporter.throttle.through(sorted(indexes)):
         exporter.write_index(name)
-        exporter.write_index(f"peer.~:{name}")  # the table's name since Consul has peering
+        exporter.write_index(f"peer.~:{name}")  # the index's name in versions with peering
 
 
 def _service(exporter: Exporter, service: Service) -> dict[str, Any]:

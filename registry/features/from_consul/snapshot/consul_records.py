@@ -195,7 +195,7 @@ def _coordinates(importer: Importer, record: Any) -> None:
 
 
 def _autopilot(importer: Importer, record: Any) -> None:
-    if record is None:  # old versions write this if there are no settings
+    if record is None:  # old versions of Consul write nil if there are no settings
         return
     fields = Fields(record)
     with importer.record("autopilot settings", "", fields):

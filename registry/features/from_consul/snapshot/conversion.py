@@ -24,7 +24,8 @@ from registry.values.consul_report import ConsulReport, add_finding
 #: Flush after this many bytes of records, because pending changes take many times that much memory.
 _BATCH_BYTES: Final = 128 << 10
 
-#: The clock is read once per this many records, since reading it costs a tenth of importing a key.
+#: The throttle checks the time only once per this many records, because a check costs a tenth as
+#: much as importing a key.
 _RECORDS_PER_LOOK: Final = 4
 
 #: Record types that are not imported. Tombstones are not needed, because after a restore every
@@ -60,10 +61,11 @@ def convert_state(
     now_ms: int,
     throttle: Throttle,
 ) -> ConsulReport:
-    """Write the records of `state` into the empty `store`. Discard it if a record is refused.
+    """Convert the records of `state`, and write them into the empty `store`.
 
-    `modules` are those of the schema, and `index` is that of the snapshot. Raises `Corrupt` if the
-    data is damaged.
+    The caller must discard the store if the report lists a refused record. `modules` are the
+    schema's modules, which declare the converters. `index` is the snapshot's index. Raises
+    `Corrupt` if the data is damaged.
     """
     declared = declared_in(modules, ConsulRecords)
     converters = {kind: convert for each in declared for kind, convert in each.converters.items()}

@@ -1,4 +1,4 @@
-"""Makes a dump of the state in a Consul snapshot."""
+"""Converts the state in a Consul snapshot into a dump in our format, ready to be restored."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def convert(
 
 
 def converter_of(agent: AgentFacade) -> ConvertState:
-    """Return a function that converts snapshots for the agent's cluster. Call it in a thread.
+    """Return a blocking function that converts Consul snapshots for the agent's cluster.
 
     The cluster keeps the authority of `auto_encrypt`, so that the certificates of its agents stay
     valid. The function raises `SnapshotRefused`, and the errors of `convert` and of calls.

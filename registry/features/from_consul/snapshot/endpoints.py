@@ -29,7 +29,7 @@ _OMIT = QueryFlag(
 
 @routes.get("/v1/snapshot/consul", DATACENTER, STALE, _VERSION, _OMIT, SAVED)
 async def save_for_consul(request: ApiRequest) -> ApiResponse:
-    """Return a snapshot that Consul restores. `Report` in its `meta.json` says what it lacks."""
+    """Return a snapshot in Consul's format. `Report` in its `meta.json` lists what was omitted."""
     try:
         target = Target(parse_version(_VERSION.of(request)), _OMIT.of(request))
     except ValueError as error:

@@ -25,7 +25,7 @@ _BATCH_BYTES: Final = 128 << 10
 def write_consul_archive(
     target: Target, dump: StateDump, servers: list[dict[str, Any]], throttle: Throttle
 ) -> IO[bytes]:
-    """Like `write_archive`. `meta.json` also has the `Report`, which Consul ignores."""
+    """Write a snapshot archive for Consul. `meta.json` gets an extra field, `Report`."""
     with spool() as state:
         with dump:
             report = write_state(dump, state, target, throttle)

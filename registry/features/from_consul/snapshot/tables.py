@@ -1,4 +1,4 @@
-"""What becomes of each of our tables in a snapshot for Consul. Each is in exactly one group."""
+"""Sorts our tables into four groups, by how the export to Consul treats them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ READ: Final = _names(
     acl-policies acl-roles acl-tokens acl-methods acl-bindings config-entries queries"""
 )
 
-#: Data of users for which Consul has no place: table -> the kind of its records, and the effect.
+#: Tables with user data that Consul cannot store. Each maps to the name of its records and the
+#: consequence of losing them, for the report.
 LOST: Final = {
     "drains": ("drains", "a drain lasts only until the agent of its instance syncs"),
     "weights": ("weights", "a weight lasts only until the agent of its instance syncs"),

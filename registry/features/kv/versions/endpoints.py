@@ -54,10 +54,10 @@ LIMIT: Final = 50
 
 
 class KeyVersionObject(ApiObject, frozen=True):
-    """A write or a deletion. `Time` is null for a write from before the key had versions.
+    """One version of a key: a write or a deletion.
 
-    `Value` is null for a deletion and an erased value. `Author` needs acl read, except
-    for the token's own writes.
+    `Time` is null for a write from before versions were recorded. `Value` is null for a deletion
+    and an erased value. `Author` needs acl read, except for the token's own writes.
     """
 
     key: str
@@ -77,7 +77,7 @@ class KeyHistoryObject(ApiObject, frozen=True):
 
     Pass `Next` and `NextKey` as `to` and `start` to get the next page. They are null at the end.
 
-    `Kept` is false if changes of the key, or of some keys with the prefix, leave no versions.
+    `Kept` is false if versioning is off for the key, or for some keys with the prefix.
     """
 
     key: str
@@ -88,7 +88,7 @@ class KeyHistoryObject(ApiObject, frozen=True):
 
 
 class RollbackStepObject(ApiObject, frozen=True):
-    """The change of a key: "set" to the version of `Index`, or "delete"."""
+    """One step of a rollback: "set" a key to its version at `Index`, or "delete" it."""
 
     key: str
     verb: str
@@ -178,7 +178,7 @@ def _time(time_ms: int) -> str | None:
 
 
 def _keys(request: ApiRequest) -> dict[str, Any]:
-    """The fields `key` and `is_prefix` of a query or command. Raises if they are blocked."""
+    """Parse `key` and `is_prefix` from a request. Raises if `block_endpoints` forbids the keys."""
     key, is_prefix = _KEY.bytes_of(request), _RECURSE.of(request)
     if not key and not is_prefix:
         raise _NO_KEY.error()
@@ -212,7 +212,8 @@ def _version_object(found: Revision) -> KeyVersionObject:
 async def history(request: ApiRequest) -> ApiResponse:
     """List the versions of a key, or of the keys with a prefix, newest first.
 
-    The token sees the versions of the keys that it may read now. It never blocks.
+    The token sees the versions of the keys that it may read now. Blocking queries are not
+    supported.
     """
     keys, at = _keys(request), _AT.of(request)
     if at is not None or _RAW.of(request):
@@ -247,7 +248,7 @@ async def _one_version(request: ApiRequest, key: bytes, at: Point) -> ApiRespons
 
 @routes.delete("/v1/history/", _KEY, _RECURSE, DATACENTER, REASON, _NO_KEY, *_REFUSALS)
 async def purge(request: ApiRequest) -> PurgeObject:
-    """Erase the replaced values of a key, or of the keys with a prefix.
+    """Erase all but the current value of a key, or of the keys with a prefix.
 
     The versions stay, with their authors and reasons. It needs write on the key or the tree.
     """
@@ -266,7 +267,7 @@ async def purge(request: ApiRequest) -> PurgeObject:
     *(_NO_KEY, rollback.LOST, rollback.TOO_MANY, rollback.OVERTAKEN, *_REFUSALS),
 )
 async def roll_back(request: ApiRequest) -> KeyRollbackObject:
-    """Restore the values and flags that a key, or the keys with a prefix, had at a point.
+    """Restore a key, or the keys with a prefix, to their values and flags at an earlier point.
 
     Keys that did not exist then are deleted. It is one transaction of at most 1000 keys. It
     needs write on the key or the tree, also for a dry run.

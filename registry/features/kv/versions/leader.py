@@ -26,10 +26,10 @@ logger = logging.getLogger("registry.kv")
 
 _ACTION: Final = "maintain key versions"
 _RETRY_S: Final = 5.0
-#: Versions that expire within this time are dropped by one command.
+#: The leader waits this long after a version expires, so that one command drops several.
 _GATHER_S: Final = 1.0
-#: Versions that are overdue by more than this suggest a wrong clock. The leader drops them only
-#: after `DOUBT_S`.
+#: If versions expired longer ago than this, the clock may have jumped ahead. The leader then waits
+#: for `DOUBT_S` before it drops them.
 _OVERDUE_S_MAX: Final = 3600.0
 DOUBT_S: Final = 24 * 3600.0
 
@@ -60,9 +60,10 @@ class WorkTimer:
 
 
 async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
-    """Keep the settings and the limits of versions in force, until cancelled.
+    """Replicate the setting `kv_versions`, and drop the versions beyond its limits.
 
-    It sleeps while no work is due. It also notices if a restore brings other settings.
+    Runs until cancelled, and sleeps while no work is due. If a restore brings other settings, they
+    are overwritten.
     """
     timer = WorkTimer()
     while True:
@@ -111,7 +112,7 @@ def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
 
 
 def _command_of(setting: KvVersions, present: Status) -> SetVersioning:
-    """Return the command for the setting. Options that it does not set keep their value."""
+    """Build the command that applies `setting`. Unset options keep their values from `present`."""
     given = tuple(each.encode() for each in setting.prefixes)
     prefixes = given or tuple(each.name for each in present.prefixes)
     limits = Limits(

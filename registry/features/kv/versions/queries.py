@@ -30,7 +30,7 @@ from registry.values.times import time_text
 
 T = TypeVar("T")
 
-#: The most items of one page, whatever limit another agent sends.
+#: The maximum page size. The server enforces it even if an agent asks for more.
 LIMIT_MAX: Final = 1000
 #: The size limit for the keys and values of a page, chosen so that they fit into one transaction. A
 #: single larger item gets a page of its own.
@@ -51,15 +51,18 @@ class VersionPage(msgspec.Struct, frozen=True):
     revisions: list[Revision]  # newest first, then by key
     #: The index and key of the first version of the next page.
     following: tuple[int, bytes] | None
-    is_kept: bool  # whether a change of the key, or of any key with the prefix, leaves a version
+    is_kept: bool  # whether versioning is on for the key, or for the whole prefix
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """A key that has changed since a point in time. `is_unknown`: its old version is gone."""
+    """A key that has changed since a point in time.
+
+    `is_unknown` means that its version from that time has been dropped.
+    """
 
     key: bytes
-    before: Revision | None  # None if it did not exist
-    current_index: int  # 0 if it does not exist now
+    before: Revision | None  # None if the key did not exist then
+    current_index: int  # 0 if the key does not exist now
     is_unknown: bool
 
 
@@ -98,7 +101,7 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
         return (each for each in found if permissions.allows("key", each.key, "read"))
 
     def _refusal(self, reader: Reader, histories: Histories, point: Point) -> Refused | None:
-        """Refuse the read unless the versions can tell which keys existed at the point."""
+        """Return a refusal if the recorded history does not cover `point`, else None."""
         if not histories.status.covers(self.key):
             remedy = "add its prefix to the servers' setting kv_versions.prefixes"
             return Refused(f"no versions are kept of {quote(self.key)}: {remedy}", "bad-request")
@@ -120,7 +123,7 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
 class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
     """Lists the newest versions from `since` to `until`.
 
-    At the index of `until`, the list begins with the key `start`. That continues an earlier page.
+    `start` is for paging: among the versions at the index `until`, keys before it are skipped.
     """
 
     since: Point | None = None
@@ -157,7 +160,7 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, Revision | Refused | None]:
-        # Always check, even if the sending agent has set `is_prefix`.
+        # `authorize` skips this check if `is_prefix` is set, which a rogue agent could do.
         permissions.validate("key", self.key, "read")
         histories = Histories(reader)
         if refused := self._refusal(reader, histories, self.at):
@@ -171,7 +174,7 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
 
 
 class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=True):
-    """The keys whose value or flags have changed since a point, in key order: a rollback's plan.
+    """Lists the keys whose value or flags have changed since `before`, to plan a rollback.
 
     An erased value differs from every other version.
     """
@@ -194,14 +197,12 @@ class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=T
 
 
 class _Page(Generic[T]):
-    """Collects the items of one page, limited in number and to `PAGE_BYTES_MAX`."""
-
     def __init__(self, limit: int) -> None:
         self.items: list[T] = []
         self._limit, self._size = limit, 0
 
     def add(self, item: T, size: int) -> bool:
-        """Returns False if the item belongs to the next page."""
+        """Add an item of `size` bytes, or return False if the page is full."""
         self._size += size
         if len(self.items) == self._limit or (self.items and self._size > PAGE_BYTES_MAX):
             return False
@@ -210,7 +211,6 @@ class _Page(Generic[T]):
 
 
 def _future_refusal(reader: Reader, point: Point) -> Refused | None:
-    """Refuse an index that the state has not reached yet."""
     last = state_index(reader)
     if point.index is not None and point.index > last:
         return Refused(f"index {point.index} is not reached yet: the last is {last}", "bad-request")
@@ -239,7 +239,7 @@ def _is_same(old: Revision | Unknown | None, new: Revision | Unknown | None) -> 
 def _existing(
     permissions: Permissions, history: KeyHistory, index: int | Unknown | None
 ) -> Revision | Unknown | None:
-    """Like `_revision` for a result of `index_at`, but None for a deletion."""
+    """Load the version that `index_at` has found. Return None if the key did not exist then."""
     if not isinstance(index, int):
         return index
     found = _revision(permissions, history, index)

@@ -1,4 +1,4 @@
-"""Records a version for each change of a key, as a part of that command, and keeps the limits.
+"""Records a version whenever a command changes a key, and enforces the limits on versions.
 
 Work that grows with the number of keys is done in pieces: copying the existing keys of a new
 prefix, dropping the versions of a removed one, deleting a tree, and trimming. The command that
@@ -59,16 +59,17 @@ _PIECE_BYTES: Final = 1 << 20
 _PURGED_MAX: Final = 256
 #: After `versions_max` is lowered, each write of a key drops up to this many of its old versions.
 _DROPPED_PER_WRITE: Final = 4
-#: Longer reasons are cut. The API rejects them, but another agent may still send them.
+#: The maximum length of a write's reason. The API rejects longer reasons, but they are also
+#: truncated here, because another agent could send them.
 _REASON_MAX: Final = 1024
 
-#: Touched when the leader's next work may be due earlier.
+#: Wakes the leader's cleanup task when its next work may be due earlier than planned.
 WORK_TOPIC: Final = feed_topic("versions")
 
 
 @Listener
 def after_command(tx: Transaction) -> None:
-    """Record the changes of the current command."""
+    """Record a version for each versioned key that the current command has changed."""
     if (writer := tx.decoded.get(HEADS)) is None:
         writer = _Writer.of(tx)
     for key, old, new in tx.key_changes:
@@ -78,7 +79,7 @@ def after_command(tx: Transaction) -> None:
 
 
 class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
-    """Replace the prefixes and limits by the leader's setting, and do a piece of the work.
+    """Set the prefixes and limits of versioning, and start the resulting cleanup.
 
     The versions of the keys that no prefix covers any more are dropped. Until they are gone, the
     command does not change the settings, because a prefix that is added again would have gaps in
@@ -110,7 +111,7 @@ class Purged(msgspec.Struct, frozen=True):
 
 
 class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
-    """Erase the replaced values of a key, or of some keys below a prefix, from `start` on.
+    """Erase the old values of a key, or of the next batch of keys below a prefix from `start`.
 
     The versions stay, with their authors and reasons.
     """
@@ -142,7 +143,7 @@ class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
 
 
 class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
-    """Do one piece of the pending work. The leader proposes it at the time `next_work_ms`."""
+    """Do one batch of the pending copying or cleanup of versions. The leader proposes this."""
 
     authorize = servers_only
 
@@ -183,7 +184,10 @@ def _erase(tx: Transaction, key: bytes, head: Head, until: int) -> int:
 
 
 def _stamp(tx: Transaction) -> Version:
-    """Return a deletion with the index, time, author and reason of the current command."""
+    """Return a `Version` with the index, time, author and reason of the current command.
+
+    It is marked as a deletion. `_written` turns it into a write.
+    """
     reason = tx.origin.reason[:_REASON_MAX] if tx.origin else ""
     return Version(tx.index, tx.now_ms, author_of(tx), reason, is_deletion=True)
 
@@ -269,10 +273,7 @@ class _Writer:
             tx.put(HEADS + key, encode(head))
 
     def current_head(self, tx: Transaction, key: bytes) -> Head | None:
-        """Return a key's head, with any pending tree deletion applied.
-
-        The caller stores the head.
-        """
+        """Return a key's `Head` with any pending tree deletion added. The caller must store it."""
         head = get_head(tx, key)
         if head is not None and (deletion := missing_deletion(self.trees, key, head)):
             self._append(tx, key, head, deletion, None)
@@ -281,7 +282,7 @@ class _Writer:
     def _with_entry(
         self, tx: Transaction, key: bytes, head: Head | None, entry: KvEntry
     ) -> Head | None:
-        """Add a version to the head for a value that was written before the key had versions."""
+        """Add the stored `entry` as a version, if it was written before versioning began."""
         is_known = head is not None and head.moments[-1].index >= entry.modify_index
         if is_known or entry.modify_index >= tx.index:
             return head
@@ -335,7 +336,10 @@ class _Writer:
     # Work in pieces
 
     def tidy(self, tx: Transaction) -> None:
-        """Do one piece of work. Tree deletions come first, since other work may drop their keys."""
+        """Do one batch of the pending copying or cleanup.
+
+        Tree deletions come first, because the other work may drop the versions of their keys.
+        """
         copied = next((each for each in self.status.prefixes if each.since is None), None)
         if self.trees:
             self._delete_trees(tx, PIECE)
@@ -401,7 +405,7 @@ class _Writer:
                 self._dequeue(tx, row)
                 continue
             self._drop_oldest(tx, key, head)
-            # Only the deletion is left: forget the key.
+            # If the key's only remaining version is its deletion, drop that too.
             if head.is_deleted and len(head.moments) == 1:
                 status.forgotten = max(status.forgotten, head.moments[0])
                 self._drop_oldest(tx, key, head)

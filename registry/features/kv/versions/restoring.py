@@ -11,14 +11,14 @@ from registry.state.txn import KvOperation, Txn, TxnOutcome
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
 
-#: Limited because the leader checks each key on its event loop.
+#: The most keys in one rollback. The leader checks each of them on its event loop.
 KEYS_MAX: Final = 1000
 
 
 class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
-    """A transaction of `cas` and `delete-cas`. Its outcome has only the errors.
+    """The transaction of a rollback, made of `cas` and `delete-cas`. It returns only errors.
 
-    As a `Txn`, it passes the guards and the validators.
+    It subclasses `Txn`, so that the same guards and validators apply as to other writes.
     """
 
     operations: Annotated[tuple[KvOperation, ...], Bound(max_length=KEYS_MAX)]

@@ -1,7 +1,7 @@
-"""Writes the values that keys had at an earlier point back, with one transaction.
+"""Rolls keys back to the values that they had at an earlier point.
 
-So permissions and validators judge a rollback like any other write. Each operation names the write
-that it replaces (`cas`, `delete-cas`): if a key has changed since the plan, nothing is written.
+A rollback is one ordinary transaction, so permissions and validators apply as for any write. It
+uses `cas` and `delete-cas`: if a key has changed since the plan was made, nothing is written.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ DAY_MS: Final = 24 * 3_600_000
 #: uses it.
 DEFAULT_PREFIX: Final = b"config/"
 
-#: An index that is encoded into storage keys, so a restore must reject a negative value.
+#: A Raft index. It is encoded as unsigned in storage keys, so a restore rejects negative values.
 _Index = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -96,7 +96,10 @@ class TreeDeletion(msgspec.Struct, array_like=True):
 
 
 class Prefix(msgspec.Struct, array_like=True):
-    """A prefix whose keys have versions. `since` is None while its existing keys are copied."""
+    """A prefix whose keys are versioned since the moment `since`.
+
+    `since` is None while the values of its existing keys are still being copied into versions.
+    """
 
     name: bytes
     since: Moment | None = None
@@ -120,8 +123,8 @@ class Status(msgspec.Struct, array_like=True):
     removed: list[Prefix] = []  # former prefixes, whose versions are being dropped
     limits: Limits = Limits()
     replaced_bytes: int = 0
-    #: The latest deletion of a key whose versions are all gone. Before this moment, the set of keys
-    #: is not fully known.
+    #: When the most recently forgotten key was deleted. A deleted key is forgotten once all its
+    #: versions are dropped, so it is unknown which keys existed before this moment.
     forgotten: Moment = Moment()
     #: The queue has no row below this index. Scans begin here, to skip the deleted rows.
     queue_start: _Index = 0
@@ -178,7 +181,7 @@ PLAIN_ROWS: Final = PlainRows(
 
 
 def status_of(reader: Reader) -> Status:
-    """The stored status, or that of a new state."""
+    """Return the stored status of versioning, or the default if none is stored yet."""
     return STATUS.get(reader, "all") or Status([Prefix(DEFAULT_PREFIX)])
 
 
@@ -195,7 +198,7 @@ def get_head(reader: Reader, key: bytes) -> Head | None:
 def rows_from(
     reader: Reader, table: bytes, prefix: bytes, start: bytes, limit: int | None = None
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Like `rows_under`, from the key `start` on."""
+    """Yield the rows of `table` whose keys have `prefix`, beginning at the key `start`."""
     first, stop = table + max(prefix, start), prefix_stop(table + prefix) or b""
     if first < stop:
         for key, raw in reader.scan(first, stop, limit=limit):
@@ -203,7 +206,7 @@ def rows_from(
 
 
 def tree_deletions(reader: Reader) -> dict[bytes, TreeDeletion]:
-    """The unfinished deletions of trees by their rows, oldest first."""
+    """Return the unfinished tree deletions by their storage key, oldest first."""
     return {row: _decode_tree(raw) for row, raw in rows_under(reader, TREES)}
 
 
@@ -229,7 +232,7 @@ class KeyHistory:
     def __init__(self, reader: Reader, key: bytes, head: Head, deletion: Version | None) -> None:
         self._reader, self._head, self._deletion = reader, head, deletion
         self.key = key
-        #: Oldest first.
+        #: The index and time of each version, oldest first.
         self.moments = head.moments + (
             [Moment(deletion.index, deletion.time_ms)] if deletion else []
         )
