@@ -145,7 +145,11 @@ CommandFunction = Callable[["Invocation"], int | None]
 
 
 class CommandSpec(NamedTuple):
-    """One command. `http` selects its HTTP flags: "client", "server" (both sets) or "" (none)."""
+    """The definition of a command.
+
+    `http` adds shared flags: "client" those for connecting to an agent, "server" also -datacenter
+    and -stale, and "" none.
+    """
 
     usage: str  # "NAME [options] ARGUMENTS"
     run: CommandFunction
@@ -214,13 +218,14 @@ class Invocation:
 
     @property
     def wants_json(self) -> bool:
-        """Whether `FORMAT` asks for JSON. Then the only output is that of `output.print_json`."""
+        """Whether -format=json was given. The command must then print only with `print_json`."""
         return bool(self["format"] == "json")
 
     @cached_property
     def client(self) -> Client:
         """The client for the agent. Raises `CommandError` if an address or a file is invalid."""
-        from registry.client import Client, Settings  # `registry agent` skips this import
+        # Imported here, because `registry agent` does not need the HTTP client.
+        from registry.client import Client, Settings
 
         # The fields of `Settings` are named like the flags, except for the address.
         flags = _HTTP_FLAGS[self.command.http]
@@ -236,7 +241,10 @@ class Invocation:
             warn(f"Warning! {reason}.")
 
     def agent_facts(self, failure: str = QUERY_FAILED) -> Any:
-        """Return what the agent reports about itself. Also shows that the agent can be reached."""
+        """Return the response of `/v1/agent/self`.
+
+        Also used to test that the agent is reachable.
+        """
         with fails_as(failure):
             return self.client.get("/v1/agent/self").json()
 

@@ -72,9 +72,9 @@ class Account:
 
 
 def account_of(environment: Mapping[str, str]) -> Account | None:
-    """The user to run as, or None to keep the user of the container.
+    """Return the user to run as, or None to keep the container's user.
 
-    Raises `ValueError` with one sentence.
+    Raises `ValueError` if CONSUL_UID or CONSUL_GID is not a number.
     """
     if os.getuid() != 0 or "CONSUL_DISABLE_PERM_MGMT" in environment:
         return None
@@ -208,9 +208,10 @@ def _prctl(option: int, first: int, second: int = 0) -> int:
 
 
 def _allow_privileged_ports() -> None:
-    """Pass this one capability to the next program. Source: capabilities(7), "ambient".
+    """Let the program that we exec bind ports below 1024, with an ambient capability.
 
-    A failure is only reported: in a network of their own, most containers need no capability.
+    A failure is only printed, because most containers with their own network can bind these ports
+    anyway. Source: capabilities(7).
     """
     header, bit = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0), 1 << _NET_BIND_SERVICE
     sets = (ctypes.c_uint32 * 6)(bit, bit, bit)  # effective, permitted, inheritable

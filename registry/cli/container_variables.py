@@ -46,9 +46,9 @@ _VARIABLES = {
 
 
 def validate_variables(command: Sequence[str], environment: Mapping[str, str]) -> None:
-    """Raise `ValueError`, which names each variable that the agent of `command` would ignore.
+    """Raise `ValueError` if variables of Bitnami's image are set, which the agent would ignore.
 
-    A variable is accepted if its flag is given too, as in a pod's `-node=$(CONSUL_NODE_NAME)`.
+    A variable is accepted if `command` has the matching flag, as in `-node=$(CONSUL_NODE_NAME)`.
     """
     flags = {f"-{word.partition('=')[0].lstrip('-')}" for word in command if word.startswith("-")}
     ignored = [

@@ -25,7 +25,7 @@ def explain_error(error: BaseException | None) -> None:
     if isinstance(error, AgentUnreachable) and error.reason.endswith("connection refused"):
         warn("Is the agent running? To use another address, set -http-addr or REGISTRY_HTTP_ADDR.")
     if isinstance(error, ApiError) and error.denial:
-        with suppress(ValueError, LookupError, TypeError):  # the header is not from our agent
+        with suppress(ValueError, LookupError, TypeError):  # ignore a malformed denial header
             denial = json.loads(error.denial)
             token = f"The token {denial['AccessorID']}".rstrip()
             warn(f"{token} lacks {need_text(denial)}: {rule_text(denial)}")
@@ -38,7 +38,7 @@ def need_text(decision: Mapping[str, str]) -> str:
 
 
 def rule_text(decision: Mapping[str, str]) -> str:
-    """Return which rule has decided."""
+    """Describe the ACL rule that allowed or denied an access, or say why none is shown."""
     if decision["Rule"]:
         return f"policy {quote(decision['Policy'])} has {decision['Rule']}"
     return "it may not read the name" if decision["Name"] == "<hidden>" else "no rule matches"

@@ -70,7 +70,7 @@ def print_report(findings: Sequence[Finding]) -> None:
 
 
 def _by_file(findings: Sequence[Finding]) -> Iterator[str]:
-    """Yield each file, and below it the subjects with their line numbers, several on a line."""
+    """Yield each file name, then its findings as "subject (line 3), ...", wrapped to `_WIDTH`."""
     for file, group in groupby(findings, key=lambda each: file_and_line(each.place)[0]):
         yield file
         line = " "

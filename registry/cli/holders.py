@@ -35,7 +35,8 @@ DELAY_SECONDS = 1.0
 SLACK_SECONDS = 10.0
 
 SESSION_TTL_SECONDS = 15
-#: Time between renewals. A holder renews often, so that most of the TTL is left for an election.
+#: Time between session renewals while waiting for the lock, and while holding it. A holder renews
+#: often, so that the remaining TTL can outlast a leader election.
 RENEW_SECONDS, RENEW_HELD_SECONDS = 5.0, 1.0
 
 
@@ -94,7 +95,10 @@ class Lease:
             self.renew()
 
     def keep_alive(self) -> None:
-        """Renew until `close`. A request that hangs at a lost leader does not delay the next."""
+        """Renew the session periodically until `close`.
+
+        Each renewal has its own thread, so that a request that hangs does not delay the next.
+        """
         with self._changed:
             while not self._is_over:
                 if not self._changed.wait(
@@ -202,8 +206,6 @@ class Deadline:
 
 
 class LockHolder(Holder):
-    """Holds a lock."""
-
     def acquire(self, timeout_s: float | None) -> bool:
         deadline, index = Deadline(timeout_s), 0
         while True:
@@ -290,10 +292,13 @@ class SemaphoreHolder(Holder):
         return self._write(key, {"acquire": self._session_id, "flags": SEMAPHORE_FLAGS}, body)
 
     def _may_still_run(self, dead_holder: str) -> bool:
-        """Return whether a dead holder's key is in its lock delay. If not, delete the key."""
+        """Whether a holder that has lost its session may still be running its program.
+
+        That is assumed while its key is in the lock delay. After the delay, the key is deleted.
+        """
         key = _below(self._prefix, dead_holder)
         if posixpath.basename(key) != dead_holder or key == self.key:
-            return False  # no session has such an id
+            return False  # a malformed session id, which would point to another key
         if not self._take(key):
             return True
         self._client.delete(key_path("/v1/kv", key))
@@ -308,7 +313,7 @@ class SemaphoreHolder(Holder):
     def _state(
         self, index: int = 0, wait_s: float = WAIT_SECONDS
     ) -> tuple[Any, list[str], set[str], int]:
-        """Read the entry (None if missing), its holders, the live contenders and the index."""
+        """Return the semaphore's (KV entry or None, holders, live sessions, index)."""
         found = self._read(f"{posixpath.dirname(self.key)}/", index, wait_s, recurse=True)
         entries = found.json() or []
         by_key = {entry["Key"]: entry for entry in entries}
@@ -354,7 +359,7 @@ def _below(prefix: str, name: str) -> str:
 
 
 def _decode_holders(entry: dict[str, Any]) -> tuple[int, list[str]]:
-    """The limit and the holders in the value; 0 and [] if it is empty. Raises `Rejected`."""
+    """Decode a semaphore's KV entry into (limit, holders' session ids). Raises `Rejected`."""
     raw = base64.b64decode(entry["Value"] or "")
     try:
         value = json.loads(raw) if raw else {}

@@ -31,8 +31,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit status: 127 if the command does not exist."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
-        # We own the process, so start and exit faster by collecting garbage less often.
-        # `max`, because an agent has already set a higher threshold.
+        # When run as a program, collect garbage less often, to start and exit faster. `max` keeps
+        # the higher threshold that an agent has already set.
         gc.set_threshold(max(50_000, gc.get_threshold()[0]))
         atexit.register(gc.freeze)
     if "COMP_LINE" in os.environ:
@@ -103,7 +103,7 @@ def _report_early_flags(words: list[str]) -> int:
     rest = list(dropwhile(lambda word: word.startswith("-"), words))
     if any(word in HELP_FLAGS for word in words):
         return _show_help([word for word in rest if word not in HELP_FLAGS])
-    # A flag may have its value in the next word.
+    # Look for the command at each position, because a flag's value may come before it.
     names = (longest_name(rest[at:], {*COMMANDS, *GROUPS}) for at in range(len(rest)))
     flag = words[0].partition("=")[0]  # drop the value, which may be a token
     if name := next(filter(None, names), ""):
@@ -126,7 +126,7 @@ def _show_help(words: list[str]) -> int:
 
 
 def run(command: CommandSpec, words: Sequence[str]) -> int:
-    """Parse the command's flags and run it. A wrong command line gets one line."""
+    """Parse the command's flags and run it. A usage error is printed as a single line."""
     try:
         if command.raw:
             return command.run(Invocation(command, parse_flags((), ()), list(words))) or 0
@@ -186,7 +186,6 @@ def _report_unknown(group: str, word: str, names: Iterable[str]) -> None:
 
 
 def overview() -> str:
-    """The help text of the whole program."""
     return (
         f"Usage: {PROGRAM} [--version] [--help] <command> [<args>]\n\n"
         "Start with `agent` to run one, `status` for health, `catalog` for services, `kv` for\n"
@@ -204,7 +203,6 @@ def _plugins_overview() -> str:
 
 
 def group_help(group: str) -> str:
-    """The help text of a group, with its commands and sub-groups."""
     return (
         f"Usage: {PROGRAM} {group} <subcommand> [options] [args]\n\n  {GROUPS[group]}.\n\n"
         "Subcommands:\n" + _listing(_summaries(group))

@@ -1,7 +1,7 @@
 """The pages of the manual in `registry/docs`, for `registry docs` and for the site.
 
-The file of a reference has only its introduction. The rest is made from the code when the page is
-read, so it cannot be out of date.
+The file of a reference page contains only its introduction. The rest is generated from the code
+when the page is read, so it cannot be out of date.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ _CONTROL = re.compile(r"(?!\r\n|\x1b\[(?:[012]|3[1-7])m)[\x00-\x08\x0b-\x1f\x7f-
 
 
 def _harmless(text: str) -> str:
-    """Escape what a terminal would execute. Names and values come from other users."""
+    """Escape control characters, so that other users' names and values cannot drive a terminal."""
     return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", text)
 
 
@@ -32,7 +32,8 @@ def write_utf8() -> None:
     """Print UTF-8 in every locale. Arguments that are not valid UTF-8 are printed byte for byte."""
     if type(sys.stdout) is io.TextIOWrapper and sys.stdout.isatty():
         sys.stdout = _Terminal(sys.stdout.buffer, line_buffering=True)
-    if vars(sys)["stdout"] is None:  # stdout is closed; `print` would silently do nothing
+    # Stdout is closed, so `print` would silently do nothing. Use a read-only file to make it fail.
+    if vars(sys)["stdout"] is None:
         sys.stdout = open(os.open(os.devnull, os.O_RDONLY), "w")  # noqa: SIM115 - writes fail
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
@@ -70,7 +71,7 @@ def replace_line(text: str) -> None:
 
 
 def say_outline(text: str) -> None:
-    """Print what the command is doing, as opposed to its results."""
+    """Print a progress message, prefixed with "==>"."""
     say_now(f"==> {text}")
 
 

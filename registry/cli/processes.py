@@ -35,13 +35,13 @@ def ending_signals() -> list[signal.Signals]:
     return [signal.SIGTERM, *heeded]
 
 
-#: A dropped interrupt is raised again after this time.
+#: The delay before a `KeyboardInterrupt` that Python has swallowed is raised again.
 _AGAIN_S = 0.01
 
 
 @contextmanager
 def ended_by_signals() -> Iterator[None]:
-    """Treat `ending_signals` like SIGINT, as a `KeyboardInterrupt`, and lose none of them.
+    """Raise `KeyboardInterrupt` in the block for SIGTERM, SIGHUP and SIGQUIT, as for Ctrl-C.
 
     If a signal arrives while Python finalizes an object, Python drops the exception. The interrupt
     is then raised again a moment later.

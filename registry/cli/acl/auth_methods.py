@@ -19,7 +19,7 @@ from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, duration_flag
 from registry.values.goflags import Flag
 
-#: Key of the configuration -> the flag that sets it.
+#: Key in a Kubernetes auth method's `Config` -> the flag that sets it.
 KUBERNETES_FLAGS = {
     "Host": "kubernetes-host",
     "CACert": "kubernetes-ca-cert",
@@ -93,7 +93,7 @@ def delete(call: Invocation) -> None:
 
 
 def _changed(call: Invocation, method: Fields) -> Fields:
-    """The auth method with the values of the flags."""
+    """Return a copy of the auth method, updated with the flags that were given."""
     config = _config(call["config"]) if call["config"] else dict(method.get("Config") or {})
     for key, value in given_fields(call, **KUBERNETES_FLAGS).items():
         config[key] = read_text(value, _NO_CONFIG)

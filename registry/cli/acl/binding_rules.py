@@ -72,7 +72,7 @@ def delete(call: Invocation) -> None:
 
 
 def _changed(call: Invocation, rule: Fields) -> Fields:
-    """The rule with the values of the flags."""
+    """Return a copy of the binding rule, updated with the flags that were given."""
     given = given_fields(
         call,
         Description="description",

@@ -1,4 +1,4 @@
-"""`acl token ensure`: makes the cluster have the tokens that an installation is configured with.
+"""`acl token ensure`: creates the ACL tokens listed in a file, unless they already exist.
 
 A restore replaces all tokens, so creating them once is not enough. The Helm chart runs this
 command, and `registry init -create-tokens` uses its functions.
@@ -33,10 +33,11 @@ T = TypeVar("T")
 #: read.
 _PAUSE_S = 0.25
 _WATCH_PAUSE_S = 2.0
-#: How long a watch waits for a change of the tokens before it reads its files again.
+#: With -watch: the wait of each blocking read, after which the secret files are read again.
 _REREAD_S = 10
 _ANSWER_S = 30.0
-#: Never change this: the command would no longer recognize the tokens that it has created.
+#: Accessor IDs are derived from this UUID and the token's name. Never change it, or the command
+#: would no longer recognize the tokens that it has created.
 _ACCESSOR_NAMESPACE = uuid.UUID("6d1c0b0e-52f4-4c7b-9a35-e8b7f3a94d21")
 
 
@@ -79,7 +80,10 @@ def ensure(call: Invocation) -> None:
 
 
 def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
-    """Keep the tokens in place. Retry all failures: a restore may briefly remove our own token."""
+    """Recreate the declared tokens whenever they are missing or outdated, forever.
+
+    Even a denial is retried, because a restore may briefly remove the command's own token.
+    """
     index, reported = 0, ""
     while True:
         try:
@@ -127,7 +131,7 @@ def _accessor_of(name: str) -> str:
 
 
 def _read_secrets(declared: Sequence[_Declared]) -> dict[str, _Declared]:
-    """Return the tokens by secret. Raises `CommandError` unless each has a UUID of its own."""
+    """Read the secret files, and return secret -> token. Each must hold a distinct UUID."""
     wanted: dict[str, _Declared] = {}
     for each in declared:
         secret = read_text(f"@{each.secret_file}", "Error!").strip()
@@ -143,7 +147,7 @@ def _read_secrets(declared: Sequence[_Declared]) -> dict[str, _Declared]:
 def _outdated_tokens(
     wanted: Mapping[str, _Declared], existing: Mapping[str, Fields]
 ) -> dict[str, Fields]:
-    """Return this command's tokens that match a wanted token in name or secret, but not both.
+    """Return the tokens to delete because their secret or name has changed, keyed by secret.
 
     Raises `CommandError` if a wanted secret belongs to another token.
     """
@@ -196,7 +200,7 @@ def _by_secret(tokens: Sequence[Fields]) -> dict[str, Fields]:
 
 
 def ensure_token(client: Client, token: Fields, existing: Mapping[str, Fields]) -> None:
-    """Create the token. If its secret exists, add only the policies that it lacks."""
+    """Create the token, or add its missing policies if a token with that secret exists."""
     found = existing.get(token["SecretID"])
     if found is None:
         client.put("/v1/acl/token", json_body=token, timeout=_ANSWER_S)
@@ -211,7 +215,7 @@ def ensure_token(client: Client, token: Fields, existing: Mapping[str, Fields]) 
 
 
 def find_policy(client: Client, name: str) -> Fields:
-    """Return the policy, or no fields if it is missing."""
+    """Return the policy with this name, or {} if there is none."""
     answer = client.get(f"/v1/acl/policy/name/{name}", accept=(200, 404), timeout=_ANSWER_S)
     return answer.json() if answer.status == 200 else {}
 

@@ -32,7 +32,10 @@ TEMPLATE_CHANGE_FLAGS = (
 
 
 def given_links(call: Invocation, prefix: str = "") -> dict[str, list[Fields]]:
-    """The links that the flags with this prefix name, by their field in the API."""
+    """Return the policies, roles and identities given by flags, as {"Policies": [...], ...}.
+
+    With the `prefix` "append-", it reads flags such as `-append-policy-name`.
+    """
 
     def values(flag: str) -> list[str]:
         return list(call.flags.values.get(prefix + flag, ()))
@@ -52,7 +55,7 @@ def given_links(call: Invocation, prefix: str = "") -> dict[str, list[Fields]]:
 
 
 def new_links(call: Invocation) -> dict[str, list[Fields]]:
-    """The links and templated policies of a new token or role."""
+    """Return the policies, roles, identities and templated policies for a new token or role."""
     (templates,) = _templates(call, "")
     return given_links(call) | ({"TemplatedPolicies": templates} if templates else {})
 
@@ -89,7 +92,7 @@ def _node_identity(text: str) -> Fields:
 
 
 def merged(current: list[Fields] | None, added: list[Fields]) -> list[Fields]:
-    """Merge two lists of links. An added service identity replaces an old one of the same name.
+    """Append policies, roles or identities. A service identity replaces one of the same name.
 
     The server removes other duplicates.
     """
@@ -98,7 +101,7 @@ def merged(current: list[Fields] | None, added: list[Fields]) -> list[Fields]:
 
 
 def link_lines(owner: Fields) -> list[str]:
-    """The lines that show the links of a token or a role."""
+    """Return the output lines for the policies, roles and identities of a token or a role."""
     return [
         *section("Policies", map(_reference_line, owner.get("Policies") or ())),
         *section("Roles", map(_reference_line, owner.get("Roles") or ())),

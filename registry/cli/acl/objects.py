@@ -24,7 +24,7 @@ NO_MERGE = switch("no-merge", "Clear the fields that have no flag, instead of ke
 
 @dataclass(frozen=True, slots=True)
 class AclObjectKind:
-    """One kind of object and its endpoints. Failures raise `CommandError`, unless noted."""
+    """The API calls for one kind of ACL object, such as tokens. Most raise `CommandError`."""
 
     noun: str
     list_path: str
@@ -84,8 +84,8 @@ class AclObjectKind:
         raise CommandError(f'{self.noun.capitalize()} not found with {label} "{key}"')
 
     def create(self, call: Invocation, fields: Fields) -> Fields:
-        # Refuse arguments, because flags after them are not parsed. A token might silently lose its
-        # expiry.
+        # Refuse stray arguments. Flags after them are not parsed, so a flag such as -expires-ttl
+        # would be ignored silently.
         call.validate_argument_count(0)
         with fails_as(f"Failed to create new {self.noun}"):
             return dict(call.client.put(self.path(), json_body=fields).json())
@@ -124,7 +124,7 @@ BINDING_RULE = AclObjectKind("binding rule", "/v1/acl/binding-rules")
 
 
 def given_fields(call: Invocation, **flags: str) -> Fields:
-    """The values of the flags that the command line has. `flags` maps each field to its flag."""
+    """Return {API field: value} for the flags that the user gave. `flags` maps fields to flags."""
     return {name: call[flag] for name, flag in flags.items() if flag in call.flags.given}
 
 
@@ -136,7 +136,7 @@ def validate_required(call: Invocation, *flags: str, wording: str = "required") 
 
 
 def read_text(argument: str, failure: str) -> str:
-    """Like `read_data`, for UTF-8 text. The message of an error starts with `failure`."""
+    """Read UTF-8 text given as @FILE, - (stdin) or literally. `failure` prefixes any error."""
     try:
         return read_data(argument, failure).decode()
     except UnicodeDecodeError:

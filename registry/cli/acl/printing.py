@@ -12,7 +12,7 @@ from registry.cli.command import FORMAT, Invocation
 from registry.cli.output import print_json
 from registry.values.goflags import switch
 
-#: Returns the lines of an object. The second argument has the labels and values for -meta.
+#: Formats an ACL object as lines. The second argument has the extra fields that -meta shows.
 Describe = Callable[[Fields, Mapping[str, object]], list[str]]
 
 
@@ -37,12 +37,12 @@ def _meta(fields: Fields) -> dict[str, object]:
 
 
 def indexes_last(fields: Fields) -> Fields:
-    """The fields in the order that the JSON of policies and roles has."""
+    """Move `CreateIndex` and `ModifyIndex` to the end, for the JSON of policies and roles."""
     return dict(sorted(fields.items(), key=lambda item: item[0].endswith("Index")))
 
 
 def labelled(values: Mapping[str, object], width: int = 14) -> list[str]:
-    """One line for each value that is not None. The values start at column `width`."""
+    """Format "Label: value" lines, with the values at column `width`. None values are skipped."""
     return [
         f"{label + ': ':<{width}}{json.dumps(value) if isinstance(value, bool) else value}"
         for label, value in values.items()

@@ -32,7 +32,7 @@ def template_flags(prefix: str = "", verb: str = "use") -> tuple[Flag, Flag]:
 
 
 def given_templates(call: Invocation, name_flag: str, file_flag: str) -> list[Fields]:
-    """Read templated policies by name and from files. -var applies to `name_flag`."""
+    """Return the templated policies from `name_flag` (with -var) and from the file `file_flag`."""
     found = _read_file(call[file_flag]) if call[file_flag] else []
     if call[name_flag]:
         variables = dict(map(_variable, call["var"]))

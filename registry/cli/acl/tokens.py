@@ -67,7 +67,7 @@ def bootstrap(call: Invocation) -> None:
         body["BootstrapSecret"] = secret
     with fails_as("Failed ACL bootstrapping"):
         token = call.client.put("/v1/acl/bootstrap", json_body=body).json()
-    token.pop("ID", None)  # repeats the secret for old clients
+    token.pop("ID", None)  # a copy of `SecretID`, which the API adds for old clients
     _show(call, token)
 
 

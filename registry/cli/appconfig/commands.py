@@ -27,9 +27,9 @@ from registry.errors import RegistryError
 
 _FAILED = "Error reading the configuration"
 
-#: How long `render` waits for the agent or a release if it writes its files only once.
+#: Without -follow: how long `render` waits for the agent, or for a first release.
 _ONCE_WAIT_S = 60
-#: The longest time that an unresponsive agent can delay the exit.
+#: How long to wait for the agent to deregister the instance at shutdown.
 _LEAVE_S = 5
 
 
@@ -66,7 +66,7 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
             sidecar.reporter.runs(sidecar.start(_patience_s(call), survives_rejection=True))
         except Missing:
             raise
-        # Do not exit: the program may be running, and the next release may be good.
+        # Survive a bad release: the program may be running, and the next release may be good.
         except Unusable as error:
             _say(str(error))
     with _reporting(sidecar.reporter, instance):
@@ -109,7 +109,7 @@ def _supervise(
     name, *arguments = call.flags.trailing
     events: Events = Events()
     supervisor = Supervisor(
-        # Find a program without a path in our own PATH, not in one from the configuration.
+        # Look the program up in our own PATH, because the configuration may set another.
         [shutil.which(name) or name, *arguments],
         events,
         base=base,

@@ -52,14 +52,14 @@ def replace_files(files: Files, mode: int) -> None:
 
 @contextmanager
 def preview(files: Files) -> Iterator[Path]:
-    """Yield a private directory that looks like the files' directory after the change.
+    """Yield a temporary copy of the target directory with the new files, for the -check command.
 
     The other files appear in it as symlinks, so that a new file can include its neighbours.
     """
     root = Path(os.path.commonpath([path.parent for path in files]))
     folders = {each for path in files for each in path.parents if each.is_relative_to(root)}
     neighbours = {each for folder in folders for each in folder.iterdir()} - folders - set(files)
-    # Stay beside the real files: they may contain secrets, which must not go to /tmp.
+    # Create it next to the real files, because secrets in them must not be written to /tmp.
     with tempfile.TemporaryDirectory(prefix=".new-", dir=next(iter(files)).parent) as name:
         for path, body in files.items():
             copy = name / path.relative_to(root)

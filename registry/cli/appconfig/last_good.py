@@ -16,9 +16,9 @@ from registry.cli.appconfig.source import Result
 
 
 class LastGood:
-    """The cache file for one `identity`: all settings that select a configuration.
+    """A cache file with the last configuration that was applied. Errors are only printed.
 
-    Failures are printed, not raised.
+    The file is named after a hash of `identity`: the application, its profiles and so on.
     """
 
     def __init__(
@@ -41,7 +41,9 @@ class LastGood:
         return None
 
     def save(self, result: Result) -> None:
-        if result.is_canary:  # never cache a canary: it may be rolled back while we are down
+        # Do not cache a release under trial: it may be rolled back while the sidecar is not
+        # running.
+        if result.is_canary:
             return
         if result.has_secrets and not self._keeps_secrets:
             self._say("the configuration has secrets, so only -cache=secrets would keep a copy")

@@ -16,13 +16,13 @@ from registry.runtime.backoff import retry_pause_s
 
 #: How often a report is repeated, since a restore or the removal of the node silently drops it.
 REPEAT_S = 60.0
-#: The prefix of the check's notes. The notes identify our registration, in case another process
-#: registers the same id.
+#: The check's notes are this prefix and a random id. They tell our registration from that of
+#: another process with the same service id.
 NOTES_PREFIX = "Registration "
 
 
 class Report(NamedTuple):
-    """What the program runs, and the type of the error in the newest configuration, if any."""
+    """The release that the program runs and, if a newer one was rejected, the type of the error."""
 
     release: int = 0
     digest: str = ""
@@ -50,7 +50,7 @@ class Instance:
 
     @property
     def selection(self) -> dict[str, object]:
-        """The parameters that select its configuration."""
+        """The query parameters with which this instance reads its configuration."""
         return {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
 
     def register(self) -> None:
@@ -94,7 +94,7 @@ class Instance:
                 self._is_registered = True
 
     def _is_own(self) -> bool:
-        """False if a successor has registered the same id."""
+        """Whether the registration is still ours, and no other process has taken over the id."""
         assert self.service is not None
         checks = self.client.get("/v1/agent/checks", timeout=RESPONSE_S).json()
         notes: str = checks.get(f"service:{self.id}", {}).get("Notes", "")
@@ -125,7 +125,7 @@ class Reporter:
             self._set(self._report._replace(error=error, rejected=release))
 
     def accepts(self) -> None:
-        """Note that the newest configuration is good. The following call of `runs` reports it."""
+        """Clear an earlier rejection. The next call of `runs` sends the updated report."""
         with self._changed:
             self._report = self._report._replace(error="", rejected=0)
 

@@ -23,12 +23,13 @@ from registry.runtime.backoff import Backoff, retry_pause_s
 #: How long one request waits for a change.
 WAIT_S: Final = 300
 
-#: A rejected result is tried again, because the cause may be the host's, such as a full disk.
+#: The pauses before a rejected configuration is tried again. The cause may have been local and
+#: temporary, such as a full disk.
 RETRY = Backoff(2.5, WAIT_S)
 
 
 class Sidecar:
-    """Applies the results of a source to a target. One thread at a time may use it."""
+    """Fetches configurations from the agent and installs them on this host. Not thread-safe."""
 
     def __init__(
         self,
@@ -71,7 +72,10 @@ class Sidecar:
                     self._pause(error)
 
     def follow(self, settle_s: float, on_change: Callable[[Changed], None]) -> None:
-        """Apply each new result once it is stable. After a failure, the previous result stays."""
+        """Apply each new configuration once it has been stable for `settle_s`, until `ended`.
+
+        After a failure, the previous configuration stays in place.
+        """
         while not self.ended.is_set():
             try:
                 wait_s = RETRY.pause_s(self._failures) if self._failures else WAIT_S
@@ -115,7 +119,7 @@ class Sidecar:
         if isinstance(error, Unusable):
             self.reporter.rejects(error.kind, self._source.release)
         elif isinstance(error, ApiError) and error.status in (401, 403) and self._last_good:
-            # Otherwise the cached copy would bypass the denial in the next outage.
+            # Access is denied, so delete the cached copy. It would still be used in an outage.
             self._last_good.delete()
 
     def _say_once(self, consequence: str, error: RegistryError) -> None:

@@ -1,4 +1,4 @@
-"""Reads several parts of an application's configuration, all from one release."""
+"""Fetches the documents and files (parts) that a sidecar needs, all from the same release."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ RESPONSE_S: Final = 60
 #: The most attempts to read all parts without a new release coming between two of them.
 _ROUNDS_MAX: Final = 5
 
-#: The parameters of one part, such as a format or the name of a file.
+#: The query parameters for one document or file, such as {"format": "yaml"} or {"file": "a.conf"}.
 Part = Mapping[str, Any]
 
 
 class Result(Struct, frozen=True):
-    """The body of each part, and where they come from."""
+    """A fetched configuration: the content of each requested document or file, and its release."""
 
     bodies: tuple[bytes, ...]
     release: int = 0
@@ -31,7 +31,7 @@ class Result(Struct, frozen=True):
 
 
 class Unusable(RegistryError):
-    """The newest configuration cannot be used. Only `kind` is reported, never the text."""
+    """The newest configuration cannot be used. The agent is told `kind`, but not the message."""
 
     def __init__(self, text: str, kind: str = "invalid") -> None:
         super().__init__(text)
@@ -43,7 +43,7 @@ class Missing(Unusable):
 
 
 def is_outage(error: RegistryError) -> bool:
-    """Whether the agent is away or has no leader."""
+    """Whether the error means that the agent is unreachable, or the cluster has no leader."""
     return error.is_transient if isinstance(error, ApiError) else not isinstance(error, Unusable)
 
 
@@ -79,9 +79,9 @@ class Source:
         return self._index > 0
 
     def _read(self, at: int, wait_s: float) -> Response:
-        """Read one part.
+        """Fetch the document or file `self._parts[at]`, blocking up to `wait_s` for a change.
 
-        Only the read of the first part blocks, since any release wakes that read.
+        Callers block only on the first part, since any release wakes that read.
         """
         waiting = {"index": self._index, "wait": f"{wait_s:g}s"} if wait_s and self._index else {}
         etag, _ = self._known[at]
@@ -92,7 +92,8 @@ class Source:
             accept=(200, 304, 404, 422),
             timeout=wait_s * 17 / 16 + RESPONSE_S,
         )
-        if at == 0:  # a lower index means that the state was replaced: start without an index
+        # If the index went backwards, the servers' state was replaced, so start again from 0.
+        if at == 0:
             self._index = response.index if response.index >= self._index else 0
         self.release = _release_of(response)
         if response.status == 404:
@@ -104,8 +105,7 @@ class Source:
         return response
 
     def _result(self, responses: list[Response]) -> Result:
-        # Reports name the digest of the merged configuration, so skip the parts that are whole
-        # files.
+        # The digest to report is that of the merged configuration, not of a single file.
         merged = [each for at, each in enumerate(responses) if "file" not in self._parts[at]]
         return Result(
             tuple(body for _, body in self._known),

@@ -55,7 +55,7 @@ class Drained:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """The configuration, or only the number of its release, has changed."""
+    """The event that a new configuration was installed, possibly with the same content."""
 
     variables: Mapping[str, str]
     release: int = 0
@@ -138,9 +138,10 @@ class Supervisor:
                 program = self._start(self._newest)
 
     def _is_rolled_back(self, status: int) -> bool:
-        """Reject a release that is being rolled out, and wait for another configuration.
+        """Report a release under trial as failed, and return whether another one arrives in time.
 
-        If the sidecar exited too, the rollout would assume a scale-down, and try the next instance.
+        The program has exited. If the sidecar exited too, the rollout would assume a scale-down,
+        and try the release on the next instance.
         """
         if not (self._newest.is_canary and self._on_failure):
             return False

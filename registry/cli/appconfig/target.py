@@ -33,7 +33,7 @@ _HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
 
 
 class Output(NamedTuple):
-    """A part of the configuration, and its absolute path; None for standard output."""
+    """A document or file to fetch, and the absolute path to write it to (None for stdout)."""
 
     part: Part
     path: Path | None
@@ -48,7 +48,7 @@ class Output(NamedTuple):
 
 @dataclass(kw_only=True)
 class Target:
-    """Where each configuration goes on this host. Without `rules`, it sets no variables."""
+    """Installs configurations on this host as files and, with `rules`, as environment variables."""
 
     outputs: Sequence[Output]
     rules: VariableRules | None
@@ -59,8 +59,8 @@ class Target:
     #: Whether our supervisor starts the program, and restarts it for new variables.
     starts_program: bool
     say: Callable[[str], None]
-    _files: Files = field(default_factory=dict)  # from the last applied result
-    _variables: Mapping[str, str] | None = None  # from the last applied result, if any
+    _files: Files = field(default_factory=dict)  # as last installed
+    _variables: Mapping[str, str] | None = None  # as last installed; None before the first time
     _left_out: Mapping[str, list[str]] = field(default_factory=dict)
     _owes_reload: bool = False
 
@@ -74,7 +74,7 @@ class Target:
         return any(each.path is None for each in self.outputs)
 
     def apply(self, result: Result) -> Changed:
-        """Install a result, and return the change for the supervisor. Raises `Unusable`."""
+        """Install a fetched configuration, and return what has changed. Raises `Unusable`."""
         variables = self._choose_variables(result.bodies[-1])
         files = {}
         for output, body in zip(self.outputs, result.bodies, strict=False):
@@ -91,9 +91,10 @@ class Target:
         return Changed(variables, result.release, result.digest, is_new and not self.reload)
 
     def _install(self, files: Files, variables: Mapping[str, str]) -> bool:
-        """Return whether the files are new to the program."""
+        """Run -check, write the files and run -reload. Return whether the files have changed."""
         changed = changed_files(files, self.mode)
-        # Also compare with our last files: another sidecar may have written the new files already.
+        # The disk may already be up to date because another sidecar writes the same files. So also
+        # compare with the files that we installed last.
         is_new = bool(changed or (self._files and files != self._files))
         restarts = self.starts_program and variables != self._variables
         if self.check and (is_new or restarts):

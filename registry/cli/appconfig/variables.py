@@ -1,8 +1,8 @@
 """Limits the environment variables that a release may set, because variables can run code.
 
 A release may set only names that the sidecar's flags list, or names with a prefix that the flags
-allow, such as `DB_`. There is no pattern for all names. `_RUNS_CODE` is a second defence, for a
-prefix that another program reads too.
+allow, such as `DB_`. There is no pattern for all names. Even with an allowed prefix, the dangerous
+names in `_RUNS_CODE` must be listed in full.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _CREDENTIAL: Final = re.compile(
     r"(REGISTRY|CONSUL)_.*(TOKEN|AUTH|KEY|CLIENT_CERT|SECRET|PASSWORD|ENCRYPT|LOCAL_CONFIG).*"
 )
 
-#: Linux starts no program that has a longer variable.
+#: Linux's size limit for one environment variable.
 _VARIABLE_BYTES_MAX: Final = 128 * 1024
 
 
 def namespace(text: str) -> str:
-    """Convert a flag's value, such as `APP_`."""
+    """Validate and return a prefix of variable names, such as `APP_`. Raises `ValueError`."""
     if not _NAMESPACE.fullmatch(text):
         raise ValueError("expected a word and an underscore, such as APP_")
     if _RUNS_CODE.fullmatch(text):
@@ -45,7 +45,7 @@ def namespace(text: str) -> str:
 
 
 def patterns(text: str) -> list[str]:
-    """Convert a flag's value: names and patterns such as `DB_*`, with commas."""
+    """Split and validate the value of -env, such as `PORT,DB_*`. Raises `ValueError`."""
     for each in text.split(","):
         if each.endswith("_*"):
             namespace(each[:-1])
@@ -109,12 +109,15 @@ class VariableRules:
 
 
 def _validate_values(variables: Mapping[str, str]) -> None:
-    """Reject values that `exec` would refuse, before the running program is stopped for them."""
+    """Raise `Unusable` for variables with which the OS would refuse to start the program.
+
+    This is checked early, so that the running program is not stopped in vain.
+    """
     total_bytes = 0
     for name, value in variables.items():
         size_bytes = len(f"{name}={value}".encode())
         if "\0" in value or size_bytes >= _VARIABLE_BYTES_MAX:
             raise Unusable(f"the variable {name[:100]} has a zero byte or is too long; use a file")
-        total_bytes += size_bytes + 9  # the closing zero byte and a pointer
+        total_bytes += size_bytes + 9  # plus 1 for the NUL terminator and 8 for the pointer
     if total_bytes > os.sysconf("SC_ARG_MAX") // 2:
         raise Unusable("the variables are too large for an environment; use a file")

@@ -19,7 +19,6 @@ def _get(call: Invocation, what: str, path: str, parameters: dict[str, Any]) -> 
 
 
 def _node_meta(call: Invocation) -> list[str]:
-    """The metadata filters as the API expects them."""
     return [f"{name}:{value}" for name, value in call["node-meta"]]
 
 
@@ -68,7 +67,7 @@ def nodes(call: Invocation) -> None:
     rows = [["Node", "ID", "Address", "DC"]]
     if call["detailed"]:
         rows[0] += ["TaggedAddresses", "Meta"]
-    # The list has one entry per instance of the service.
+    # With -service, a node is listed once for each instance that it runs.
     rows += [_node_row(node, detailed=call["detailed"]) for node in found]
     print(table(rows))
 

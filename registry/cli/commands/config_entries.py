@@ -147,9 +147,9 @@ def write(call: Invocation) -> None:
 
 
 def _write_failure(entry: str, error: RegistryError) -> CommandError:
-    """Report an entry that the agent cannot read in the wording that existing scripts expect.
+    """Convert the agent's error to a `CommandError`.
 
-    They expect the error of a client that decodes the entry before sending it.
+    A decoding error is worded as if this command had found it, because scripts expect that text.
     """
     if isinstance(error, ApiError) and error.text.startswith(_UNREADABLE):
         reason = error.text.removeprefix(_UNREADABLE)

@@ -26,7 +26,7 @@ from registry.errors import RegistryError
 from registry.runtime.private_files import open_private
 from registry.values.goflags import Flag, switch
 
-#: Capture target -> the endpoints to read once. Sampled and streamed targets have none.
+#: Value of -capture -> the endpoints to read once. Logs and metrics are collected separately.
 TARGETS: dict[str, tuple[str, ...]] = {
     "agent": ("/v1/agent/self",),
     "cluster": ("/v1/agent/members?wan",),
@@ -35,10 +35,10 @@ TARGETS: dict[str, tuple[str, ...]] = {
     "members": ("/v1/agent/members", "/v1/agent/members?wan"),
     "metrics": (),
 }
-#: Accepted for compatibility with Consul: this agent has no profiles.
+#: Values of -capture that are accepted but ignored: this agent has no Go profiler.
 WITHOUT_EFFECT = ("pprof",)
 
-#: Shorter times would give a useless archive and load the agent.
+#: The minimums of -duration and -interval. Less would give a useless archive and load the agent.
 DURATION_SECONDS_MIN, INTERVAL_SECONDS_MIN = 10, 5
 
 
@@ -137,15 +137,13 @@ def _write(path: Path, value: Any) -> None:
 
 
 class _Capture:
-    """Collects the files of one archive."""
-
     def __init__(self, call: Invocation, root: Path) -> None:
         self._client, self._root = call.client, root
         self._over = threading.Event()
         self._failed: set[str] = set()
 
     def run(self, wanted: list[str], length_s: float, interval_s: float) -> set[str]:
-        """Return the names of the files that are missing or incomplete."""
+        """Collect the `wanted` data for `length_s`. Return the names of the files that failed."""
         if "logs" in wanted:
             log = self._root / "consul.log"
             log.touch()

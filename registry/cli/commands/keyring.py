@@ -18,7 +18,7 @@ _CHANGES = {
     "remove": ("DELETE", "Removing gossip encryption key..."),
 }
 
-#: Flag -> the field of the response, and what it holds.
+#: Flag -> the response field that has the keys to list, and their description in the output.
 _LISTS = {
     "list": ("Keys", "encryption keys"),
     "list-primary": ("PrimaryKeys", "primary encryption keys"),

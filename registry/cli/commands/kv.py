@@ -41,7 +41,6 @@ _CAS_FLAGS = (
 
 
 def _query(call: Invocation, key: str, parameters: dict[str, Any]) -> list[Any]:
-    """The matching entries or keys."""
     return _rows(_get(call, key, parameters))
 
 
@@ -59,9 +58,10 @@ def _get(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
 
 
 def _only_key(call: Invocation, *, needed: bool) -> str:
-    """Return the argument, without one leading slash unless -exact is given.
+    """Return the KEY argument, stripped of one leading slash unless -exact is given.
 
-    With `needed`, raises `CommandError` if a key exists whose name has that slash.
+    With `needed`, raises `CommandError` if the key is empty, or if it is ambiguous because a key
+    with the leading slash really exists.
     """
     call.validate_argument_count(1)
     given = call.arguments[0] if call.arguments else ""

@@ -29,7 +29,7 @@ _BODY_BYTES_MAX = 512 * 1024
 #: Progress is shown for imports of at least this many keys.
 _PROGRESS_KEYS_MIN = 100
 
-#: A single surrogate, which is possible in JSON but not in UTF-8.
+#: Matches a lone UTF-16 surrogate, which JSON can express but UTF-8 cannot.
 _HALF_LETTER = re.compile("[\ud800-\udfff]")
 
 _JSON_TYPES = {bool: "bool", int: "number", float: "number", str: "string", list: "array"}
@@ -85,7 +85,7 @@ def _validated(raw: dict[str, Any]) -> _Entry:
 
 
 def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[bytes]]]:
-    """Split the entries into transactions: the entries, and their operations as JSON."""
+    """Split the entries into batches that fit a transaction. Yield (entries, JSON operations)."""
     batch: list[_Entry] = []
     operations: list[bytes] = []
     size = 0
@@ -130,7 +130,7 @@ class _Import:
         self._progress = _Progress(len(entries))
         self._planned: list[_Write] = []
         self._written, self._last_key = 0, ""
-        self._in_doubt: Sequence[_Entry] = ()  # sent, but without a clear answer so far
+        self._in_doubt: Sequence[_Entry] = ()  # entries that may or may not have been written
 
     def run(self) -> None:
         """Check and write all entries. A `CommandError` says why it failed and what was written."""
@@ -183,7 +183,7 @@ class _Import:
                 return
             if not answer.json():
                 raise RemoteProtocolError("the agent did not confirm the write")
-        # Count this as written even in a dry run if the agent is Consul, which ignores `dry-run`.
+        # A dry run gets here only with a Consul agent, which ignores `dry-run` and really writes.
         self._written, self._in_doubt = self._written + len(keys), ()
         self._last_key = keys[-1]
         self._progress.wrote(keys)

@@ -14,9 +14,9 @@ from registry.client import ApiError, Response, key_path
 from registry.values.goflags import Flag, switch, unsigned
 from registry.values.limits import printable
 
-#: Items in one request.
+#: The most versions that one request fetches.
 PAGE_MAX = 500
-#: The length of a value in the list of versions.
+#: `kv history` truncates values to this length.
 SHOWN_CHARACTERS = 40
 
 _RECURSE = switch("recurse", "Every key with the prefix. A name that ends in / implies it.")

@@ -16,7 +16,7 @@ PROTOCOL_DEFAULT, PROTOCOL_MIN, PROTOCOL_MAX = 2, 2, 3
 
 
 def new_gossip_key() -> str:
-    """Return a random key for `encrypt`. The file of `secrets.key_file` has keys of this form."""
+    """Return a random base64 key, for the setting `encrypt` or for `secrets.key_file`."""
     return base64.b64encode(secrets.token_bytes(GOSSIP_KEY_BYTES)).decode()
 
 

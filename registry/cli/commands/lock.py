@@ -125,7 +125,7 @@ def lock(call: Invocation) -> int:
 
 
 def _holder(call: Invocation, prefix: str, lease: Lease) -> Holder:
-    """Return the contender for the current session of the lease."""
+    """Return the lock or, with -n, the semaphore, bound to the lease's current session."""
     if call["n"] == 1:
         return LockHolder(call.client, prefix, lease.session_id)
     return SemaphoreHolder(call.client, prefix, lease.session_id, limit=call["n"])
@@ -149,7 +149,10 @@ def _acquire(call: Invocation, prefix: str, lease: Lease, deadline: Deadline) ->
 def _acquire_despite_outages(
     call: Invocation, prefix: str, lease: Lease, deadline: Deadline
 ) -> int | None:
-    """Retry while the agent is away or has no leader. Raises `RegistryError` for a refusal."""
+    """Acquire the lock, retrying while the agent is unreachable or has no leader.
+
+    Returns the fencing number, or None after the deadline. Raises `RegistryError` for a refusal.
+    """
     failures, reported = 0, ""
     while True:
         try:
@@ -195,7 +198,7 @@ def _run_held(call: Invocation, holder: Holder, lease: Lease, fence: int) -> int
         if reason == "lost":
             with contextlib.suppress(CommandError):
                 _release(call, holder)
-        elif reason != "expired":  # after an expiry the servers are unreachable, so do not try
+        elif reason != "expired":  # after failed renewals, a release would fail too
             _release(call, holder)
     if reason in FAILURES:
         raise CommandError(FAILURES[reason])
@@ -251,7 +254,10 @@ def _deadline(valid_until: float) -> tuple[float, float]:
 def _monitor(
     call: Invocation, holder: Holder, over: threading.Event, ended: SimpleQueue[str]
 ) -> None:
-    """Report when the lock is lost. If the agent has no leader, try some more times."""
+    """Watch the lock, and put "lost" into `ended` when it is no longer held.
+
+    Up to -monitor-retry transient errors in a row are tolerated.
+    """
     failures, index = 0, 0
     while not over.is_set():
         try:
@@ -264,7 +270,7 @@ def _monitor(
             over.wait(MONITOR_RETRY_SECONDS)
             continue
         except RegistryError:
-            break  # another client has put something else into the key
+            break  # another client has overwritten the lock's key
         failures = 0
         if not held:
             break

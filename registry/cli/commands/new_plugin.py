@@ -22,7 +22,7 @@ TAKEN = ("memory", "rocksdict")
 
 
 class PluginPart(NamedTuple):
-    """A kind of contribution: a module of that name, with its hook and its tests."""
+    """An example for `plugins new -with=...`: the hook that it implements, and its README text."""
 
     hook: str
     readme: str
@@ -57,7 +57,7 @@ PARTS = {
     ),
 }
 
-#: The hooks of `settings.py`, in the order of the hook reference.
+#: The hooks that the generated `settings.py` implements.
 _LIFE = ("registry_settings", "registry_start")
 
 
@@ -152,6 +152,5 @@ def _package(
 
 
 def _lines(words: Iterable[str], indent: int) -> str:
-    """The items of a Python list or set, one per line."""
     inner = "".join(f'\n{" " * indent}"{word}",' for word in words)
     return f"{inner}\n{' ' * (indent - 4)}"

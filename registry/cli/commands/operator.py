@@ -77,7 +77,7 @@ def _peer_table(servers: Iterable[Any], *, detailed: bool) -> str:
 
 
 def _describe_engine(log: Any) -> None:
-    """Describe the log engine. While it is healthy, scripts get the same output as with Raft."""
+    """Print the state of an external log engine on stderr, if it fails or stderr is a terminal."""
     if log["Engine"] != "raft" and (sys.stderr.isatty() or not log["Available"]):
         state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
         if log.get("Name") == "" and log["Problem"]:
@@ -92,7 +92,7 @@ def _describe_engine(log: Any) -> None:
 
 
 def _describe_conditions(log: Any, servers: Iterable[Any]) -> None:
-    """Describe the servers' problems and warnings. A warning that they share is shown once."""
+    """Print each server's problem with the log engine, and each distinct warning, on stderr."""
     warnings = list(log.get("Warnings", ()))
     for server in servers:
         if condition := server.get("LogEngine"):
@@ -191,8 +191,8 @@ def take_over(call: Invocation) -> int:
         try:
             call.client.put("/v1/agent/take-over", {"force": call["force"]})
         except ApiError as error:
-            # Explain which token is needed: a waiting server denies even a management token, and a
-            # stopped server cannot look up tokens.
+            # Name the token that is needed. A server that is not serving a cluster cannot look up
+            # tokens, so it denies even a management token.
             if error.status == 403 or str(NotServing()) in error.text:
                 raise CommandError(
                     "Error taking over: the server does not accept this token. Without a cluster "
@@ -340,7 +340,7 @@ def set_config(call: Invocation) -> int:
     """Changes the given settings and keeps the others."""
     response = _autopilot(call)
     settings = response.json()
-    # Do not write back a setting that only has its default value.
+    # This header names a setting whose value is only a default. Do not store that value.
     settings.pop(response.headers.get("x-registry-default"), None)
     settings |= {_SETTINGS[flag]: call[flag] for flag in _SETTINGS if flag in call.flags.given}
     with fails_as("Error setting Autopilot configuration"):

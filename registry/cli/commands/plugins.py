@@ -34,7 +34,7 @@ from registry.values.goflags import UnknownFlag
 _PREFIX = "registry_"
 #: The minimum width of the hooks column, even on a narrow terminal: the longest hook name.
 _HOOKS_MIN = 20
-#: Columns and lines if the output is not a terminal: then each plugin is one line, for scripts.
+#: The assumed terminal size for a pipe: so wide that each plugin stays on one line.
 _NO_TERMINAL = (1 << 16, 24)
 _DISABLED = "disabled: it is in plugins.disable, or missing from plugins.enable"
 

@@ -68,7 +68,7 @@ def exec_(call: Invocation) -> int:
                 raise CommandError(f"Failed to create job file: failed to acquire key {prefix}/job")
             call.explain("Uploaded remote execution spec")
             try:
-                # Agents may read the job from a server that lags slightly behind.
+                # Let the job replicate first, because agents may read it from a server that lags.
                 time.sleep(max(0, call["wait-repl"]) / 1e9)
                 note = {"Prefix": call["prefix"], "Session": session_id}
                 event_id = fire(call.client, EVENT, filters, json.dumps(note).encode())
@@ -160,7 +160,7 @@ class Results:
                     quiet_since = time.monotonic()
 
     def _handle(self, key: str) -> bool:
-        """Handle one key. Returns whether it is a result of a node."""
+        """Process a new key of the job. Return whether it is a node's ack, output or exit code."""
         node, _, what = key.removeprefix(f"{self._prefix}/").partition("/")
         if what == "ack":
             self.acked += 1
@@ -191,5 +191,5 @@ class Results:
 
 
 def _rank(key: str) -> tuple[int, str]:
-    """Sort the exit of a node after its output."""
+    """A sort key that puts the nodes' `exit` keys after their output."""
     return (key.endswith("/exit"), key)

@@ -42,7 +42,7 @@ def register(call: Invocation) -> None:
         raise CommandError("Service registration requires arguments or -id, not both.")
     bodies = _from_files(call.arguments) if call.arguments else [_from_flags(call, addresses)]
     for body in bodies:
-        name = body.get("Name", "")  # the agent reports a missing name
+        name = body.get("Name", "")  # if it is missing, the agent rejects the service
         with fails_as(f'Error registering service "{name}"'):
             call.client.put("/v1/agent/service/register", json_body=body)
         print(f"Registered service: {name}")
@@ -80,7 +80,7 @@ def deregister(call: Invocation) -> None:
 
 
 def _may_exist(call: Invocation, service_id: str) -> bool:
-    """Return False if the agent lacks the service, which a deregistration would not report."""
+    """Return False if the agent has no such service. Deregistering it would succeed silently."""
     try:
         call.client.get(key_path("/v1/agent/service", service_id))
     except RegistryError as error:

@@ -39,7 +39,7 @@ _HASHED = ("meta.json", "state.bin")
 
 CANNOT_OPEN = "Error opening snapshot file"
 
-#: What -append-filename can add, in the order in which it does.
+#: The values that -append-filename accepts, in their order in the file name.
 _NAME_PARTS = ("version", "dc", "node", "status")
 
 
@@ -62,7 +62,8 @@ def save(call: Invocation) -> None:
     path = Path(call.only_argument("FILE"))
     if call["append-filename"]:
         path = path.with_stem("-".join((path.stem, *_name_parts(call))))
-    partial = path.with_name(f"{path.name}.unverified")  # so that FILE is never partial
+    # Download under a temporary name, so that FILE is never incomplete.
+    partial = path.with_name(f"{path.name}.unverified")
     try:
         with file_fails_as("Error writing unverified snapshot file", str(path)):
             _download(call, partial)
@@ -138,7 +139,7 @@ def restore(call: Invocation) -> None:
 
 
 def _warn_of_drains(before: list[Any], after: list[Any] | None) -> None:
-    """Warn about drains that a restore has ended or brought back, since no sync corrects them."""
+    """Warn about drains that the restore has ended or brought back. Agents do not resync drains."""
     old, new = ({summary(each) for each in it} for it in (before, after or ()))
     # The drains cannot be read if the restore has removed our token.
     ended = "may have ended" if after is None else "has ended"

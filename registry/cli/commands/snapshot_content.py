@@ -136,7 +136,7 @@ def _state(path: str) -> Iterator[tuple[Iterator[SnapshotRow], ConsulReport | No
 
 
 class _Usage:
-    """The number and the size of rows, by name."""
+    """Counts snapshot rows and their bytes, grouped by a name such as the row type."""
 
     def __init__(self) -> None:
         self.counts, self.sizes = Counter[str](), Counter[str]()
@@ -146,7 +146,6 @@ class _Usage:
         self.sizes[name] += size_bytes
 
     def rows(self) -> list[dict[str, Any]]:
-        """Return the usage of each name, the largest first."""
         sizes = self.sizes.most_common()
         return [{"Name": name, "Sum": size, "Count": self.counts[name]} for name, size in sizes]
 
@@ -159,7 +158,7 @@ class _Usage:
 def _measure(
     call: Invocation, rows: Iterator[SnapshotRow], *, has_keys: bool
 ) -> tuple[_Usage, _Usage, Content]:
-    """Return the usage by type, the usage by prefix of keys, and the content."""
+    """Return the space used per row type and per KV prefix, and the needed encryption keys."""
     types, keys, content = _Usage(), _Usage(), Content()
     for row in rows:
         content.keys.add(row.table + row.key, row.value)

@@ -65,9 +65,9 @@ def _usage(call: Invocation) -> dict[str, dict[str, Any]]:
 
 
 def _section(title: str, columns: Sequence[str], rows: Sequence[UsageRow], *, is_wide: bool) -> str:
-    """Format a table with a title. The first cell of each row is its datacenter.
+    """Format a titled table from rows that each begin with their datacenter.
 
-    If the table is not wide, this column and the totals are left out.
+    The datacenter column and a row of totals are shown only with `is_wide`.
     """
     lines: list[UsageRow] = [("Datacenter", *columns), *rows]
     if is_wide:

@@ -42,7 +42,7 @@ def validate(call: Invocation) -> int:
     if not call["quiet"]:
         print_report(findings)
     if errors.found:
-        # If stdout and stderr share a terminal, do not print each error to both.
+        # On a terminal, the report above already shows the errors, so do not repeat them.
         is_shown = sys.stdout.isatty() and sys.stderr.isatty() and not call["quiet"]
         details = 'see "Will fail" above' if is_shown else errors.error.text()
         sys.stdout.flush()

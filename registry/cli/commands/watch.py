@@ -1,4 +1,4 @@
-"""`watch`: prints a view once, or runs a program on each change of it.
+"""`watch`: prints a key, a service or other data once, or runs a program on each change.
 
 If the program fails, the command ends. With `-stream`, it follows `/v1/stream` instead.
 """
@@ -35,7 +35,7 @@ from registry.values.watch_types import (
     watch_error,
 )
 
-#: Types with these prefixes work only in the configuration of an agent.
+#: Watch types with these prefixes work only in an agent's configuration, not in this command.
 _AGENTS_OWN = ("connect_", "agent_")
 _TYPES = [kind for kind in WATCH_TYPES if not kind.startswith(_AGENTS_OWN)]
 
@@ -180,7 +180,7 @@ def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str,
             data = [] if last is None else new
         # If the index went back, the whole state was replaced: start from the beginning.
         went_back = answer.index < index and kind != "event"
-        index = 0 if went_back else max(1, answer.index)  # 0 would not wait
+        index = 0 if went_back else max(1, answer.index)  # with index 0, a read does not block
         text = encode(data)
         changed = bool(data) or last is None if kind == "event" else text != last
         if changed:

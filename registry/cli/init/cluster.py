@@ -95,7 +95,7 @@ def agent_token(cluster: Cluster, node: str, secret: str) -> dict[str, Any]:
 
 
 def keys_in_use(text: str) -> str:
-    """Return the lines of `admin/secrets.keys` that the servers get."""
+    """Return the lines of `admin/secrets.keys` without the retired keys, for the servers."""
     return "".join(line for line in text.splitlines(keepends=True) if RETIRED not in line)
 
 

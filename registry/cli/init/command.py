@@ -31,7 +31,7 @@ from registry.values.goflags import Flag, switch
 DEFAULT_DIRECTORY = "registry-cluster"
 LOCAL_SERVERS = [Host(f"server-{n}", f"127.0.0.{10 + n}", is_server=True) for n in (1, 2, 3)]
 
-# Names become directories, words of the printed commands, and labels in DNS and certificates.
+# Node names are restricted because they are used in paths, shell commands, DNS and certificates.
 _NODE_NAME = r"[A-Za-z0-9][A-Za-z0-9.-]{0,62}"
 _DATACENTER = r"[a-z0-9_-]{1,63}"
 

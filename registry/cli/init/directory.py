@@ -46,7 +46,7 @@ from registry.runtime.private_files import open_private, replace_private_file, s
 
 T = TypeVar("T")
 
-#: The name under which the DNS token is listed with the hosts' tokens. No host can have this name.
+#: The pseudo host name for the DNS token, as in `-revive=_dns`. No real host can have this name.
 DNS_TOKEN = "_dns"
 
 #: The file of each secret. `tls cert create` finds the authority by these names.
@@ -87,7 +87,7 @@ class ClusterDirectory:
 
     def add(self, hosts: Sequence[Host]) -> None:
         """Write further hosts. Raises `CommandError` if a name or a server's address is in use."""
-        self.cluster()  # fails with a clearer error than the lock would
+        self.cluster()  # if the directory is missing, fail here with a clear message
         with self.locked():
             self._add(hosts)
 
@@ -118,7 +118,7 @@ class ClusterDirectory:
             yield
 
     def replace(self, files: Mapping[Path, str]) -> None:
-        """Write all files or none, durably: a key is useless without its certificate."""
+        """Replace all of these files or none, even after a crash, by first writing a journal."""
         texts = {str(path.relative_to(self.path)): text for path, text in files.items()}
         replace_private_file(self._journal, json.dumps(texts).encode())
         sync_directory(self.admin)
@@ -137,11 +137,11 @@ class ClusterDirectory:
         return self.admin / f"rotation-{kind}.json"
 
     def described(self, cluster: Cluster) -> dict[Path, str]:
-        """Return the file that describes the cluster, in the form that `replace` takes."""
+        """Return {path: content} for `admin/cluster.json`, to be passed to `replace`."""
         return {self._description: msgspec.json.format(msgspec.json.encode(cluster)).decode()}
 
     def cluster(self) -> Cluster:
-        """Read the description. Raises `CommandError` if it is missing or invalid."""
+        """Read `admin/cluster.json`. Raises `CommandError` if it is missing or invalid."""
         try:
             return read_json(self._description, Cluster)
         except FileNotFoundError:
@@ -150,7 +150,7 @@ class ClusterDirectory:
             ) from None
 
     def tokens(self) -> dict[str, dict[str, Any]]:
-        """The token of each present host by its name, and `DNS_TOKEN`. Raises `CommandError`."""
+        """Return each host's agent token by host name, and the DNS token. Raises `CommandError`."""
         cluster = self.cluster()
         servers = {each.name for each in cluster.servers}
         tokens = {DNS_TOKEN: dns_token(cluster)}

@@ -24,7 +24,7 @@ _DESCRIPTION = "Grants nothing. `registry init` does not create the tokens with 
 
 
 class Revocations(msgspec.Struct, frozen=True):
-    """What a directory knows of deleted tokens, by `digest`."""
+    """The digests of the tokens that were seen to be deleted, and must not be created again."""
 
     deleted: frozenset[str] = frozenset()
 
@@ -36,9 +36,10 @@ def digest(token: Fields) -> str:
 def create_tokens(
     server: Client, wanted: Mapping[str, Fields], revived: Collection[str], known: Revocations
 ) -> tuple[list[str], Revocations]:
-    """Create the missing tokens. Return the names that stay revoked, and the updated `known`.
+    """Create the missing tokens, except those that an operator has deleted.
 
-    Raises the errors of `Client`.
+    Returns the names of the skipped tokens, and `known` with their digests added. Tokens named in
+    `revived` are created even if they were deleted. Raises the errors of `Client`.
     """
     record = set(find_policy(server, _RECORD).get("Rules", "").split()) - {"#"}
     existing, revoked = tokens_by_secret(server), []

@@ -1,4 +1,4 @@
-"""What agents cannot sync, with the cause and the remedy."""
+"""Reports the nodes, services and checks that agents cannot sync to the catalog, and why."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ _CAUSES = {
 
 
 class Blocked(Fact, frozen=True):
-    """A record that an agent cannot sync.
+    """A registration that an agent cannot sync to the catalog.
 
-    `kind` is "agent", "node", "service" or "check". `service` is a name, or "".
+    `kind` is "agent", "node", "service" or "check". `service` names the affected service, if any.
     """
 
     node: str

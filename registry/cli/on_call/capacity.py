@@ -1,4 +1,4 @@
-"""Reads instances and the histories of checks, and formats what `registry.values.capacity` says."""
+"""Reads service instances and the histories of their checks, and formats their health."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`operator compare`, and the lines of `status` about the same comparisons."""
+"""`operator compare`, which checks that all servers have the same state. `status` uses it too."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _ask(call: Invocation, comparison_id: str | None) -> Any:
 
 
 def read_comparison(reader: Reader) -> tuple[Any, str]:
-    """Return the report of the endpoint, or None and why there is none."""
+    """Return (the last comparison of the servers' state, ""), or (None, why it cannot be read)."""
     if reader.failure:
         return None, "no server answers"
     try:

@@ -1,4 +1,4 @@
-"""Reads the groups of failures from the agent, and prints them."""
+"""Reads failing checks, grouped by service, node or zone, from the agent and prints them."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def _place(group: FailureGroup) -> str:
     if group.kind == "zone":
         names = ", ".join(group.nodes[:_NAMES_MAX]) + ", …" * (group.node_count > _NAMES_MAX)
         return f"{screen.counted(group.node_count, 'node')} ({names})"
-    # The node of a leased instance is not a real machine.
+    # Omit the node for a leased instance, because its node is not a real machine.
     if group.check.check_id == lease_check_id(group.instance):
         return group.instance
     is_named = group.instance not in ("", group.name)

@@ -37,7 +37,8 @@ def health(call: Invocation) -> int:
             raise CommandError(screen.plain(no_instances_text(reader, name)))
         instances = capacity.instance_states(entries, capacity.read_histories(reader, name))
         services = capacity.service_states(instances)
-        if call.wants_json:  # only the servers know the availability
+        # JSON output includes each service's availability, which takes another request.
+        if call.wants_json:
             rows = reader.optional("/v1/internal/ui/health/services", {"service": name or None})
             shares = {each["Name"]: each["Availability"] for each in rows or ()}
             services = [replace(each, availability=shares.get(each.name)) for each in services]

@@ -1,4 +1,4 @@
-"""The error for a command that looks for a leased instance on an agent."""
+"""Explains the error when a command asks an agent about an instance that only has a lease."""
 
 from __future__ import annotations
 

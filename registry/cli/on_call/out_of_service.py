@@ -1,6 +1,6 @@
-"""Reads what is out of service, drains and maintenance, and formats it for a person.
+"""Reads and formats drains and maintenance, which take instances out of service.
 
-Weights have the same targets as drains, so their rows are here too.
+Weights are formatted here too, because they are listed in the same way.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def read_for_hint(call: Invocation, path: str, *, stale: bool) -> list[Any] | No
 
 
 def concerning(rows: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
-    """Leave out the drains or weights of nodes and zones that have none of these instances."""
+    """Filter drains or weights: drop those for nodes and zones with no instance in `entries`."""
     nodes = {fold(each["Node"]["Node"]) for each in entries}
     zones = {_zone(each["Service"], each["Node"]) for each in entries} - {""}
     return [
@@ -85,14 +85,14 @@ def concerning(rows: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
 
 
 def _zone(*rows: Any) -> str:
-    """Return the zone, by the same rules as `registry.values.traffic.locality_of`."""
+    """Return the zone of a service or else its node, as `values.traffic.locality_of` does."""
     places = ("Locality", "Zone"), ("Meta", "zone")
     stated = ((row.get(field) or {}).get(key) for field, key in places for row in rows)
     return fold(next(filter(None, stated), ""))
 
 
 def row(found: Any) -> tuple[str, list[str]]:
-    """The row of a drain, of maintenance or of a weight."""
+    """Return the style and table cells for a drain, a maintenance mode or a weight."""
     author, reason = author_text(found["Author"] or {}), screen.excerpt(found["Reason"])
     expiry = found.get("ExpiresAt")
     about = [

@@ -30,7 +30,7 @@ class Reader:
     def __init__(
         self, call: Invocation, datacenter: str = "", *, needs_server: bool = True
     ) -> None:
-        """`datacenter` overrides the command's -datacenter flag.
+        """Find the leader of `datacenter`, by default the one named by the -datacenter flag.
 
         With `needs_server`, raises `CommandError` if no server answers.
         """
@@ -51,15 +51,15 @@ class Reader:
         self.stale_s: float | None = None
         #: Why access control has hidden a part of an answer, or "".
         self.incomplete = ""
-        #: Further limits of the report, as sentences.
+        #: Further warnings to print with the report.
         self.notes: list[str] = []
-        #: The parts of the report that are missing, by the reason.
+        #: Reason -> the parts of the report that could not be read for that reason.
         self.unchecked: dict[str, list[str]] = {}
         #: Whether a read has failed for another reason than a missing permission or an old version.
         self.has_failed = False
 
     def find_leader(self) -> None:
-        """Set `leader`, or `failure`."""
+        """Ask for the leader's address. If no server answers, store the reason in `failure`."""
         try:
             self.leader = self._client.get("/v1/status/leader", timeout=TIMEOUT_S).json()
         except ApiError as error:  # a client agent without servers
@@ -101,7 +101,10 @@ class Reader:
         return None
 
     def optional(self, path: str, parameters: Mapping[str, Any] | None = None) -> Any:
-        """Return the parsed answer, or None after an error. Only for hints: see `part`."""
+        """Return the JSON response, or None after an API error.
+
+        Unlike `part`, it adds no warning.
+        """
         try:
             return self.get(path, parameters).json()
         except ApiError:
@@ -115,7 +118,7 @@ class Reader:
         return [*stale, *hidden, *unchecked, *self.notes]
 
     def exit_status(self, found: int) -> int:
-        """Return the exit status for the findings. It is never 0 if a read has failed."""
+        """Return `found` as the exit status, but 1 instead of 0 if a read has failed."""
         return found or int(self.has_failed)
 
     def warn_of_limits(self) -> None:

@@ -13,7 +13,7 @@ from registry.values.capacity import Fact
 
 _RELEASES_MAX = 3
 
-#: The words that users see for some states of the API.
+#: Release state in the API -> the words shown to users, where they differ.
 _STATE_NAMES = {
     "running": "rolling out",
     "promoted": "rolled out",

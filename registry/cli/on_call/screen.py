@@ -21,8 +21,8 @@ BOLD, RED, GREEN, YELLOW, CYAN = "1", "31", "32", "33", "36"
 #: Longest check output in a line. `-format=json` has all of it.
 OUTPUT_CHARACTERS_MAX = 120
 
-#: A wrapped line continues below its last column if that column is at least `_COLUMN_WIDTH_MIN`
-#: wide. Otherwise it is indented by `_HANG`.
+#: Continuation lines are aligned with a table's last column if that leaves `_COLUMN_WIDTH_MIN`
+#: characters. Otherwise they are indented by `_HANG` spaces.
 _COLUMN_WIDTH_MIN, _HANG = 40, 6
 
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))

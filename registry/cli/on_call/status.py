@@ -67,10 +67,11 @@ class Report(Diagnosis, frozen=True):
         return 1 if self.services is None or severities else 0
 
     def _needs_repair(self) -> bool:
-        """Whether a server or a running agent has a fault. A failed client does not count.
+        """Whether a server or a running agent has a fault that the operator should fix.
 
-        A service or check that the servers refuse is its team's fault, not the agent's. And
-        many agents run without a token that may write their node, because the leader registers it.
+        Three things do not count: a failed client agent, a service or check that the servers
+        refuse, and an agent whose token may not write its node. The last is common and harmless,
+        because the leader registers the node.
         """
         return bool(
             self.problems
@@ -137,7 +138,7 @@ def _read_report(reader: Reader) -> Report:
 
 
 def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[CheckState], Histories]:
-    """Return the services, and the deciding check of each node."""
+    """Return the services (or None), each node's most important check, and the check histories."""
     if reader.failure:
         return None, [], {}
     try:

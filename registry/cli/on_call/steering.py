@@ -30,8 +30,8 @@ from registry.values.catalog import fold
 from registry.values.goflags import Flag, switch, unsigned
 from registry.values.steering import FORCE_HINT, Target
 
-#: The tolerance when expiries are compared. The leader's clock sets them, and repeating a command
-#: must not look like shortening the drain.
+#: The tolerance for deciding whether a new drain ends earlier than the existing one. The existing
+#: expiry comes from the leader's clock, which may differ from ours.
 CLOCK_SKEW_S = 60
 
 _TARGET = (
@@ -181,9 +181,9 @@ def weight(call: Invocation) -> int:
 
 
 def _asks_for_list(call: Invocation, flags: tuple[Flag, ...]) -> bool:
-    """Whether to list instead of change.
+    """Whether the command was called without a target and without `flags`, and so should list.
 
-    With any flag of a change, a missing target is an error: a script's variable may be unset.
+    Flags without a target do not list but fail later, since a script's variable may be unset.
     """
     is_change = call.arguments or any(each.name in call.flags.given for each in flags)
     if is_change and call.wants_json:
@@ -246,7 +246,8 @@ def _target(call: Invocation) -> Target:
     call.validate_argument_count(1)
     if call.arguments == [""]:
         raise CommandError("The name of the service is empty")
-    for flag in _TARGET:  # an unset variable of a script must not widen the target
+    # Reject empty values: `-id=$UNSET` in a script must not select the whole service.
+    for flag in _TARGET:
         if flag.name in call.flags.given and not call[flag.name]:
             raise CommandError(f"The value of -{flag.name} is empty")
     service = call.arguments[0] if call.arguments else ""

@@ -23,7 +23,7 @@ from registry.values.goflags import Flag, switch, unsigned
 
 PATH = "/v1/timeline"
 
-#: Entries in one request.
+#: The most timeline entries that one request fetches.
 PAGE_MAX = 500
 
 #: A request of `-follow` blocks for this long, so a lost leader is noticed only after this time.
@@ -40,7 +40,7 @@ _STYLES = {
     **dict.fromkeys(("passing", "promoted"), screen.GREEN),
 }
 
-#: The wording for some actions, after a release's name. Other actions are printed as "was ACTION".
+#: Action of a timeline entry -> the words after "release 7". Other actions print as "was ACTION".
 _OF_RELEASES = {
     "running": "began its rollout",
     "step": "is rolling out",
@@ -86,8 +86,8 @@ def timeline(call: Invocation) -> None:
     period = {name: for_api(call[name], datetime.now(UTC)) or None for name in ("since", "until")}
     with fails_as("Error reading the timeline"):
         reader = Reader(call)
-        # `-follow` needs a fixed cursor even if the period has no entry, because a relative start
-        # such as "1h" moves with the clock.
+        # If the period has no entries, -follow continues after the newest entry overall. It cannot
+        # use -since for that, because a start such as "1h" moves with the clock.
         newest = _read_newest(reader, filters, 1)[0] if call["follow"] else []
         entries, has_more = _read_newest(reader, filters | period, call["limit"])
     if has_more:
@@ -112,7 +112,7 @@ def timeline(call: Invocation) -> None:
 
 
 def for_api(text: str, now: datetime) -> str:
-    """Convert days and local times to the API's format. Pass any other text on to the agent."""
+    """Convert "2d" to "48h", and a local time such as "17:20" to UTC. Other text is unchanged."""
     if days := re.fullmatch(r"([0-9]{1,4})d(.*)", text):
         return f"{int(days[1]) * 24}h{days[2]}"
     with suppress(ValueError, OverflowError, OSError):
@@ -178,7 +178,7 @@ def _follow(
 
 
 def fold_new_checks(entries: list[Any]) -> list[Any]:
-    """Merge the two entries of a new check that passes at once."""
+    """Merge a new check's "critical" and "passing" entries if they are only seconds apart."""
     folded, new = dict(enumerate(entries)), dict[object, int]()
     for at, entry in enumerate(entries):
         check = entry.get("Node"), entry.get("CheckID")
@@ -210,7 +210,7 @@ def _action(entry: Any) -> str:
 
 
 def describe(entry: Any) -> str:
-    """Describe an entry and its author from its fields alone, so unknown kinds work too."""
+    """Describe a timeline entry and its author in one line. Unknown kinds of entries work too."""
     if entry.get("Kind") == "release":
         return _describe_release(entry)
     text = " ".join(filter(None, (_subject(entry), _action(entry))))

@@ -41,7 +41,7 @@ class Verdict(Fact, frozen=True):
 
 
 class Explanation(Fact, frozen=True):
-    """The verdicts on one instance. `dns` is None if the agent serves no DNS."""
+    """Whether DNS and a health query return an instance. `dns` is None if DNS is not served."""
 
     instance: InstanceState
     dns: Verdict | None = msgspec.field(name="DNS")
@@ -53,7 +53,7 @@ class Explanation(Fact, frozen=True):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the instance is left out of answers unintentionally."""
+        """Whether answers omit the instance for a reason other than maintenance or its zone."""
         is_far = self.dns is not None and self.dns.reasons == [NOT_PREFERRED]
         return not (self.is_returned or is_far or self.instance.status == MAINTENANCE)
 
@@ -153,7 +153,7 @@ def _print_section(title: str, rows: Sequence[list[str]]) -> None:
 
 
 def _read_dns(reader: Reader, name: str, tag: str) -> Any:
-    """Return None if the agent cannot explain DNS."""
+    """Ask the agent how its DNS would answer for `name`. None if it has no DNS feature."""
     try:
         return reader.get("/v1/internal/dns/explain", {"name": name, "tag": tag or None}).json()
     except ApiError as error:
@@ -166,7 +166,7 @@ def _read_dns(reader: Reader, name: str, tag: str) -> Any:
 
 
 def _rows(entries: Sequence[Any], histories: Histories, tag: str, dns: Any) -> list[Explanation]:
-    """Return the instances, the missing ones first."""
+    """Return an explanation for each instance, those left out of the answers first."""
     verdicts = {
         (each["Node"], each["ServiceID"]): Verdict(each["Included"], each["Reasons"])
         for each in (dns["Instances"] if dns else ())

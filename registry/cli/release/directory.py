@@ -23,9 +23,9 @@ _GITIGNORE: Final = ".gitignore"
 _SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__")
 #: The most bytes and files that a release can have.
 _BYTES_MAX, _PATHS_MAX = 8 << 20, 10_000
-#: Limits the walk: links between folders can multiply the entries even without any file.
+#: The most directory entries to visit. Symlinks between folders can multiply them enormously.
 _ENTRIES_MAX: Final = 100_000
-#: The limit for `read_all`, which also keeps files that no release needs.
+#: The size limit of `read_all`. It is higher because that also reads files that are not released.
 _ALL_BYTES_MAX: Final = 64 << 20
 #: The parts of a Bitbucket Server or Azure DevOps URL that differ between protocols.
 _OF_PROTOCOL: Final = re.compile(
@@ -65,7 +65,8 @@ class Directory:
         """Return the paths that git ignores. If it ignores the root itself, nothing is left out."""
         with tempfile.TemporaryDirectory() as empty:
             options = []
-            # Outside git, the root may be a copy of a work tree that includes ignored files.
+            # Obey .gitignore even outside a repository, since this may be a copy of a work tree.
+            # Git needs an empty temporary repository for that.
             if not self._is_in_git:
                 self._git("init", "--bare", "--template=", empty)
                 options = [f"--git-dir={empty}", f"--work-tree={self.root.resolve().anchor}"]
@@ -124,16 +125,19 @@ class Directory:
         return head and head + "-dirty" * bool(self._git("status", "--porcelain", "."))
 
     def repository(self) -> str:
-        """Git's remote with the path in the work tree, or "default" if there is no remote."""
+        """Return a name such as "example.com/shop/config", from git's remote and the subfolder.
+
+        Returns "default" if there is no remote.
+        """
         if not (self._is_in_git and (remotes := self._git("remote").split())):
             return UNNAMED
         url = self._git("remote", "get-url", "--", "origin" if "origin" in remotes else remotes[0])
         return repository_name(url, self._git("rev-parse", "--show-prefix").strip())
 
     def _link_error(self, entry: Path) -> str | None:
-        """Return why a link must not be followed, if so.
+        """Return an error if `entry` links outside the root, or to a hidden or ignored file.
 
-        A plan prints values, so a link in a pull request could reveal `.git/config`.
+        A plan prints values, so a symlink in a pull request could otherwise reveal `.git/config`.
         """
         root, target = self.root.resolve(), Path(os.path.realpath(entry))
         if not entry.is_symlink():
@@ -176,7 +180,7 @@ class Directory:
             return ""  # an error only if the servers ask for the file
 
     def body(self, sent: Iterable[str] = ()) -> dict[str, Any]:
-        """The fields of a request: these files and the manifest, and the digests of the others."""
+        """Build a request with the content of `sent` and the manifest, and digests of the rest."""
         wanted = {MANIFEST, *sent}
         whole = {path: self.read(path) for path in self.paths if path in wanted}
         if sum(map(len, whole.values())) > _BYTES_MAX:
@@ -192,7 +196,7 @@ class Directory:
 
 
 def repository_name(url: str, folder: str) -> str:
-    """The name that `release apply` gives to a folder in any clone of this URL."""
+    """Return the default repository name for `folder` in a git clone of `url`."""
     return f"{remote_name(url)}/{folder}".strip("/")
 
 

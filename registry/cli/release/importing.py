@@ -1,8 +1,9 @@
-"""`release import`: writes a tree of keys, as teams keep it in Consul, as a repository.
+"""`release import`: converts configuration in the KV store to a directory of files.
 
-Folders of keys become the layout `APP/PROFILE.yaml`. Spring's layout would not do for them: there
-`application-prod.yml` overrides `web.yml`, while in Consul `web/` overrides `application,prod/`.
-So the folders of Spring Cloud Consul get a manifest, which reads them by Spring's rules.
+Folders of keys become files named `APP/PROFILE.yaml`. Spring Cloud Config's layout would change
+their precedence: there `application-prod.yml` overrides `web.yml`, while in Consul `web/` overrides
+`application,prod/`. For keys of Spring Cloud Consul, a manifest is added so that the files are
+still parsed by Spring's rules.
 """
 
 from __future__ import annotations
@@ -94,7 +95,7 @@ def _read_keys(call: Invocation, prefix: str) -> dict[str, bytes]:
 
 @dataclass(slots=True)
 class _Repository:
-    """The files to write, and a remark for each key that is left out or needs a look."""
+    """The files to write, and a warning for each key that is skipped or should be reviewed."""
 
     files: dict[str, bytes] = field(default_factory=dict)
     remarks: dict[str, str] = field(default_factory=dict)
@@ -116,7 +117,8 @@ class _Repository:
             else:
                 folder, _, name = key.partition("/")
                 folders[folder][name] = value.decode()
-        for folder in list(folders):  # a default file is how a release recognizes the layout
+        # Give each application a default file, even an empty one: the layout is recognized by it.
+        for folder in list(folders):
             folders.setdefault(folder.partition(",")[0], {})
         for folder, values in folders.items():
             app, _, profile = folder.partition(",")
@@ -129,7 +131,7 @@ class _Repository:
             self.files[MANIFEST] = _SPRING_MANIFEST.encode()
 
     def _document(self, folder: str, values: dict[str, str]) -> tuple[str, str]:
-        """The format and the text of a folder's file."""
+        """Convert the keys of one KV folder to a file. Return its format and its text."""
         data = values.get("data", "")
         if len(values) == 1 and (format := _format_of(data)):
             if "on-profile" in data or re.search(r"\S\s*\n#?---", data):

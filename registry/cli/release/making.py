@@ -33,7 +33,7 @@ _DURATIONS: Final = {
     "grace": "How long a check may be critical, as for a restart; default 30s.",
     "timeout": "How long to wait for reports and check results; default 2m.",
 }
-#: Without a flag, the manifest's value or the default applies.
+#: The flags that control a rollout. Each overrides the manifest's value or the default.
 _TERMS = (
     switch("now", "Skip the rollout: all instances get it at once, and nothing takes it back."),
     Flag(
@@ -310,9 +310,13 @@ def _review(call: Invocation, found: Any) -> None:
 
 
 def _report(call: Invocation, outcome: Any, *, waits: bool) -> int:
-    """Tell what became of each application, and return the exit status."""
+    """Print the result for each application, after its rollout if `waits`.
+
+    Return the exit status.
+    """
     statuses = {TAKEN_BACK if it["Kind"] == "withdrawn" else REFUSED for it in outcome["Stopped"]}
-    # Group by release: a repeated CI job finds the rollouts of earlier releases still running.
+    # Group the applications by release number. If the same files were applied before, some are
+    # still in the rollout of that earlier release.
     by_release: dict[int, dict[str, Any]] = defaultdict(dict)
     for each in outcome["Applications"]:
         if each["Action"] != "ends":

@@ -27,7 +27,7 @@ from registry.runtime.backoff import retry_pause_s
 #: changes.
 REFUSED, TAKEN_BACK, UNFINISHED, UNTRIED = 1, 3, 4, 5
 
-#: For each state: its exit status, and its sentence.
+#: Release state -> the exit status, and the words after "Release 7". {} names the applications.
 _STATES: Final = {
     "waiting": (UNFINISHED, "waits for approval for {}"),
     "running": (0, "is being rolled out to {}"),
@@ -68,7 +68,7 @@ _INSTANCES_MAX: Final = 5
 
 
 def statuses_of(standings: Iterable[Any]) -> set[int]:
-    """The exit statuses other than 0 that these standings give."""
+    """Return the non-zero exit statuses for a release's per-application states."""
     return {_STATES[state_of(each)][0] for each in standings} - {0}
 
 
@@ -201,7 +201,10 @@ class Follower:
     def _read(
         self, path: str, index: int = 0, wait_s: int = _WAIT_S, **parameters: Any
     ) -> tuple[Any, int]:
-        """Wait for the answer after `index`, retrying through an election or a restart."""
+        """Make a blocking read, and return (JSON, index).
+
+        Retries through an election or restart.
+        """
         if index:
             parameters |= {"index": index, "wait": f"{wait_s}s"}
         number, failures, failed_s = self._number, 0, 0.0

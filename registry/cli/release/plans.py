@@ -116,7 +116,7 @@ def print_stopped(outcome: Any) -> None:
 
 
 def _grouped(remarks: Iterable[tuple[str, str]]) -> list[str]:
-    """One line for each text, with the applications that it is about."""
+    """Group (application, text) pairs into lines such as "web, mail: text"."""
     apps: dict[str, list[str]] = defaultdict(list)
     for app, text in remarks:
         apps[text].append(app)

@@ -118,7 +118,7 @@ def diff(call: Invocation) -> None:
 
 
 def _print_request(rollout: Any) -> None:
-    """Print the terms that an approver agrees to, since flags may have changed them."""
+    """Show an approver the steps and durations of a rollout that waits for approval."""
     screen.say(progress_text(rollout), screen.BOLD)
     if not (rollout["Steps"] and (terms := rollout["Terms"])):
         screen.say("  It then reaches all instances at once, with no rollout.", screen.YELLOW)
@@ -178,7 +178,7 @@ def status(call: Invocation) -> None:
 
 
 def _print_findings(call: Invocation) -> None:
-    """Print why a plugin cannot release: the findings of its self-check "NAME-releases"."""
+    """Print the problems of plugins that make releases, from their self-checks "NAME-releases"."""
     try:
         findings = call.client.get("/v1/operator/findings").json()
     except ApiError:

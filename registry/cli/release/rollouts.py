@@ -22,7 +22,7 @@ def release_number(text: str) -> int:
 
 
 def application_argument(call: Invocation, advice: str) -> str:
-    """Return the application argument. Refuse a number, unless an application has that name."""
+    """Return the APP argument. Refuse a release number given by mistake, with `advice`."""
     app = call.only_argument("APP")
     if app.isdigit():
         with fails_as("Error reading the applications"):
@@ -34,7 +34,7 @@ def application_argument(call: Invocation, advice: str) -> str:
 
 
 def put(call: Invocation, failure: str, path: str, *parameters: Any, **options: Any) -> Any:
-    """Send a change. The servers' reason for a refusal is shown as it is."""
+    """Send a PUT request. If it is refused, raise `CommandError` with the servers' reason."""
     with fails_as(f"Error! Failed to {failure}"):
         try:
             return call.client.put(path, *parameters, **options)

@@ -1,4 +1,4 @@
-"""Asks the agents of a cluster until all of them confirm a step."""
+"""Polls the agents of a cluster until all have completed a step of a key rotation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ONLY_DATACENTER = switch(
     "only-datacenter", "Confirm that all other datacenters are permanently gone."
 )
 
-#: Why each agent has not confirmed a step, by its name.
+#: Agent name -> why it has not completed a rotation step. Empty when all agents have.
 Behind = dict[str, str]
 
 FINGERPRINTS = "/v1/operator/keyring/fingerprints"
@@ -26,7 +26,7 @@ SECRETS_KEYS = "/v1/operator/secrets-keys"
 ABSENT = "is not running"
 SILENT = "does not answer"
 
-ANSWER_S = 70.0  # longer than a query of both gossip pools takes
+ANSWER_S = 70.0  # the request timeout; longer than a query of both gossip pools takes
 #: The bounds of the growing pause between polls. Polling is needed, because no blocking read
 #: reports a new file on another host.
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 5.0
@@ -35,7 +35,7 @@ _NAMED_MAX = 10
 
 
 class Agents:
-    """A cluster, reached through any of `entries`."""
+    """Sends requests to a cluster, failing over between the addresses in `entries`."""
 
     def __init__(self, entries: Iterable[Settings], wait_s: float) -> None:
         self._entries, self.wait_s = deque(entries), wait_s
@@ -49,7 +49,10 @@ class Agents:
         return response.json()
 
     def validate_alone(self, refusal: str, *, others_are_gone: bool) -> None:
-        """Raise `CommandError` if there is another datacenter, which may be down."""
+        """Raise `CommandError` if the cluster is, or once was, joined to other datacenters.
+
+        A former datacenter may only be down. `others_are_gone` confirms that it is gone for good.
+        """
         if len(self.ask("GET", "/v1/catalog/datacenters")) > 1:
             raise CommandError(refusal)
         if not others_are_gone and any(it["WasFederated"] for it in self.ask("GET", FINGERPRINTS)):

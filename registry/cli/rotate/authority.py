@@ -70,7 +70,7 @@ def rotate_ca(call: Invocation) -> None:
 
 
 def _wrong_clocks(directory: ClusterDirectory) -> Behind:
-    """Find clocks that disagree. Certificates from a wrong clock would lock everybody out."""
+    """Return the servers whose clock differs from ours. They might reject new certificates."""
     behind = {}
     for server in directory.cluster().servers:
         with suppress(AgentUnreachable):  # the next check reports an unreachable server

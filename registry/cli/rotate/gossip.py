@@ -98,7 +98,8 @@ def _rotate(rotation: Rotation, given: str, *, others_are_gone: bool) -> None:
     keyrings = _Keyrings(agents, key, rotation.hosts)
     if rotation.progress.step == 1:
         keyrings.install()
-    # Write the files first: an agent that restarts without its data has only the key in its files.
+    # Write the new key to the configuration files before using it. An agent that restarts without
+    # its data directory knows only the key in its configuration.
     rotation.advance(2, files)
     keyrings.use()
     rotation.deploy_until("all agents have it in their files", rotation.by_fingerprints(file_error))

@@ -1,7 +1,8 @@
-"""Keeps two copies of the directory from rotating at once: each would erase the other's new key.
+"""A cluster-wide lock, so that two copies of the `init` directory cannot rotate keys at once.
 
-The lock is a key that names the directory, so a killed rotation can be resumed from the same
-directory. The key has no session, because `-deploy` may still copy files after any TTL.
+Each rotation would erase the other's new key. The lock is a KV entry that names the directory, so a
+killed rotation can be resumed from there. It has no session, because `-deploy` may still be copying
+files after any TTL has expired.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _RELEASE_S = 5.0
 
 @contextmanager
 def cluster_lock(agents: Agents, directory: Path) -> Iterator[None]:
-    """Hold the cluster's lock for rotations. Lock the directory itself first.
+    """Hold the cluster-wide rotation lock. The caller must have locked `directory` first.
 
     Raises `CommandError` if another copy of the directory holds the lock.
     """

@@ -1,4 +1,4 @@
-"""One rotation in the directory of `init`: its progress, and how its files reach the hosts."""
+"""Stores a key rotation's progress in the `init` directory, and deploys its files to the hosts."""
 
 from __future__ import annotations
 
@@ -90,8 +90,12 @@ class Rotation:
         return {n: self.directory.hosts / n for n in names if n in servers or not only_servers}
 
     def by_fingerprints(self, error: Callable[[Any], str | None]) -> Callable[[], Behind]:
-        """Return a check of the fingerprints of all agents. `error` judges one agent's answer."""
-        confirmed: set[str] = set()  # kept across queries, each of which may lose answers
+        """Return a function that fetches the agents' key fingerprints, and lists who is not ready.
+
+        `error` gets one agent's fingerprints, and returns what is wrong with them or None.
+        """
+        # Remember the agents that were ready, because their answer to a later query may get lost.
+        confirmed: set[str] = set()
 
         def check() -> Behind:
             behind = dict.fromkeys(self.hosts(), ABSENT)
@@ -109,7 +113,10 @@ class Rotation:
         return check
 
     def validate_files(self, *, with_secrets: bool = True) -> None:
-        """Raise `CommandError` if `hosts/` lacks a key in use. Call it within `Agents.until`."""
+        """Raise `CommandError` if the files in `hosts/` lack a key that the cluster uses.
+
+        Call it within `Agents.until`, which handles failed requests.
+        """
         if with_secrets:
             validate_secrets_keys(self.agents, self.hosts(only_servers=True).values())
         validate_gossip_and_authority(self.agents, self.hosts().values())
@@ -196,7 +203,7 @@ def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotat
         validate_lifetimes([directory.admin / "cli.pem", *(it / "server.pem" for it in servers)])
 
         def is_current() -> Behind:
-            # `rotate secrets` rewrites the files of secrets keys, so they may be outdated.
+            # `rotate secrets` need not check the `secrets.keys` files, because it rewrites them.
             rotation.validate_files(with_secrets=kind != "secrets")
             return {}
 

@@ -112,7 +112,7 @@ def _behind(report: Any, is_done: Callable[[Any], bool], otherwise: str) -> Behi
 
 
 class _Keys:
-    """The keys of `admin/` and of the servers. Methods name a key by its fingerprint."""
+    """Rotates or restores the keys that encrypt secrets. Keys are identified by fingerprint."""
 
     def __init__(self, rotation: Rotation) -> None:
         self._rotation = rotation
@@ -127,7 +127,7 @@ class _Keys:
         self._used: list[str] = []
 
     def survey(self) -> None:
-        """Find the keys in use. Raises `CommandError` if the new files would lack any of them."""
+        """Ask the servers which keys they use. Raises `CommandError` if our files lack one."""
 
         def check() -> Behind:
             report = self._rotation.agents.ask("GET", SECRETS_KEYS)
@@ -152,13 +152,16 @@ class _Keys:
         for key in wanted:
             if key not in self._known:
                 raise CommandError(f"{self._path} has no key {key}, only {', '.join(self._known)}")
-        # This includes the key of an unfinished rotation.
+        # Keep all keys that are not retired, including the new key of an unfinished rotation.
         in_files = keys_in_use(self._path.read_text())
         keys = [*self._used, *wanted, *(k for k, text in self._known.items() if text in in_files)]
         self._give(keys, "all servers have the key, until the next rotation")
 
     def rotate(self) -> None:
-        """Run the steps. A rerun encrypts again, since a restore may bring old secrets back."""
+        """Distribute a new key, re-encrypt all secrets with it, and retire the old keys.
+
+        A resumed rotation re-encrypts again, since a restore may have brought old secrets back.
+        """
         rotation = self._rotation
         rotation.advance(1, key=new_gossip_key())
         new = fingerprint(b64decode(rotation.progress.key))

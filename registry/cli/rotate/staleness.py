@@ -1,7 +1,7 @@
 """Compares the files in `hosts/` with the keys that the cluster uses.
 
-A rotation deploys all files of a host. From an old copy of the directory, it would undo the
-rotations of the other kinds, and could erase the only key of the secrets.
+A rotation deploys all files of a host. If it ran in an outdated copy of the directory, it would put
+back other keys that have been rotated since, and could erase the only key for the secrets.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
     used = {each["Encrypts"] for each in report["Servers"]}
     used |= {each["Fingerprint"] for each in report["Needed"]}
     if not any(each["Error"] for each in report["Servers"]):
-        # A key that no server has loaded is in no file that a deployment could overwrite.
+        # Ignore keys that no server has loaded: deploying our files cannot erase them.
         used &= loaded
     # Leave out the keys of a key service, which are not in files.
     used = {each for each in used if re.fullmatch("[0-9a-f]+", each)}
@@ -53,8 +53,8 @@ def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None
             if in_files <= {fingerprint(b64decode(key))}:
                 continue
         changing[str(key)] = path
-    # Check only keys that a deployment would change. After a rotation in another datacenter, the
-    # key in the hosts' files may no longer be in any keyring.
+    # Check a gossip key against the keyrings only if it differs from the agents' `encrypt`. An
+    # unchanged key may be in no keyring, after a rotation in another datacenter.
     if changing:
         pools = agents.ask("GET", PATH, parameters={"local-only": "true"})
         for key, path in changing.items():

@@ -1,4 +1,4 @@
-"""Merges as dynaconf does.
+"""Merges values by the rules of dynaconf, a settings library for Python.
 
 A top-level value replaces the value of a lower layer, unless it has a mark such as
 `dynaconf_merge`.
@@ -16,7 +16,7 @@ _UNIQUE: Final = "dynaconf_merge_unique"
 
 
 def assignments(tree: dict[str, Any]) -> Iterator[tuple[tuple[str, ...], Any, bool]]:
-    """The path and value of each top-level name, and whether the document asks to merge it."""
+    """Yield (path, value, whether the document sets `dynaconf_merge`) for each top-level key."""
     for name, value in tree.items():
         if name != MARK:
             yield tuple(name.replace("__", ".").split(".")), value, _is_true(tree.get(MARK))

@@ -27,7 +27,7 @@ _DECODER: Final = json.JSONDecoder(
 
 
 def read_json(text: str) -> Any:
-    """Also accepts comments and trailing commas, as .NET does. An empty file is null."""
+    """Parse JSON, allowing comments and trailing commas as .NET does. An empty file is null."""
     text = _LAST_COMMA.sub(_blanked, without_comments(text))
     try:
         return _DECODER.decode(text) if text.strip() else None

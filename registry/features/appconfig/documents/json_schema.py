@@ -18,7 +18,7 @@ class InvalidSchema(InvalidInput):
 class Violation(NamedTuple):
     path: tuple[str | int, ...]  # where in the validated value the error is
     keyword: str  # the schema keyword that failed, such as "type"
-    message: str  # may quote the keys of an object
+    message: str  # may quote the keys of the validated object, but never a value
     branches: tuple[tuple[Violation, ...], ...] = ()  # the errors of each branch of anyOf or oneOf
 
     def __str__(self) -> str:
@@ -33,7 +33,7 @@ class Schema:
     """
 
     def __init__(self, document: object) -> None:
-        """`document` is decoded JSON. Raises `InvalidSchema`."""
+        """Compile the schema `document`, which is decoded JSON. Raises `InvalidSchema`."""
         import jsonschema_rs  # imported here, so that only the sandbox loads it
 
         if not isinstance(document, dict | bool):
@@ -48,7 +48,7 @@ class Schema:
             raise InvalidSchema(" ".join(str(error).split())) from error
 
     def violations(self, value: Any) -> Iterator[Violation]:
-        """The errors in decoded JSON. Raises `InvalidInput` if the validator cannot read it."""
+        """Return the schema errors in the decoded JSON `value`. Raises `InvalidInput`."""
         try:
             return map(_violation, self._validator.iter_errors(value))
         except ValueError as error:

@@ -1,8 +1,9 @@
 """Merges documents and assignments into one tree, in which higher layers win.
 
-Mappings are merged. Any other value, also a list or null, replaces what a lower layer has. A name
-keeps its first place and spelling, and is found however a file nests it: `db.host: x` replaces
-`db: {host: y}`, while `example.com` is never split. The exceptions:
+Mappings are merged key by key. Any other value, including a list or null, replaces the value of a
+lower layer. A name keeps the position and spelling of its first occurrence. Dotted and nested names
+match each other, so `db.host: x` replaces `db: {host: y}`, but a key such as `example.com` is not
+split in the result. Some formats and dialects have their own rules:
 
     properties   A name can have both a value and names below it.
     spring       The same in each format. `max-size` also sets `maxSize` of a lower layer.
@@ -50,7 +51,7 @@ ABSENT: Final = object()
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """A place in the merged tree."""
+    """A key in the merged tree. It has a value, child keys, or both."""
 
     path: Path
     name: str
@@ -58,7 +59,7 @@ class Node:
     value: Any = ABSENT
     layer: int = -1  # the position of the source that set the value
     rank: int = 0  # the order in which the nodes first got a value
-    # The sort key for Spring: by file, the highest layer first.
+    # The sort key of the properties sent to Spring: the highest layer first, then in file order.
     binding_rank: tuple[int, int] = (0, 0)
     is_variable: bool = False  # the name is that of an environment variable
 
@@ -90,10 +91,13 @@ class Layers:
         is_env = next((each.format == "env" for each in reversed(documents.values())), False)
         self._fold = str.lower if self.dialect in ("dotnet", "dynaconf") else str
         self._root = Node((), "")
-        self._leaves: dict[str, Node] = {}  # keyed by folded name, like `_branches`
+        # Nodes with a value, and nodes with children, by full name (lowercased if the dialect
+        # ignores case).
+        self._leaves: dict[str, Node] = {}
         self._branches: dict[str, Node] = {}
         self._spellings: dict[str, str] = {}  # for Spring: `_relaxed(name)` -> name
-        self._indexes: dict[tuple[Node, str], int] = {}  # .NET: the position of an index in a list
+        # For .NET: (list node, index as written) -> the item's actual position in the list.
+        self._indexes: dict[tuple[Node, str], int] = {}
         self._ranks = count(1)
         for at, source in enumerate(sources):
             self._layer = at
@@ -107,7 +111,7 @@ class Layers:
             _align_spellings(self.nodes)
 
     def find(self, name: str) -> Any:
-        """The value that an assignment to `name` would replace, or `ABSENT`."""
+        """Return the merged value of the setting `name`, such as `db.hosts[0]`, or `ABSENT`."""
         head, rest = self._split(name)
         node = self._leaf(head)
         value = node.value if node else ABSENT
@@ -243,7 +247,10 @@ class Layers:
     # Assignments to a part of a list
 
     def _split(self, name: str) -> tuple[Path, Path]:
-        """The path of the value that an assignment changes, and the path within that value."""
+        """Split a name into the path of a node and the path inside that node's value.
+
+        A list is a single node, so `db.hosts[0]` gives `("db", "hosts")` and `("[0]",)`.
+        """
         path = path_of(self._known_spelling(name))
         if self._leaf(path):
             return path, ()
@@ -317,7 +324,7 @@ def _is_of_lower_layer(node: Node) -> bool:
 
 
 def leaves_in(document: Document) -> Iterable[Leaf]:
-    """The values of one document, with the names split as its format and dialect do."""
+    """Return a document's (path, value) pairs. Its format and dialect decide how keys are split."""
     if document.format == "properties":
         return with_lists((path_of(name), Untyped(text)) for name, text in document.tree.items())
     is_untyped = document.format in ("env", "ini")
@@ -343,7 +350,10 @@ def _assigned_value(source: Source) -> Any:
 
 
 def _respelled(old: Any, new: Any) -> Any:
-    """Return `new`, but keep the spelling of `old` for equal values, so the digest is stable."""
+    """Return `new`, reusing the spelling of `old` (such as `0x10` for 16) where they are equal.
+
+    An override that repeats a file's value then leaves the configuration's digest unchanged.
+    """
     if isinstance(old, list) and isinstance(new, list):
         return [*map(_respelled, old, new), *new[len(old) :]]
     if isinstance(old, dict) and isinstance(new, dict):
@@ -375,8 +385,9 @@ def _relaxed(name: str) -> str:
 def _align_spellings(nodes: list[Node]) -> None:
     """Give all spellings of a Spring property the value of the highest layer.
 
-    Spring takes the highest source that has any spelling. It gets one merged source from us, in
-    which the spelling of a lower layer could win. `${DB_URL}` is looked up only as it is written.
+    Spring treats `max-size` and `maxSize` as one property. We send it a single merged source, so it
+    might pick the spelling from a lower layer. Upper-case names keep their values, because a
+    placeholder such as `${DB_URL}` is looked up by its exact spelling.
     """
     highest: dict[str, Node] = {}
     for node in sorted(nodes, key=lambda each: -each.layer):

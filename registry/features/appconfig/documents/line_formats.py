@@ -25,7 +25,7 @@ _ENDS_KEY: Final = re.compile("[ :=#!]")
 
 
 def read_properties(text: str, dialect: str) -> list[dict[str, str]]:
-    """The format of `java.util.Properties.load`, with Spring's `#---` between documents."""
+    """Parse a Java properties file into documents, which Spring separates with `#---`."""
     documents: list[dict[str, str]] = [{}]
     for number, line in _logical_lines(text):
         if line is None:
@@ -46,7 +46,7 @@ def read_properties(text: str, dialect: str) -> list[dict[str, str]]:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str | None]]:
-    """Each property with the number of its last line; None separates documents."""
+    """Join continued lines, and yield (line number, text). The text is None for a `#---` line."""
     parts: list[str] = []
     # The character that began the previous line, if that line was a comment. Spring does not treat
     # `#---` as a document separator next to a comment.
@@ -118,7 +118,7 @@ _RUNS_CODE: Final = re.compile(
 
 
 def read_env(text: str) -> dict[str, str]:
-    """The syntax of python-dotenv and Compose. A name alone sets nothing."""
+    """Parse an env file as python-dotenv and Compose do. A name without a value is ignored."""
     text, at, found = _NEWLINE.sub("\n", text) + "\n", 0, {}
     while at < len(text):
         if (match := _ENV_LINE.match(text, at)) is None:
@@ -175,7 +175,7 @@ class _IniParser(configparser.RawConfigParser):
 
 
 def read_ini(text: str) -> dict[str, Any]:
-    """The syntax of `configparser`. Names may precede the first section; DEFAULT is not special."""
+    """Parse an INI file. Keys may precede the first section, and [DEFAULT] is not special."""
     parser, lines = _IniParser(default_section="\n"), _NEWLINE.split(text)
     if any(each and each[1] == "[[" for each in map(_HEADER.fullmatch, lines)):
         lines = list(_with_full_headers(lines))

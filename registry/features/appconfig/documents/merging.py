@@ -29,7 +29,7 @@ class Setting(NamedTuple):
     json: bytes
     origin: str
     is_secret: bool  # whether it is or contains a secret
-    identity: bytes  # changes with the value; for a secret, it covers only the id
+    identity: bytes  # for comparing values: the encoded value, with secrets replaced by their ids
 
 
 class Configuration:
@@ -37,7 +37,7 @@ class Configuration:
 
     def __init__(self, sources: Sequence[Source], layers: Layers) -> None:
         self.sources, self.layers = sources, layers
-        #: The values, in the order of a format with full names.
+        #: The nodes that have a value, in output order for flat formats such as properties.
         self.nodes = (
             sorted(layers.nodes, key=lambda it: it.rank) if layers.is_flat else layers.nodes
         )
@@ -60,7 +60,7 @@ class Configuration:
         return {each.id for each in secrets_in(values)}
 
     def settings(self) -> dict[str, Setting]:
-        """Each value by its full name. A list is one value."""
+        """Return all settings by full name, such as `db.pool`. A list counts as one setting."""
         return {name: self._setting(node) for name, node in self.by_name().items()}
 
     def _setting(self, node: Node) -> Setting:
@@ -88,7 +88,10 @@ def merge(sources: Sequence[Source]) -> Configuration:
 
 
 def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
-    """Return the overrides like `users[0].pw` whose list item the new files move or remove."""
+    """Yield the names of overrides that no longer point at the same list item.
+
+    For example, `users[0].pw` is displaced if the new files reorder the list `users`.
+    """
     kept = {each.name for each in old.sources} & {each.name for each in new.sources}
     places = [
         (name_of(path), name_of(path[:at]), int(word.strip("[]")))

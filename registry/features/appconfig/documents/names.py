@@ -21,7 +21,7 @@ _WORD: Final = re.compile(r"\[[^\[\]]*\]|[^.\[]+(?:\.\[[^\[\]]*\])*")
 
 
 class Index(str):
-    """A word such as `[0]` that was split from a name."""
+    """A path element that is a list index, such as the `[0]` of `hosts[0]`."""
 
     __slots__ = ()
 
@@ -38,7 +38,7 @@ def name_of(path: Path) -> str:
 
 
 def path_of(name: str) -> Path:
-    """Split a name at dots and brackets. An irregular one, such as `a..b`, is one word."""
+    """Split a name at dots and brackets. An irregular name, such as `a..b`, is not split."""
     path = tuple(_WORD.findall(name))
     if not path or name_of(path) != name:
         return (name,)
@@ -48,12 +48,12 @@ def path_of(name: str) -> Path:
 
 
 def first_index(path: Path) -> int:
-    """The position of the first `Index` after the first word, or 0."""
+    """Return the position of the first list index in `path`, ignoring `path[0]`; 0 if none."""
     return next((at for at, word in enumerate(path) if at and type(word) is Index), 0)
 
 
 def leaves_of(mapping: dict[str, Any], path: Path = ()) -> Iterator[Leaf]:
-    """The values of a tree. A list is one value, and so is an empty mapping."""
+    """Yield (path, value) for each leaf of nested mappings. Lists and empty mappings are leaves."""
     for word, value in mapping.items():
         if isinstance(value, dict) and value:
             yield from leaves_of(value, (*path, word))

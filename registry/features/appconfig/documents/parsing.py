@@ -57,11 +57,11 @@ class Document(msgspec.Struct, frozen=True):
         return cls(*unpack(data))
 
     def properties(self) -> dict[str, str]:
-        """The text of each scalar by its full name, such as `db.hosts[0]`."""
+        """Flatten the document into properties, such as `{"db.hosts[0]": "a"}`."""
         return {name_of(path): text for path, text in scalars_of((), self.tree)}
 
     def sections(self) -> dict[str, Document]:
-        """Split the document into one document per top-level name with a mapping or no value."""
+        """Return each top-level mapping as a document of its own, by key. Null counts as empty."""
         is_marked = self.dialect == "dynaconf" and dynaconf.MARK in self.tree
         mark = {dynaconf.MARK: self.tree[dynaconf.MARK]} if is_marked else {}
         return {
@@ -109,7 +109,7 @@ def reading() -> Iterator[None]:
 
 
 def validate_value(*values: Any) -> None:
-    """Raise unless the values can be stored and written. Call it within `reading`."""
+    """Raise if the values are too large or too deeply nested. Call inside `with reading()`."""
     if len(pack(values)) > BYTES_MAX:
         raise InvalidInput(f"its values take more than {BYTES_MAX >> 20} MiB")
     level = list(values)

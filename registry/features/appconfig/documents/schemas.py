@@ -13,12 +13,12 @@ from registry.features.appconfig.documents.json_schema import InvalidSchema, Sch
 from registry.features.appconfig.documents.parsing import reading
 from registry.features.appconfig.documents.values import Secret, Untyped, bare, json_of, secrets_in
 
-#: The most errors that are reported. Users fix the first errors and try again.
+#: At most this many schema errors are reported.
 ERRORS_MAX: Final = 100
 
 #: Schema keywords that can reject untyped text such as "5" although the number 5 would pass.
 _OF_TYPES: Final = ("type", "enum", "const", "anyOf", "oneOf")
-#: The keywords that judge a list or a mapping by the values in it.
+#: Schema keywords whose result depends on the values inside a list or mapping.
 _OF_CONTENTS: Final = ("enum", "const", "contains", "uniqueItems", "anyOf", "oneOf")
 
 _Place = tuple[str | int, ...]
@@ -31,8 +31,8 @@ class _Merged(Protocol):
 def violations(schema: bytes, configuration: _Merged) -> list[str]:
     """Return the schema errors, without quoting any value. Raises `InvalidSchema`.
 
-    Text without a type counts as a number or a boolean where the schema needs that. A secret that
-    is not revealed only has to exist.
+    Text from an untyped format, such as "5" in an env file, counts as a number or a boolean where
+    the schema expects one. A masked secret counts as present, and its value is not checked.
     """
     errors = _errors(_read_schema(schema), configuration.tree())
     return list(islice(dict.fromkeys(map(str, errors)), ERRORS_MAX))
@@ -51,7 +51,8 @@ def _errors(schema: Schema, tree: dict[str, Any]) -> list[Violation]:
     instance = _plain(tree)
     errors = list(schema.violations(instance))
     tried: set[_Place] = set()
-    # Repeat, because converting one value can activate a `then` that needs further conversions.
+    # Convert rejected text such as "5" to its type, and validate again. This is a loop because a
+    # converted value can satisfy an `if` of the schema, whose `then` rejects more text.
     while places := set(_mistyped(errors)) - tried:
         tried |= places
         for place in places:
@@ -65,7 +66,10 @@ def _plain(value: Any) -> Any:
 
 
 def _find(tree: Any, place: _Place) -> tuple[_Place, Any]:
-    """The value at a place, or the secret or untyped text that contains the place."""
+    """Follow the path `place` into `tree`, and return the path and value that were reached.
+
+    The walk stops early at a secret, a scalar or a missing key.
+    """
     path: _Place = ()
     for word in place:
         if isinstance(tree, Secret) or not isinstance(inner := bare(tree), (dict, list)):

@@ -29,7 +29,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     profile: str = ""  # the profile of the document's file or section
     position: int = 0  # the position of that profile among the active profiles, from 1
     name: str = ""
-    value: str = ""  # JSON; empty for a secret that is not revealed
+    value: str = ""  # the assigned value as JSON; empty for a masked secret
     secret: str = ""  # identifies the version of a secret
 
 

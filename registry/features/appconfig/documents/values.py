@@ -39,9 +39,9 @@ class TypedKey(str):
 
 
 class Scalar:
-    """A scalar that keeps its spelling.
+    """A number, boolean or date that remembers how it was written, such as `1.10` or `0x1F`.
 
-    `text` is as in the file. `canonical` is valid TOML, and also valid JSON if JSON has the type.
+    `text` is that spelling. `canonical` is valid TOML, and valid JSON if JSON has the type.
     """
 
     __slots__ = ("canonical", "kind", "text")
@@ -67,7 +67,7 @@ class Secret:
     def __init__(self, *, value: Any, is_revealed: bool, id: str) -> None:
         self.value = value if is_revealed else HIDDEN
         self.is_revealed = is_revealed
-        self.id = id  # stands for the value in a digest
+        self.id = id  # hashed in place of the value when a digest is computed
 
 
 def integer(text: str, value: int) -> int | Scalar:
@@ -105,7 +105,7 @@ def secrets_in(value: Any) -> Iterator[Secret]:
 
 
 def bare(value: Any) -> Any:
-    """The value inside a tag or a secret; any other value as it is."""
+    """Unwrap a `Tagged` or a `Secret`. Any other value is returned unchanged."""
     return value.value if isinstance(value, (Tagged, Secret)) else value
 
 

@@ -73,7 +73,7 @@ def _with_origin(value: Any, origin: str) -> dict[str, Any]:
 
 
 def properties(configuration: Configuration) -> dict[str, str]:
-    """Spring's properties: `hosts[0]` for an item of a list, and empty text for null."""
+    """Flatten a configuration into Spring properties: list items as `hosts[0]`, null as ""."""
     return _properties(configuration.nodes, text_of)
 
 
@@ -86,13 +86,13 @@ def property_source(configuration: Configuration) -> bytes:
 
 
 def property_sources(configuration: Configuration) -> bytes:
-    """One entry for each source that has values, the lowest first.
+    """Return a JSON list with the properties of each non-empty source, lowest precedence first.
 
-    An override has no `path`. `document` is the number within a file that has several documents. A
-    document of Spring has all its values, also those that a higher source hides. Other dialects
-    merge in ways that Spring's client does not know, so their sources have only the values that
-    survive the merge. These sources also name their `profile`, which Spring's client could not tell
-    from their path.
+    A document in Spring's dialect lists all its values, even overridden ones, because Spring's
+    client merges the sources itself. The client does not know the merge rules of other dialects, so
+    their documents list only the values that survive our merge, and state their `profile`.
+
+    `path` is empty for an override. `document` is the position within a multi-document file.
     """
     nodes: list[list[Node]] = [[] for _ in configuration.sources]
     for node in configuration.nodes:
@@ -136,7 +136,10 @@ def _properties(nodes: list[Node], show: Callable[[Any], Any]) -> dict[str, Any]
 
 
 def keys(configuration: Configuration) -> dict[str, bytes]:
-    """A tree of keys, such as `db/pool`. A list is one key with JSON, and null is empty."""
+    """Flatten a configuration into KV keys, such as `db/pool`.
+
+    A list is JSON, and null is empty.
+    """
     nodes = configuration.nodes
     return _unique((str("/".join(each.path)), text_of(each.value).encode()) for each in nodes)
 

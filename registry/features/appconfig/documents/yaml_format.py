@@ -40,7 +40,7 @@ _OLD_WORDS: Final = _WORDS | _words(yes=True, no=False, on=True, off=False)
 _ALL_WORDS: Final = _OLD_WORDS | _words(y=True, n=False)
 
 _NONFINITE: Final = r"|[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)"
-# With a leading zero, as in 0644 or 01234, a number would lose digits. So it stays text.
+# Does not match 0644 or 01234. They stay text, because a number would lose the leading zero.
 _INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]*)|0x[0-9a-fA-F]+|0o[0-7]+")
 _FLOAT: Final = re.compile(
     r"[-+]?((\.[0-9]+|[0-9]+\.[0-9]*)([eE][-+]?[0-9]+)?|[0-9]+[eE][-+]?[0-9]+)" + _NONFINITE
@@ -50,7 +50,7 @@ _BASE_60: Final = re.compile(r"[-+]?[1-9][0-9]*(:[0-5]?[0-9])+")
 
 
 def scalar_of(text: str, dialect: str = "") -> Any:
-    """The value of a scalar without quotes: by YAML 1.2, unless the dialect uses 1.1."""
+    """Parse an unquoted YAML scalar by the rules of YAML 1.2, or of 1.1 if the dialect uses it."""
     if dialect in ("spring", "helm", "rails", "yaml-1.1"):
         return _old_scalar(text, is_go=dialect == "helm")
     if text in _WORDS:
@@ -64,7 +64,8 @@ def scalar_of(text: str, dialect: str = "") -> Any:
 def _old_scalar(text: str, is_go: bool) -> Any:
     """Read a scalar by the rules of YAML 1.1.
 
-    `010` becomes 8 and `on` becomes true. A reader of properties would misread the old spelling.
+    `010` becomes 8 and `on` becomes true. The original spelling is dropped, because a client that
+    gets the value as a text property would misread it.
     """
     if text in (_ALL_WORDS if is_go else _OLD_WORDS):
         return _ALL_WORDS[text]
@@ -84,7 +85,7 @@ def _old_scalar(text: str, is_go: bool) -> Any:
 
 
 def read_yaml(text: str, dialect: str = "") -> list[Any]:
-    """The value of each document."""
+    """Parse a YAML file, and return one value for each of its documents."""
     try:
         events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
         return [
@@ -181,7 +182,7 @@ _LINE_BREAK: Final = re.compile("[\n\x85\u2028\u2029]")
 
 
 def write_yaml(tree: dict[str, Any]) -> bytes:
-    """One document, from which readers of YAML 1.1 and 1.2 get the same types."""
+    """Write `tree` as YAML in which parsers of both YAML 1.1 and 1.2 see the same types."""
     events = [yaml.StreamStartEvent(), yaml.DocumentStartEvent(), *_events(tree)]
     events += [yaml.DocumentEndEvent(), yaml.StreamEndEvent()]
     dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)

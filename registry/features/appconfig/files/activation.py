@@ -1,7 +1,8 @@
 """Evaluates Spring's profile conditions and profile groups.
 
-An expression such as `prod & (eu | !us)` is expanded into its alternatives when it is released.
-So a read needs no parser, and each alternative has one profile whose permission protects it.
+When a file is released, an expression such as `prod & (eu | !us)` is expanded into simple
+alternatives: `prod & eu` and `prod & !us`. Serving the file then needs no expression parser, and
+read access to each alternative is checked against a single profile.
 """
 
 from __future__ import annotations
@@ -86,7 +87,10 @@ def _alternatives(text: str) -> list[Condition]:
 
 
 def _operand(tokens: list[str], is_negated: bool) -> list[Condition]:
-    """Take one operand from the end of `tokens`. Returns no alternative if it is malformed."""
+    """Parse one operand of a profile expression, and return its alternatives; [] if malformed.
+
+    `tokens` is in reverse order, and the operand's tokens are popped from it.
+    """
     token = tokens.pop()
     if token == "!":
         return _operand(tokens, not is_negated)
@@ -111,7 +115,10 @@ def _operand(tokens: list[str], is_negated: bool) -> list[Condition]:
 
 
 def groups_of(properties: Mapping[str, str]) -> dict[str, list[str]]:
-    """The members of each `spring.profiles.group`, and `spring.profiles.include` as group ""."""
+    """Return the members of each `spring.profiles.group.NAME`, by NAME.
+
+    The profiles of `spring.profiles.include` are returned as the group "".
+    """
     found: dict[str, list[str]] = {}
     for match in filter(None, map(_GROUP.fullmatch, properties)):
         if not match[1] or is_name(match[1]):

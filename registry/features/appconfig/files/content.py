@@ -28,14 +28,17 @@ class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     digest: str
     size_bytes: int
     role: str  # "values", "schema", "manifest" or "whole"
-    name: str = ""  # the name under which the file is served whole
+    name: str = ""  # the name by which clients fetch the file unparsed
     profile: str = ""  # "" for all profiles
-    priority: int = 0  # among files served whole, the higher priority wins, regardless of profiles
+    priority: int = 0  # of unparsed files with the same name, the highest priority is served
     error: str = ""  # why the file cannot be read, with its path and line
 
 
 class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One document of a file. A document for "dev | test" is two layers."""
+    """One document of a file, with the profiles for which it is merged into the configuration.
+
+    A document with the condition "dev | test" becomes two layers, one for each alternative.
+    """
 
     path: str
     digest: str  # the digest of the encoded document
@@ -44,16 +47,17 @@ class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     needs: tuple[str, ...] = ()  # further profiles that must be active
     unless: tuple[str, ...] = ()  # profiles that must not be active
     rank: int = 0  # a higher rank overrides a lower one, whatever their profiles
-    # Layers of equal rank are ordered by this profile's position in the request; "" comes first.
+    # A profile name that orders layers of equal rank: the later a client lists the profile, the
+    # higher the layer's precedence. "" is the lowest.
     slot: str = ""
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """All files that one application can select, also the shared ones, and their meaning."""
+    """The files of one application for all profiles, including shared files, and its policies."""
 
     files: tuple[File, ...] = ()
     layers: tuple[Layer, ...] = ()
-    terms: Terms = Terms()  # the steps and times of its rollouts
+    terms: Terms = Terms()  # the steps and durations of the application's rollouts
     approval: tuple[str, ...] = ()  # the profiles whose changes need approval
     # If several active profiles have a file of the requested name, the first profile wins, as in
     # Spring.
@@ -70,12 +74,11 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def digests(self) -> dict[str, str]:
-        """Return the digest of each file, by path."""
         return {each.path: each.digest for each in self.files}
 
     @property
     def schemas(self) -> list[File]:
-        """Return the schemas that the result must satisfy: the shared, then the application's."""
+        """The JSON Schemas that the merged configuration must satisfy, the shared schema first."""
         return [each for each in self.files if each.role == "schema"]
 
     @property
@@ -104,7 +107,10 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return list(once.values())[::-1]
 
     def positions(self, profiles: Sequence[str]) -> dict[str, int]:
-        """Return the rank of each active profile, and of "" for the layers without a profile."""
+        """Number the active profiles in order of precedence, including the members of groups.
+
+        For example, `["prod", "eu"]` gives `{"": 0, "prod": 1, "eu": 2}`; "" means no profile.
+        """
         groups, positions = dict(self.groups), {"": 0}
         for profile in (*(profiles or [DEFAULT]), ""):
             for name in (profile, *groups.get(profile, ())):
@@ -117,9 +123,9 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return [*groups, ""] if DEFAULT in (profile, *groups) else groups
 
     def find_file(self, name: str, profiles: Sequence[str]) -> File | None:
-        """The file that is served under this name.
+        """Return the file that a client with these profiles gets when it asks for `name`.
 
-        `logback-prod.xml` is the `logback.xml` of the profile `prod`.
+        With the profile `prod`, a request for `logback.xml` prefers `logback-prod.xml`.
         """
         stem, suffix = posixpath.splitext(name)
         keys = []  # pairs of a name and a profile to look for, the best first

@@ -41,8 +41,8 @@ from registry.features.appconfig.files.tree import (
 from registry.values.quote import first_few
 
 APPLICATIONS_MAX: Final = 1000
-#: The most entries in a tree, and in the contents of all its applications together. The limit
-#: exists because both are decoded on the event loop.
+#: The limit on the number of files and layers, both in a tree and summed over its applications. It
+#: exists because they are decoded on the event loop.
 ENTRIES_MAX: Final = 30_000
 WARNINGS_MAX: Final = 200
 _PATHS_SHOWN_MAX: Final = 10
@@ -54,8 +54,8 @@ _KEY_SUFFIXES: Final = (".jks", ".jceks", ".keystore", ".p12", ".pfx", ".pem", "
 
 class Directory(msgspec.Struct, frozen=True):
     tree: Tree
-    documents: dict[str, bytes]  # encoded, by digest
-    meanings: dict[str, str]  # how each file was understood, by path
+    documents: dict[str, bytes]  # digest -> encoded `Document`
+    meanings: dict[str, str]  # path -> its description in the plan, such as "web: schema"
     warnings: list[str]
 
 
@@ -77,7 +77,8 @@ def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] =
 def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Directory:
     """Parse the files into a tree. `paths` may also list files that were not sent.
 
-    Raises `InvalidInput` for a fault of the whole directory. A broken file only has an `error`.
+    Raises `InvalidInput` if the directory as a whole is invalid. A file that cannot be parsed
+    raises nothing: the problem is recorded in its `File.error`.
     """
     manifest = read_manifest(files.get(MANIFEST))
     found = survey([*files, *paths], manifest)
@@ -103,14 +104,15 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
 
 
 def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
-    """Validate the names in a place.
+    """Validate the application and profile names that a layout has derived for a file.
 
     An invalid profile name blocks only the release of its application. An invalid application name
     raises `InvalidInput`.
     """
     is_parsed = place.path in parser.parsed or place.path in parser.errors
     if is_spring and is_parsed and place.role == "whole":
-        # An imported file must affect only the applications that import it.
+        # This file is imported by another file. Do not also serve it unparsed to every application,
+        # or a change to it would affect applications that do not import it.
         return replace(place, owners=(ANY,))
     advice = f"or add it to `ignore` in {MANIFEST}"
     try:
@@ -197,9 +199,9 @@ def _validate_claims(tree: Tree) -> None:
 
 
 def _stopped_names(tree: Tree) -> tuple[str, ...]:
-    """Return the names that could select a broken file.
+    """Return the applications that have a broken file, or ("*",) if a shared file is broken.
 
-    This also checks each name's limits and raises `InvalidInput`, so `content_of` never has to.
+    Also checks each application's size limits, so that `Tree.content_of` cannot raise later.
     """
     stopped, total, applications = [], 0, set(tree.applications)
     for name in sorted({"", *tree.positions, *applications}):
@@ -261,7 +263,7 @@ def _meaning(place: Place, tree: Tree) -> str:
 
 
 def _about_whole_files(places: list[Place]) -> Iterator[str]:
-    """Warn about the files that Spring's layout serves whole, where that may surprise."""
+    """Warn about settings files and key files that Spring's layout would serve unparsed."""
     whole = [each for each in places if each.role == "whole" and each.dialect == "spring"]
     paths = sorted({each.path for each in whole if each.owners != (ANY,)})
     if unread := [each for each in paths if each.endswith(spring.SUFFIXES)]:

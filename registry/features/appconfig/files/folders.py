@@ -22,7 +22,7 @@ SHARED: Final = "_shared"
 
 
 def is_typical(path: str) -> bool:
-    """Whether this path is a file of values that only our layout would have."""
+    """Whether a path is typical of the folder layout: `APP/default.*` or `_shared/*`."""
     is_ours = stem_of(path) == DEFAULT or path.startswith(f"{SHARED}/")
     return is_ours and path.count("/") == 1
 
@@ -46,7 +46,8 @@ def _is_code(name: str) -> bool:
 def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]:
     by_stem: dict[str, str] = {}
     others = []
-    has_ini_values = f"{DEFAULT}.ini" in names  # otherwise php.ini would be a profile
+    # Parse INI files only beside a default.ini, so that php.ini does not become the profile "php".
+    has_ini_values = f"{DEFAULT}.ini" in names
     for name in names:
         path, stem, format = f"{owner}/{name}", stem_of(name), format_of(name)
         is_foreign = format == "ini" and not has_ini_values and stem not in manifest.profiles
@@ -66,7 +67,7 @@ def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]
 
 
 def _whole(owner: str, name: str, profiles: Container[str]) -> Place:
-    """Place a file that is served whole.
+    """Return the `Place` (application, profile and served name) of a file that is not parsed.
 
     `logback-prod.xml` and `prod/logback.xml` are served only to readers of the profile `prod`.
     """

@@ -45,8 +45,8 @@ class Parser:
 
     def __init__(self, files: Mapping[str, bytes], encoding: str = "") -> None:
         self._files, self._encoding = files, encoding
-        self.parsed: dict[str, tuple[Part, ...]] = {}  # by path
-        self.errors: dict[str, str] = {}  # by path
+        self.parsed: dict[str, tuple[Part, ...]] = {}  # path -> the file's documents or sections
+        self.errors: dict[str, str] = {}  # path -> why the file cannot be parsed
         self.documents: dict[str, bytes] = {}
         self.warnings: list[str] = []
 
@@ -71,8 +71,8 @@ class Parser:
         is_plain = place.dialect != "spring" and not re.search(rb"ENC|spring|\$\{", data)
         documents = parse(data, place.format, place.dialect)
         self.warnings += (f"{place.path}: {each}" for each in _unevaluated(place, data))
-        # Only in these files does `spring.profiles` select a document. In other files, such as the
-        # values of a Helm chart, it is an ordinary name.
+        # Whether `spring.profiles` restricts a document to some profiles. In other files, such as
+        # the values of a Helm chart, it is an ordinary setting.
         is_chosen = place.dialect == "spring" or (not place.dialect and len(documents) > 1)
         for number, document in enumerate(documents):
             properties = {} if is_plain else document.properties()
@@ -94,7 +94,10 @@ class Parser:
                 yield Part(digest, conditions)
 
     def _imports(self, importer: str, properties: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-        """Return the files that a document imports, each followed by its profile variants."""
+        """Return (path, profile) for each file that a document names in `spring.config.import`.
+
+        Importing `db.yml` also imports its variants, such as `db-prod.yml` for the profile `prod`.
+        """
         texts = ",".join(text for name, text in properties.items() if _IMPORT.fullmatch(name))
         found = []
         for text in dict.fromkeys(filter(None, map(str.strip, re.split("[,;]", texts)))):

@@ -1,4 +1,4 @@
-"""Recognizes the layout of a directory from its paths, and gives each file its places."""
+"""Detects a directory's layout from its paths, and assigns files to applications and profiles."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from registry.features.appconfig.files.tree import ANY, Tree
 
 ADVICE: Final = f"run `registry release init`, which writes a {MANIFEST}"
 
-#: Matches files that reveal a program or another framework. A match does not change how files are
-#: read. It only makes the release ask for a manifest.
+#: Matches files that suggest a source repository, or a framework other than Spring. In such a
+#: directory we may ask the user for a manifest rather than guess the layout.
 _OTHER_FRAMEWORK: Final = re.compile(
     r"package\.json|go\.mod|pyproject\.toml|Gemfile|Cargo\.toml|(.*/)?(Chart\.yaml|appsettings\.json)"
     r"|(values|settings|default|prod|production|config\.\w+)\.(ya?ml|json|toml)"
@@ -41,7 +41,7 @@ _SHARED_RANK: Final = -10_000
 class Survey(NamedTuple):
     """The files of a directory that a release takes, and the layout that they are in."""
 
-    layout: str  # "" if the manifest's rules take all files
+    layout: str  # "folders", "spring", or "" if only the manifest's rules are used
     places: list[Place]
     left_out: list[str]  # files that are not released, although the manifest does not ignore them
     # A file that suggests a framework other than Spring. If there is such a file, Spring's layout
@@ -60,7 +60,10 @@ class Survey(NamedTuple):
 
 
 def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
-    """Raises `InvalidInput` for an unsafe path, and if the directory needs a manifest."""
+    """Decide from the paths alone which files are released, for which application and profile.
+
+    Raises `InvalidInput` for an unsafe path, and if the directory needs a manifest.
+    """
     paths = sorted(set(paths) - {MANIFEST})
     paths = patterns.without_ignored(paths, manifest.ignore)
     for path in paths:
@@ -87,7 +90,7 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
 
 
 def _claimed(places: list[Place], manifest: Manifest) -> list[Place]:
-    """Drop the places of Spring's layout that no claimed application could select."""
+    """Keep only the files that are shared, or belong to an application that the manifest claims."""
     ruled = (name for rule in manifest.files for name in rule.apps)
     claims = Tree(claims=(*(manifest.applications or [ANY]), *ruled))
     names = {name for each in places for name in each.owners}
@@ -109,7 +112,8 @@ def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
     if any(spring.is_named_after(each, spring.COMMON) for each in top):
         return "spring", ""
     foreign = next(filter(_OTHER_FRAMEWORK.fullmatch, paths), "")
-    # Node-config has config/default.json, and dynaconf may have a default.toml and settings.toml.
+    # Look for files such as APP/default.yaml, but beware of lookalikes: node-config has
+    # config/default.json, and dynaconf may have a default.toml besides its settings.toml.
     ours = [it for it in values if not (foreign and it.startswith("config/"))]
     ours = list(filter(folders.is_typical, ours))
     if ours and not any("/" not in it and _OTHER_FRAMEWORK.fullmatch(it) for it in values):
@@ -122,7 +126,7 @@ def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
         if has_rules:
             return "", ""
         raise _unknown_layout(unclear[0])
-    return "folders", ""  # only schemas, and files that are served whole
+    return "folders", ""  # the directory has only schemas and files that are served unparsed
 
 
 def _unknown_layout(path: str) -> InvalidInput:

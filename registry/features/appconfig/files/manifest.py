@@ -18,7 +18,10 @@ _Texts = Annotated[tuple[_Text, ...], msgspec.Meta(max_length=1000)]
 
 
 class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The meaning of the files that match a pattern. A later rule's values override."""
+    """An entry of `files` in the manifest: how to read the files that match the pattern `path`.
+
+    The files of a later rule override the files of an earlier rule.
+    """
 
     path: _Text
     app: _Text | _Texts = ()  # if unset and the pattern has no {app}: all applications
@@ -26,7 +29,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     format: _Text = ""  # may be "whole" or "schema"; by default from the file's suffix
     dialect: _Text = ""
     sections: bool = False  # the top-level keys are profiles
-    name: _Text = ""  # the name under which a whole file is served
+    name: _Text = ""  # the name by which clients fetch a file with `format: whole`
 
     def __post_init__(self) -> None:
         _validate_choice("format", self.format, [*FORMATS, "whole", "schema"])
@@ -53,7 +56,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def terms(self) -> Terms:
-        """Raises `InvalidInput`."""
+        """The parsed steps and durations. Raises `InvalidInput` if they are invalid."""
         return Terms.parse(self.steps, self.bake, self.grace, self.timeout, self.services)
 
 
@@ -74,11 +77,11 @@ class Policies(Policy, frozen=True, kw_only=True):
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     layout: Literal["", "folders", "spring"] = ""  # for the files that match no rule
     search_paths: _Texts = ()  # as in Spring Cloud Config Server; implies `layout: spring`
-    applications: _Texts = ()  # what the directory claims: names, and prefixes that end in *
+    applications: _Texts = ()  # the directory's applications: names, or prefixes such as web-*
     profiles: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] = ()
     files: Annotated[tuple[Rule, ...], msgspec.Meta(max_length=1000)] = ()
     ignore: _Texts = ()
-    #: By default UTF-8, but Spring reads `.properties` as ISO-8859-1.
+    #: The encoding of the files. The default is UTF-8, or ISO-8859-1 for Spring's `.properties`.
     encoding: Literal["", "utf-8", "iso-8859-1"] = ""
     rollout: Policies = msgspec.field(default_factory=Policies)
 
@@ -89,7 +92,7 @@ def _validate_choice(key: str, value: str, choices: list[str]) -> None:
 
 
 class _Loader(yaml.BaseLoader):
-    """Reads each scalar as text, since `no` and `1.10` are names here."""
+    """A YAML loader that keeps scalars as text, since `no` or `1.10` may be a profile's name."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         found = super().construct_mapping(node, deep)
@@ -99,7 +102,7 @@ class _Loader(yaml.BaseLoader):
 
 
 def read_manifest(data: bytes | None) -> Manifest:
-    """Raises `InvalidInput`."""
+    """Parse `registry.yaml`, or return the defaults if `data` is None. Raises `InvalidInput`."""
     try:
         tree = _Loader(data or b"").get_single_data()
         manifest = msgspec.convert(tree or {}, Manifest, strict=False)

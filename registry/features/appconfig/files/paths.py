@@ -32,21 +32,25 @@ _PROJECT: Final = re.compile(
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The role of a file, and the applications and profile it is for. A file may have several."""
+    """One use of a file: its role, and the applications and profile that it is for.
+
+    A file can have several places. In Spring's layout, `a-b.yml` is both the base file of the
+    application `a-b` and the profile `b` of the application `a`.
+    """
 
     path: str
-    owners: tuple[str, ...] = ()  # the applications; empty for all
-    role: str = "values"  # as in `File`
+    owners: tuple[str, ...] = ()  # the applications that use the file; empty for all
+    role: str = "values"  # "values", "schema" or "whole" (served unparsed)
     profile: str = ""
-    needs: tuple[str, ...] = ()  # as in `Layer`
-    unless: tuple[str, ...] = ()  # as in `Layer`
-    name: str = ""  # the name under which the file is served whole
+    needs: tuple[str, ...] = ()  # further profiles that must be active
+    unless: tuple[str, ...] = ()  # profiles that must not be active
+    name: str = ""  # the name by which clients fetch the file unparsed
     format: str = ""
     dialect: str = ""
     has_sections: bool = False
-    rank: int = 0  # as in `Layer`
-    priority: int = 0  # as in `File`
-    error: str = ""  # as in `File`
+    rank: int = 0  # the values of a file with a higher rank override the others
+    priority: int = 0  # of unparsed files with the same name, the highest priority is served
+    error: str = ""  # why the file cannot be used
 
     @property
     def is_for_all(self) -> bool:

@@ -36,7 +36,10 @@ def compiled(pattern: str, app: str = _NAME) -> re.Pattern[str]:
 
 
 def without_ignored(paths: Iterable[str], patterns: Sequence[str]) -> list[str]:
-    """As in `.gitignore`, a pattern also matches folders, and without a slash at any depth."""
+    """Return the paths that match none of the manifest's `ignore` patterns.
+
+    As in `.gitignore`, patterns can match folders, and match at any depth if they have no slash.
+    """
     anchored = (each if "/" in each.rstrip("/") else f"**/{each}" for each in patterns)
     ignored = [re.compile(compiled(each).pattern + "(/|$)") for each in anchored]
     return [path for path in paths if not any(each.match(path) for each in ignored)]
@@ -46,7 +49,8 @@ class _Matcher:
     def __init__(self, rule: Rule, rank: int) -> None:
         self.rule, self.rank = rule, rank
         self.pattern = compiled(rule.path)
-        self._by_length: dict[int, re.Pattern[str]] = {}  # keyed by the length of the app's name
+        # Length -> a variant of `pattern` whose {app} matches exactly that many characters.
+        self._by_length: dict[int, re.Pattern[str]] = {}
         literal = _TOKEN.sub("", rule.path)
         self.precision = literal == rule.path, sum(map(str.isalnum, literal))
 
@@ -85,7 +89,7 @@ class _Matcher:
 def _served_name(pattern: str, path: str) -> str:
     """Return the name under which a file is served.
 
-    With a pattern such as `etc/**`, the name keeps the subfolders of `etc`.
+    This is normally the base name. With the pattern `etc/**`, `etc/a/b.conf` is named `a/b.conf`.
     """
     if tree := _TREE.fullmatch(pattern.removeprefix("./").strip("/")):
         return path.split("/", tree[1].count("/"))[-1]
@@ -106,7 +110,7 @@ def _matchers(manifest: Manifest) -> Iterator[_Matcher]:
 
 
 def places(paths: Iterable[str], manifest: Manifest) -> list[Place]:
-    """Place the files that match a rule, in the order of the rules.
+    """Return the `Place`s of the files that match a rule of the manifest, in rule order.
 
     If several patterns match a file, the pattern with the most literal text wins.
     """
@@ -127,7 +131,10 @@ def places(paths: Iterable[str], manifest: Manifest) -> list[Place]:
 
 
 def _chosen(readings: list[Place], listed: set[str]) -> Iterable[Place]:
-    """Choose one reading of a path per application. Prefer valid names, and listed applications."""
+    """Of the ways in which a path matches the rules, keep one for each application.
+
+    Matches with valid names are preferred, and then applications that the manifest lists.
+    """
     valid = [it for it in readings if all(map(is_name, (*it.owners, it.profile or DEFAULT)))]
     chosen = [each for each in valid if listed.intersection(each.owners)] or valid or readings
     first: dict[tuple[str, ...], Place] = {}

@@ -21,7 +21,7 @@ _STEP: Final = re.compile(r"[1-9][0-9]{0,5}|[1-9][0-9]?%|(?:tag|zone|id):[^\0- ]
 class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The steps and times of a rollout. An empty field is not set."""
 
-    steps: tuple[str, ...] = ()  # the last one is "all"
+    steps: tuple[str, ...] = ()  # such as ("1", "25%", "all"); the last step is always "all"
     bake_ms: int = 0  # how long the instances of a step are watched
     grace_ms: int = 0  # how long an instance may be down, to restart
     timeout_ms: int = 0  # how long an instance may take to show that the release works
@@ -44,7 +44,6 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return terms
 
     def validate(self) -> None:
-        """Raise `InvalidInput` unless the terms are valid."""
         for step in self.steps[:-1]:
             if not _STEP.fullmatch(step):
                 raise InvalidInput(

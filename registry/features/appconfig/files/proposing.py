@@ -32,7 +32,8 @@ from registry.features.appconfig.files.paths import (
 )
 from registry.features.appconfig.files.patterns import compiled
 
-#: Folders of tests, dependencies and build results, and those that a pattern cannot name.
+#: Matches paths to skip: folders of tests, dependencies and build output, and paths with characters
+#: that a manifest pattern cannot express.
 _SKIPPED: Final = re.compile(
     r"(^|/)(\.[^/]*|node_modules|vendor|target|obj|bin|dist|src/test|tests|testdata|templates"
     r"|ci|hack|crds|locales|i18n)/|[{}*:\\]"
@@ -56,7 +57,7 @@ _PROFILE: Final = re.compile(
 _CONFIG_FOLDERS: Final = ("config", "configs", "configuration", "conf", "etc", "settings")
 #: Folder names that are too generic to be the name of an application.
 _GENERIC: Final = ("", "src", "main", "resources", "wwwroot", "env", "environments")
-#: Where a project states its name.
+#: File name -> a regular expression that extracts the project's name from that file.
 _TITLES: Final = {
     "Chart.yaml": rb"(?m)^name: *[\"']?([\w.-]+)",
     "package.json": rb'"name": *"(?:@[\w.-]+/)?([\w.-]+)"',
@@ -74,7 +75,10 @@ class _Folder:
     files: Mapping[str, bytes]  # the files of the whole directory
 
     def rules(self, *patterns: str, dialect: str = "") -> list[Rule]:
-        """A rule for each pattern that matches a file. `EXT` stands for each suffix."""
+        """Return a rule for each pattern that matches a file in this folder.
+
+        `EXT` in a pattern is tried with each suffix in `_SUFFIXES`.
+        """
         full = dict.fromkeys(each.replace("EXT", it) for each in patterns for it in _SUFFIXES)
         paths = self.names + self.nested
         found = (each for each in full if any(map(compiled(each).fullmatch, paths)))
@@ -92,7 +96,7 @@ class _Folder:
 
 
 def is_telling(path: str) -> bool:
-    """Whether `propose_manifest` learns from the content of this file."""
+    """Whether `propose_manifest` needs the content of this file, and not only its path."""
     return path in _TITLES or (_has_values(path) and _TELLING.fullmatch(path) is not None)
 
 
@@ -132,7 +136,7 @@ def propose_manifest(paths: list[str], files: dict[str, bytes], framework: str =
 
 
 def _suggested(paths: list[str], folders: list[_Folder], kinds: dict[str, str]) -> str:
-    """The name of a framework, or "helm and dotenv" for programs of several kinds."""
+    """Guess the directory's framework. Several are joined, as in "helm and dotenv"."""
     free = (each for each in folders if kinds.get(each.path) in (None, "spring-boot"))
     served = " ".join(f"/{each.path}" for each in free if _is_served(each))
     return (
@@ -200,7 +204,11 @@ def _dynaconf(folder: _Folder) -> list[Rule]:
 
 
 def _rails(folder: _Folder) -> list[Rule]:
-    """Make one application of the files of the `config` gem, and one of each file with sections."""
+    """Return the manifest rules for the `config` folder of a Rails project.
+
+    Each file with a section per environment, such as `database.yml`, becomes an application. The
+    `settings` files of the `config` gem together form one more.
+    """
     if posixpath.basename(folder.path) not in ("config", ""):
         return []
     own = [each for each in folder.names if each.endswith(".yml") and folder.has_sections(each)]
@@ -221,7 +229,10 @@ def _node_config(folder: _Folder) -> list[Rule]:
 
 
 def _plain(folder: _Folder) -> list[Rule]:
-    """Make each file an application, unless its name ends in a common profile."""
+    """Return rules that name applications after files.
+
+    `web-prod.yml` becomes a profile of `web`.
+    """
     stems = {re.sub(rf"[-._]{_PROFILE.pattern}$", "", stem_of(it)) for it in folder.names}
     return [
         msgspec.structs.replace(rule, app=stem)
@@ -328,7 +339,8 @@ def _precedence(rule: Rule) -> tuple[bool, bool, bool]:
 def _spring(paths: list[str], folders: list[_Folder], framework: str) -> list[str]:
     """Propose a manifest for Spring's layout.
 
-    Subfolders become search paths only if the root has no files, because they would override it.
+    No `search_paths` are proposed if Spring's layout is recognized without them, because files in a
+    search path would override the files in the root.
     """
     folders = [it for it in folders if any(name.endswith(spring.SUFFIXES) for name in it.names)]
     served = [] if _layout(paths) == "spring" else [*filter(_is_served, folders)] or folders
@@ -346,7 +358,7 @@ def _spring(paths: list[str], folders: list[_Folder], framework: str) -> list[st
 
 
 def _is_served(folder: _Folder) -> bool:
-    """Whether the files of a folder seem to be named after applications of Spring."""
+    """Whether a folder seems to hold the files of a Spring config server, such as `orders.yml`."""
     names = [each for each in folder.names if each.endswith(spring.SUFFIXES)]
     own = [each for each in names if not each.startswith((spring.COMMON, "bootstrap", "."))]
     # `resources` holds the files of a single program.
@@ -361,9 +373,9 @@ def _is_served(folder: _Folder) -> bool:
 
 
 def _may_be_served(folder: _Folder) -> bool:
-    """A looser `_is_served`, for folders next to a Spring folder.
+    """Whether a sibling of a folder with Spring config files probably holds such files too.
 
-    A properties file, or a profile in a file name, is enough.
+    This is less strict than `_is_served`: a properties file, or a profile in a file name, suffices.
     """
     has_profile = any(_is_stage(stem_of(each).rpartition("-")[2]) for each in folder.names)
     is_likely = has_profile or any(each.endswith(".properties") for each in folder.names)

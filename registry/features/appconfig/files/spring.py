@@ -30,8 +30,8 @@ from registry.features.appconfig.files.tree import ANY
 COMMON: Final = "application"
 #: In order of precedence, the lowest first.
 SUFFIXES: Final = (".yaml", ".yml", ".properties")
-#: The most files that are served whole, since each adds an entry to every application. The files
-#: nearest to the root are kept.
+#: The limit on files that are served unparsed, since each adds an entry to every application. If
+#: there are more, the files nearest to the root are kept.
 WHOLE_FILES_MAX: Final = 400
 #: Finds a setting that only Spring has.
 SETTING: Final = re.compile(rb"(?m)^(spring|eureka|management)[.:]|^server\.")
@@ -43,7 +43,7 @@ class _Location(NamedTuple):
     """The root, or a folder that matches a search path."""
 
     rank: int
-    app: str = ""  # from the name of the folder
+    app: str = ""  # the part of the folder's path that matched {app}
     profile: str = ""
 
 
@@ -52,13 +52,16 @@ def is_named_after(path: str, name: str) -> bool:
 
 
 def is_in_own_folder(path: str) -> bool:
-    """Whether the search path `{app}` finds this file."""
+    """Whether a file is in its application's folder, as `web/web.yml` or `web/application.yml`."""
     folder = posixpath.dirname(path)
     return path.count("/") == 1 and (is_named_after(path, COMMON) or is_named_after(path, folder))
 
 
 def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
-    """Place the files, the lowest first. Skip source code, documentation and unsafe names."""
+    """Assign the files to applications and profiles, lowest precedence first.
+
+    Source code, documentation and unsafe paths are skipped.
+    """
     paths = list(filter(is_valid_path, paths))
     locations = _locations(paths, manifest)
     ordered = []
@@ -84,7 +87,10 @@ def _folders_above(path: str) -> Iterator[str]:
 
 
 def _locations(paths: Sequence[str], manifest: Manifest) -> dict[str, _Location]:
-    """Return the searched locations, by folder. The default search path is `{app}`."""
+    """Return the folders in which Spring would look for files: the root and the search paths.
+
+    The default search path is `{app}`.
+    """
     given = [each.replace("{application}", "{app}") for each in manifest.search_paths]
     patterns = [compiled(each) for each in ("", *(given or ["{app}"]))]
     # Try literal search paths first, so that `{app}` does not take such a folder for an
@@ -127,9 +133,10 @@ def format_of(path: str) -> str:
 
 
 def _whole(path: str, locations: dict[str, _Location], own_folders: set[str]) -> Iterator[Place]:
-    """Place a file that is served whole, named by its path relative to each search location.
+    """Yield a `Place` for each name by which an unparsed file can be fetched.
 
-    As in Spring, the root has the highest priority.
+    The names are its paths relative to the root and to each search folder above it. If two files
+    get the same name, the root's file wins, as in Spring.
     """
     folders = [each for each in _folders_above(path) if each in locations]
     # A file in an application's own folder belongs to that application. Otherwise a change of the

@@ -18,11 +18,12 @@ from registry.features.appconfig.files.policy import Terms
 #: As a claim, "*" covers all application names. In Spring's layout, a client that asks as the
 #: application "*" can fetch every file unparsed.
 ANY: Final = "*"
-#: Limited because servers select layers on the event loop. An entry is a file, a layer, or a
-#: profile in a condition, a group or the manifest.
+#: The limit on one application's files, layers, and profiles named in conditions and groups. It
+#: exists because servers select an application's layers on the event loop.
 ENTRIES_PER_APPLICATION_MAX: Final = 2000
 IMPORT_DEPTH_MAX: Final = 16
-#: In Spring, the profile variants of an imported file override the files of all profiles.
+#: The rank of `db-prod.yml` if `db.yml` is imported. In Spring, such a variant overrides both the
+#: base files (rank 0) and the profile files (rank 1).
 _IMPORTED_VARIANT_RANK: Final = 2
 
 _Entry = TypeVar("_Entry")
@@ -34,22 +35,22 @@ class Part(msgspec.Struct, frozen=True, omit_defaults=True):
     digest: str
     conditions: tuple[Condition, ...] = ALWAYS
     section: str = ""  # the profile that the section is for
-    is_on_top: bool = False  # it overrides the sections of profiles
+    is_on_top: bool = False  # True for the section `global`, which overrides the profiles' sections
     groups: dict[str, list[str]] = {}
-    #: The files that `spring.config.import` adds, the lowest first: a path and its profile.
+    #: (path, profile) of each file that `spring.config.import` adds, lowest precedence first.
     imports: tuple[tuple[str, str], ...] = ()
 
 
 class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The files of a repository, and which of them apply to each application."""
 
-    claims: tuple[str, ...] = ()  # sorted names, and prefixes that end in *
-    applications: tuple[str, ...] = ()  # the names that the layout or the manifest gives
-    stopped_names: tuple[str, ...] = ()  # names that could select a broken file; `ANY` for all
+    claims: tuple[str, ...] = ()  # its applications: sorted names, or prefixes such as web-*
+    applications: tuple[str, ...] = ()  # the applications named by the layout or the manifest
+    stopped_names: tuple[str, ...] = ()  # applications with a broken file; "*" means all
     is_spring: bool = False
     by_path: dict[str, File] = {}
-    parsed: dict[str, tuple[Part, ...]] = {}  # by path
-    places: tuple[Place, ...] = ()  # the lowest first
+    parsed: dict[str, tuple[Part, ...]] = {}  # path -> the file's documents or sections
+    places: tuple[Place, ...] = ()  # the uses of all files, lowest precedence first
     #: For each application, the indexes of its `places`. The key "" applies to all applications.
     positions: dict[str, tuple[int, ...]] = {}
     #: The rollout terms and the approval policy of each application. The key "" is the default.
@@ -75,9 +76,10 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.selectable(name) if self.is_claimed(name) else Content()
 
     def selectable(self, name: str) -> Content:
-        """Like `content_of`, but also for a name that the tree does not claim.
+        """Return the files and layers for the application `name`, even if it is not claimed.
 
-        Raises `InvalidInput` beyond the limits, but never for a tree from `read_directory`.
+        Raises `InvalidInput` if there are too many. That cannot happen for a tree from
+        `read_directory`, which has checked the limits.
         """
         positions = {*self.positions.get("", ()), *self.positions.get(name, ())}
         places = [self.places[at] for at in sorted(positions)]
@@ -115,18 +117,23 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class _Imports:
-    """Follows `spring.config.import` for one name. As in Spring, a file is read once."""
+    """Follows `spring.config.import` for one application. As in Spring, a file is read once."""
 
     def __init__(self, parsed: Mapping[str, tuple[Part, ...]]) -> None:
         self._parsed = parsed
         self._loaded: set[str] = set()
-        #: Files that Spring reads before it knows the profiles. No profile imports them again.
+        #: Files that are imported unconditionally. Spring reads them before it knows the active
+        #: profiles, and ignores a second import from a profile's document.
         self._early: set[str] = set()
-        #: The ranks of profile variants, for the files that a file without a profile imports.
+        #: (importing file, imported path without suffix) -> the rank of the imported file's profile
+        #: variants, such as `db-prod.yml`.
         self._ranks: dict[tuple[str, str], int] = {}
 
     def steps(self, places: Sequence[Place]) -> list[tuple[Place, Part | None]]:
-        """Each part of each file, followed by the files that it imports. None for a broken file."""
+        """List (place, document) for each document, followed by the documents that it imports.
+
+        A file that could not be parsed appears as (place, None).
+        """
         self._loaded = {each.path for each in places if not each.profile}
         steps = _limited(each for place in places for each in self._walk(place, ()))
         for place, part in steps:
@@ -181,7 +188,7 @@ def _limited(entries: Iterator[_Entry]) -> list[_Entry]:
 
 
 def _layers(place: Place, part: Part, groups: Mapping[str, Sequence[str]]) -> Iterator[Layer]:
-    """One layer for each profile through which a reader can get this part."""
+    """Yield a document's layers: one for each profile or profile group that activates it."""
     for condition in part.conditions:
         needs = list(dict.fromkeys(filter(None, (place.profile, *place.needs, *condition.needs))))
         first = next((each for each in needs if each != DEFAULT), "")

@@ -77,7 +77,10 @@ class ApplicationObject(ApiObject, frozen=True):
 
 
 class ListApplications(Listing, tag="config-release-applications", frozen=True, kw_only=True):
-    """Lists the known applications by name. With `app`, returns only that name, known or not."""
+    """Lists the known applications (those with a revision of their own), sorted by name.
+
+    With `app`, returns only that application, even if it has no revision of its own.
+    """
 
     app: str = ""
     service: str = ""  # only the applications to which the instances of this service belong
@@ -133,7 +136,10 @@ def _application(
 
 
 def stays_behind(reader: Reader, current: Current) -> bool:
-    """Whether the application's files are older than the head, and no rollout is updating them."""
+    """Whether the repository has newer files for the application than it is served.
+
+    If a rollout is unfinished, the files that it will bring are compared instead.
+    """
     if (rollout := unfinished_rollout(reader, current.app)) is None:
         return is_behind(reader, current, revision_of(reader, current))
     after = replace(current, files_number=rollout.files_number)
@@ -160,7 +166,7 @@ class RepositoryObject(ApiObject, frozen=True):
 
 
 class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=True):
-    """Lists the repositories by name. Claims that the token may not read are left out."""
+    """Lists the repositories by name, with the claimed applications that the token may read."""
 
     waits_for = (TOPIC,)
     uses_subject_index = True
@@ -185,7 +191,10 @@ class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=
 
 
 class GetOverrides(Query, tag="config-overrides", frozen=True, kw_only=True):
-    """Returns an application's current revision, and the documents that its overrides cover."""
+    """Returns an application's current revision, which includes its overrides.
+
+    If there are overrides, its documents are returned too, to show the values in the files.
+    """
 
     app: str
 

@@ -54,33 +54,33 @@ MOVED: Final = Refused(
 class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A proposal that the leader has checked and turned into changes of the state."""
 
-    #: The `modify_index` of each judged application, and of the repository, as the leader saw it.
-    #: `apply` refuses the release if any has changed.
+    #: The `modify_index` of each affected application, and of the repository, when the leader
+    #: prepared the release. `apply` refuses the release if any has changed.
     expected: dict[str, int] = {}
     expected_repository: int = 0
     makes_release: bool = True  # False if the proposal only ends rollouts
     is_rollback: bool = False
-    person: str = ""  # the author, whose token may be gone by the time of `apply`
+    person: str = ""  # the author's identity, because the token may be deleted before `apply`
     # Whether the instances of an aborted rollout all switch back at once.
     is_immediate: bool = False
 
     name: str = ""  # the repository's name
     repository: Repository | None = None  # the repository with its new claims
-    tree: str = ""  # the id of a new head
+    tree: str = ""  # the id of the new `Tree`, if the whole directory is released
     held_claims: tuple[str, ...] = ()
-    claims: dict[str, tuple[str, str]] = {}  # claim -> its old and its new repository
+    claims: dict[str, tuple[str, str]] = {}  # claimed name or prefix -> (old, new) repository
 
-    # New rows for applications that become known, are kept on old files, or change their
-    # repository.
+    # New `Current` rows, for applications that get their own revision, stay on old files because
+    # the new ones are broken, or move to another repository.
     rows: tuple[Current, ...] = ()
-    # Applications that were kept on old files, and are now served the head again.
+    # Applications that were held on old files, and now get the repository's latest files again.
     freed: tuple[str, ...] = ()
     ended: tuple[str, ...] = ()  # the applications whose unfinished rollout is aborted
     rollouts: tuple[Rollout, ...] = ()
-    # The withdrawn rollouts whose changes this release makes again.
+    # (application, release) of each rolled-back rollout whose changes this release repeats.
     repeated: tuple[tuple[str, int], ...] = ()
 
-    objects: dict[str, Stored] = {}  # the objects that are not stored yet
+    objects: dict[str, Stored] = {}  # the files, documents and revisions not stored yet, by id
     size_bytes: int = 0
 
 
@@ -106,7 +106,7 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
     is_slow = has_dry_run = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        # A rough check; the applications are known only once the files are parsed.
+        # Only a rough check. The leader checks each application once it has parsed the files.
         validate_any(permissions)
 
     def apply(self, tx: Transaction) -> Outcome | Refused:
@@ -157,8 +157,8 @@ def _has_moved(reader: Reader, prepared: Prepared) -> bool:
     for app, index in prepared.expected.items():
         if (CURRENT.get(reader, app) or Current(app=app)).modify_index != index:
             return True
-    # An application that gets its first row has been served from its repository's head. That head
-    # must not have changed since the row was prepared.
+    # An application's first row copies its files from the repository's last full release (the
+    # head). The row is outdated if there has been another full release since it was prepared.
     new_rows = (each for each in prepared.rows if not each.modify_index)
     return any(current_of(reader, each.app).last_head != each.last_head for each in new_rows)
 
@@ -174,7 +174,10 @@ def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
 
 
 def _used_objects(prepared: Prepared) -> list[str]:
-    """List an object's id once per new reference. Release and repository each refer to a tree."""
+    """Return the ids of the objects whose reference count must rise, once for each reference.
+
+    A new tree appears twice, because both the release and the repository refer to it.
+    """
     tree = prepared.tree or (prepared.repository.tree if prepared.repository else "")
     is_kept = prepared.repository is not None and bool(prepared.repository.claims)
     return [
@@ -186,7 +189,7 @@ def _used_objects(prepared: Prepared) -> list[str]:
 
 
 def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
-    """Store the claims, the head, and the application rows that change without a rollout."""
+    """Store the repository, its claims, and the `Current` rows that change without a rollout."""
     moved = {it.app for it in prepared.rows if current_of(tx, it.app).repository != it.repository}
     for claim, (_, holder) in prepared.claims.items():
         put_claim(tx, claim, holder)
@@ -196,7 +199,7 @@ def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
         put_repository(tx, repository)
     for row in prepared.rows:
         old = CURRENT.get(tx, row.app) or row  # this command may just have changed the row
-        if row.app in moved:  # the old repository's head no longer counts
+        if row.app in moved:  # `last_head` refers to a release of the previous repository
             old = replace(old, last_head=0)
         put_current(tx, replace(old, repository=row.repository, is_held=row.is_held))
     for app in prepared.freed:

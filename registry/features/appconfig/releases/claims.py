@@ -1,8 +1,9 @@
 """Which applications belong to a repository, before and after a release.
 
-An application with a row belongs to the repository in that row. Any other name belongs to the
-repository with the most specific claim. Only a claim that is new in a release can conflict with
-another repository. So a repository that has lost an application is never blocked by that.
+A repository claims application names (`web`) or prefixes (`web-*`). An application with a `Current`
+row belongs to the repository in that row. Any other application belongs to the repository with the
+most specific claim. Only the claims that a release adds are checked for conflicts, so a repository
+can still release after another has taken over one of its applications.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 from registry.values.quote import first_few
 
-#: The most applications without a file of their own that become known through a registered service.
-#: Further names are served from the head, so that registering services cannot make a release too
-#: large.
+#: An application that uses only shared files gets its own revision if it is a registered service.
+#: At most this many do, so that registering services cannot make a release too large. The others
+#: are served from the repository's last full release.
 WITHOUT_FILE_MAX: Final = 100
 _NAMED_MAX: Final = 5
 
@@ -34,7 +35,7 @@ class Ownership(msgspec.Struct, frozen=True):
     repository: str
     before: dict[str, str]  # claim -> the repository that holds it
     after: dict[str, str]
-    rows: dict[str, Current]  # application -> its row, across all repositories
+    rows: dict[str, Current]  # the `Current` rows of all repositories, by application
     # The claims and applications that the release takes from other repositories.
     taken: frozenset[str]
 
@@ -89,7 +90,7 @@ class Ownership(msgspec.Struct, frozen=True):
         )
 
     def known_names(self, old: Tree, new: Tree, reader: Reader) -> list[str]:
-        """The applications of the repository that are known with this release."""
+        """Return the repository's applications that have their own revision after this release."""
         with_file = {*named_in(old), *named_in(new)}
         known = {app for app, row in self.rows.items() if row.is_known}.union(new.applications)
         known.update(app for app in with_file if has_service(reader, app))

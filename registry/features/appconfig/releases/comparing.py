@@ -25,14 +25,14 @@ from registry.features.appconfig.store.revisions import Override, Profiles, Revi
 if TYPE_CHECKING:
     from registry.features.appconfig.documents.merging import Configuration, Setting
 
-#: The size limit for the changes that a plan lists. A change of a shared file counts once for each
-#: configuration.
+#: The size limit for the list of changes in a plan. A change to a shared file is listed, and
+#: counted, once for each application and profile that it affects.
 CHANGES_BYTES_MAX: Final = 2 << 20
 _ROW_BYTES: Final = 64
 #: The most errors, and the most warnings, that are listed for one application.
 ERRORS_MAX: Final = 10
-#: The most reported sets of profiles that are compared for one application. Further sets are
-#: assumed to have changed.
+#: Instances report their active profiles. At most this many distinct sets of profiles are compared
+#: for one application; the configuration of any further set is assumed to have changed.
 REPORTED_MAX: Final = 64
 
 _FINGERPRINTS_MAX: Final = 32
@@ -45,9 +45,9 @@ class Case(msgspec.Struct, frozen=True):
     old: Revision
     new: Revision
     objects: dict[str, bytes]  # the compressed documents and schemas of both revisions
-    secrets: dict[str, str] = {}  # the values of new secrets, so that they are validated once
-    reported: list[Profiles] = []  # the sets of profiles that its instances report
-    # Withdrawn release -> the fingerprints of its changes.
+    secrets: dict[str, str] = {}  # id -> plain value of each new secret, for schema validation
+    reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
+    # The number of each rolled-back release -> the hashes of the changes that it made.
     withdrawn: dict[int, tuple[int, ...]] = {}
 
 
@@ -59,18 +59,19 @@ class Comparison(msgspec.Struct):
     override_errors: list[str] = []
     warnings: list[str] = []
     emptied: list[str] = []  # the profiles whose configuration the new files leave empty
-    #: For each override that hides a change, the new value in the files. Keyed by "PROFILE NAME".
+    #: "PROFILE NAME" -> new value in the files, for each changed setting that an override hides.
     hidden: dict[str, bytes | None] = {}
     changed: list[Profiles] = []
     unchanged: list[Profiles] = []
-    #: Samples of the fingerprints of the changes that the release makes, and that it undoes.
+    #: Hashes of some of the release's changes, and of the reverse changes. They are stored to
+    #: detect a later release that repeats changes which were rolled back.
     fingerprints: tuple[int, ...] = ()
     undone: tuple[int, ...] = ()
-    repeated: list[int] = []  # the withdrawn releases whose changes this release makes again
+    repeated: list[int] = []  # the rolled-back releases whose changes this release repeats
 
 
 def needed_objects(*revisions: Revision) -> set[str]:
-    """The digests for `Case.objects`."""
+    """Return the digests of the documents and schemas needed to merge and validate `revisions`."""
     schemas = {file.digest for each in revisions for file in each.content.schemas}
     return schemas | {layer.digest for each in revisions for layer in each.content.layers}
 
@@ -83,7 +84,7 @@ class _Result(NamedTuple):
     """The configuration that is served for one set of profiles."""
 
     configuration: Configuration
-    files: dict[str, str]  # the digest of each file that is served whole, by its name
+    files: dict[str, str]  # name -> digest of each file that is served unparsed
     error: str  # why the sources cannot be merged
     is_served: bool
 
@@ -96,7 +97,7 @@ class _Result(NamedTuple):
         return not (self.configuration.nodes or self.files)
 
     def values(self) -> dict[str, object]:
-        """Return each value and each whole file by name, in a form that can be compared."""
+        """Map each setting to its encoded value, and each unparsed file to its digest."""
         settings = self.configuration.settings()
         values: dict[str, object] = {name: each.identity for name, each in settings.items()}
         return values | {f"\0{name}": digest for name, digest in self.files.items()}
@@ -123,7 +124,7 @@ class _Merger:
             return _Result(merge([]), files, str(error), is_served)
 
     def problems(self, revision: Revision, result: _Result) -> list[str]:
-        """Why a result cannot be served, or does not match a schema."""
+        """Return the merge error of a configuration, or else its schema errors."""
         from registry.features.appconfig.documents.schemas import violations
 
         if result.error:
@@ -138,7 +139,7 @@ class _Merger:
         return found
 
     def file_value(self, revision: Revision, profiles: Profiles, name: str) -> bytes | None:
-        """The JSON that the files have for a name, if any."""
+        """Return a setting's JSON value in the files, ignoring overrides; None if it has none."""
         from registry.features.appconfig.documents.layering import ABSENT
         from registry.features.appconfig.documents.values import json_of
 
@@ -149,7 +150,7 @@ class _Merger:
 
 
 def _whole_files(revision: Revision, profiles: Profiles) -> dict[str, str]:
-    """Return the files that these profiles can fetch whole. `find_file` resolves equal names."""
+    """Return name -> digest of the unparsed files that a client with these profiles can fetch."""
     found: dict[str, str] = {}
     content, named = revision.content, {"", *profiles}
     for file in (it for it in content.files if it.role == "whole" and it.profile in named):
@@ -178,7 +179,7 @@ def _combinations(case: Case) -> list[Profiles]:
 
 
 def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
-    """The configurations to which an override applies."""
+    """Return the profile sets, each of at most one profile, that an override applies to."""
     if not override.profile:
         return [(), *((name,) for name in revision.profiles)]
     names = override.profile, *revision.content.activators(override.profile)
@@ -186,7 +187,7 @@ def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
 
 
 def compare(case: Case, room_bytes: int) -> Comparison:
-    """Return the changes of each configuration, and its new problems."""
+    """Compare the old and new revision for each set of profiles. Return changes and new errors."""
     merger, found = _Merger(case), Comparison(room_bytes)
     validated = _configurations(case.new)
     listed = dict.fromkeys((*validated, *_configurations(case.old), *_combinations(case)))
@@ -234,7 +235,10 @@ def _shown(setting: Setting | None) -> bytes | None:
 
 
 def _fingerprints(profiles: Profiles, old: _Result, new: _Result) -> Iterator[int]:
-    """Yield a short hash of each changed name and its new value, or one hash for a new order."""
+    """Yield a short hash of each changed setting's name and new value.
+
+    If no value has changed (only their order, for example), yield one hash of the configuration.
+    """
     before, after = old.values(), new.values()
     news = [(it, after.get(it)) for it in before | after if before.get(it) != after.get(it)]
     for each in news or [("", new.configuration.digest)]:
@@ -248,7 +252,10 @@ def _add_problems(
     profiles: Profiles,
     results: tuple[_Result, _Result],
 ) -> None:
-    """Add only the problems that are new, so that an application can be repaired step by step."""
+    """Add to `found` the merge and schema errors that the old revision did not have.
+
+    Existing errors are tolerated, so that an application can be repaired step by step.
+    """
     old, new = results
     if not (problems := merger.problems(case.new, new)):
         return
@@ -277,7 +284,7 @@ def _hidden_changes(merger: _Merger, case: Case) -> Iterator[tuple[str, bytes | 
 
 
 def file_values(case: Case) -> list[bytes | None]:
-    """The value that the files have for each override of the new revision."""
+    """For each override of the new revision, return the value in the files that it replaces."""
     merger = _Merger(case)
 
     def value(override: Override) -> bytes | None:
@@ -307,7 +314,8 @@ def needs_approval(case: Case) -> bool:
 def without_contained(case: Case) -> Revision:
     """The new revision without the overrides that no longer change any value."""
     merger, kept = _Merger(case), case.new
-    # An override for one profile is still needed if it hides an override for all profiles.
+    # Try the overrides for all profiles first. While one of them remains, an override for a single
+    # profile may be needed even though it equals the value in the files.
     plain = (each for each in kept.overrides if not each.secret)
     for override in sorted(plain, key=lambda each: bool(each.profile)):
         fewer = replace(kept, overrides=tuple(it for it in kept.overrides if it is not override))
@@ -320,7 +328,7 @@ def without_contained(case: Case) -> Revision:
 
 
 def typed(case: Case, assignments: list[Assignment]) -> list[str]:
-    """The JSON for the value of each assignment."""
+    """Convert each assignment's text to JSON, by default keeping the setting's present type."""
     from registry.features.appconfig.documents.merging import typed_value
 
     merger = _Merger(case)
@@ -332,7 +340,8 @@ def typed(case: Case, assignments: list[Assignment]) -> list[str]:
             return _valid_json(each.name, text)
         if each.type == "text" or each.is_secret or each.value is None:
             return msgspec.json.encode(text).decode()
-        # An override for all profiles may set a name that exists in only one profile.
+        # Find a profile in which the setting exists, to learn its type. An override for all
+        # profiles may name a setting that only one profile has.
         own = (each.profile,) if each.profile else ()
         known = (
             it for it in (own, *_configurations(case.new)) if each.name in merged(it).settings()

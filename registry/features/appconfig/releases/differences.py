@@ -17,7 +17,7 @@ from registry.features.appconfig.store.revisions import label_of
 #: The size limit for the diff of one file.
 FILE_LINES_BYTES_MAX: Final = 256 << 10
 
-#: The documents of each file before and after, by path.
+#: Path -> (the file's old documents, its new documents).
 Files = dict[str, tuple[tuple[Part, ...], tuple[Part, ...]]]
 
 
@@ -48,7 +48,7 @@ def changed_values(
 
 
 def _values(parts: tuple[Part, ...], objects: dict[str, bytes]) -> dict[tuple[str, str], bytes]:
-    """The JSON of each value, by the profiles of its document and its name."""
+    """Return a file's settings as {(profile condition, name): JSON value}."""
     from registry.features.appconfig.documents.merging import merge
 
     found: dict[tuple[str, str], bytes] = {}
@@ -62,7 +62,10 @@ def _values(parts: tuple[Part, ...], objects: dict[str, bytes]) -> dict[tuple[st
 def changed_lines(
     pairs: list[tuple[dict[str, str], dict[str, str]]], objects: dict[str, bytes]
 ) -> tuple[list[str], bool]:
-    """A unified diff, and whether it leaves files out. `pairs` has old and new digests by path."""
+    """Return the lines of a unified diff, and whether any file was left out as too large.
+
+    Each item of `pairs` is an old and a new mapping from path to digest.
+    """
     versions = {
         (path, before.get(path, ""), after.get(path, ""))
         for before, after in pairs

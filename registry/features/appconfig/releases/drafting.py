@@ -1,4 +1,4 @@
-"""Turns each kind of proposal into a draft, and checks the right to ask for it."""
+"""Works out what a release request would change (a `Draft`), and checks its permissions."""
 
 from __future__ import annotations
 
@@ -84,7 +84,10 @@ class Attempt:
             validate_reader(self.permissions, prefix)
 
     def validate_stored_right(self, claims: Collection[str]) -> None:
-        """Like `validate_right`, for stored names. The error omits names hidden from the token."""
+        """Like `validate_right`, for names that come from the state and not from the request.
+
+        The error does not reveal a name that the token may not read.
+        """
         for each in claims:
             validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
         self.validate_right(claims)
@@ -99,9 +102,9 @@ class Attempt:
 
 
 async def draft_files(attempt: Attempt) -> dict[str, str]:
-    """Draft a release of files, and return how each file was understood.
+    """Fill `attempt.draft` from uploaded files. Return a description of each file's role, by path.
 
-    Stops early if the client has to send files that the plan lists as `missing`.
+    Returns early, with `plan.missing` set, if the client must first send more files.
     """
     upload, only, plan = attempt.proposal.upload, attempt.proposal.only, attempt.plan
     unsent = await in_sandbox(attempt.team, uploads.unsent, upload, only)
@@ -135,7 +138,7 @@ def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[s
 
 
 def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
-    """Draft a release of the whole directory, which becomes the repository's new head."""
+    """Draft a release of the whole directory, which replaces the repository's stored tree."""
     draft, plan = attempt.draft, attempt.plan
     old = get_repository(reader, attempt.proposal.repository)
     asserted = set(tree.claims).difference(() if attempt.proposal.takes_over else old.claims)
@@ -154,7 +157,7 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         is_used = app in named or own.base.overrides or has_service(reader, app)
         if attempt.proposal.prunes and own.current.is_known and not is_used:
             attempt.validate_right([app])
-            # The application falls back to the repository's head.
+            # Drop the application's own revision. Readers then get the repository's latest files.
             own.new, own.is_removal = EMPTY, True
         if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
             raise Conflict(
@@ -186,7 +189,7 @@ def _validate_same_directory(old: Tree, new: Tree) -> None:
 
 
 def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
-    """Release the files of the chosen applications only, and leave the head as it is."""
+    """Draft a release for the applications in `proposal.only`. The repository's tree is kept."""
     only, name = sorted(set(attempt.proposal.only)), attempt.proposal.repository
     for app in only:
         validate_name(app)
@@ -195,7 +198,8 @@ def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     for app in (each for each in only if not tree.content_of(each).files):
         if app in added or not attempt.proposal.prunes:
             raise InvalidInput(f"the directory has no application {app}")
-        if head_of(reader, name).content_of(app).files:  # once pruned, it would be served the head
+        # Pruning would not remove the application: the last full release would still serve it.
+        if head_of(reader, name).content_of(app).files:
             raise InvalidInput(f"the repository still has {app}: first apply without -app")
     if added:
         _claim(attempt, sorted({*get_repository(reader, name).claims, *added}), added, reader)
@@ -207,7 +211,10 @@ def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
 def _claim(
     attempt: Attempt, claims: Iterable[str], asserted: Collection[str], reader: Reader
 ) -> Ownership:
-    """Give the repository these claims. Raises `PermissionDenied` and `Conflict`."""
+    """Record in the draft that the repository claims these application names and prefixes.
+
+    Raises `PermissionDenied`, or `Conflict` if another repository has one of them.
+    """
     draft, claims = attempt.draft, tuple(claims)
     old = get_repository(reader, attempt.proposal.repository)
     ownership = Ownership.of(old, claims, asserted, reader)
@@ -251,13 +258,18 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
     ):
         draft.new, draft.files_number = Revision(content, draft.base.overrides), 0
         if content.errors and not draft.current.has_row and draft.old == EMPTY:
-            draft.row = None  # without a row, readers get the error of the head's broken file
-    if draft.new is not None:  # the claims that were checked may not cover this application
+            draft.row = None  # store no empty revision, so that readers see the file's error
+    # The earlier permission check covered the repository's claims, which may not include this
+    # application.
+    if draft.new is not None:
         attempt.validate_stored_right([draft.app])
 
 
 def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
-    """Keep an application that is not known on its last valid files while the head is broken."""
+    """Hold an application on its last valid files if `content` is broken, or else end the hold.
+
+    This is for applications that are normally served the repository's latest files directly.
+    """
     draft.row = None
     if content.errors:
         draft.new = Revision(content)
@@ -320,7 +332,7 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
 
 
 def _validate_own_file(reader: Reader, current: Current, number: int) -> None:
-    """Raise `NotFound` for a name without a file of its own, which is probably mistyped.
+    """Raise `NotFound` if no file is named after the application, which suggests a typo.
 
     A Spring repository serves its shared files under any name.
     """

@@ -40,42 +40,41 @@ from registry.features.appconfig.store.revisions import EMPTY, Override, Revisio
 from registry.features.appconfig.store.secrets import SECRETS_MAX
 from registry.storage.store import Reader
 
-#: Limited because each read of a configuration decodes a revision on the event loop.
+#: The size limit of an encoded revision. Reading a configuration decodes one on the event loop.
 REVISION_BYTES_MAX: Final = 512 << 10
-#: The most parts in the old and the new revisions together. `apply` updates the use count of each
-#: part, and all other writes wait meanwhile.
+#: The limit on the files and documents that a release's revisions refer to. `apply` updates the
+#: reference count of each, and all other writes wait meanwhile.
 PARTS_MAX: Final = 70_000
 
 
 class AppDraft(msgspec.Struct):
-    """What a proposal wants for one application."""
+    """The present state of one application, and the change that a release would make to it."""
 
     current: Current
     old: Revision  # the revision that is served now
-    pending: Rollout | None  # its unfinished rollout
+    pending: Rollout | None  # the application's unfinished rollout
     pending_revision: Revision
     #: The revision that this release builds on: the revision being rolled out, or else `old`.
     base: Revision
     files_number: int  # the release that the wanted files come from; 0 for this release
-    #: The application's new row, if it becomes known, is kept on old files, or changes its
-    #: repository.
+    #: The `Current` row that the application should have after the release, or None for no row.
     row: Current | None
     new: Revision | None = None  # the wanted revision; None if the proposal leaves it alone
     is_removal: bool = False
     rollback_of: int = 0
     needs_approval: bool = True  # False skips the approval policy
 
-    # The verdict
+    # The outcome, which `judging.Judge` fills in
     rollout: Rollout | None = None  # the new rollout
     ends_pending: bool = False
-    #: The withdrawn releases whose changes this release brings back.
+    #: The numbers of the rolled-back releases whose changes this release repeats.
     repeated: list[int] = msgspec.field(default_factory=list)
 
     @classmethod
     def of(cls, reader: Reader, app: str, *, is_immediate: bool) -> AppDraft:
         current, pending = current_of(reader, app), unfinished_rollout(reader, app)
         old = revision_of(reader, current)
-        if old.content.errors and not current.has_row:  # there is no good version to keep
+        if old.content.errors and not current.has_row:  # only broken files so far: start from empty
             current, old = replace(current, number=0, files_number=0), EMPTY
         pending_revision = get_revision(reader, pending.revision) if pending else EMPTY
         base, files_number = old, current.files_number
@@ -95,12 +94,12 @@ class Draft:
     repository: Repository | None = None
     new_repository: Repository | None = None
     old_tree: Tree = field(default_factory=Tree)
-    tree: Tree | None = None  # a new head
+    tree: Tree | None = None  # the repository's new files, if the whole directory is released
     held_claims: list[str] = field(default_factory=list)
-    #: The old and the new holder of each claim that moves.
+    #: Claimed name or prefix -> (old, new) repository, for each claim that moves.
     claims: dict[str, tuple[str, str]] = field(default_factory=dict)
     apps: dict[str, AppDraft] = field(default_factory=dict)
-    #: The objects that may not be stored yet.
+    #: The uploaded files, their documents and new secrets, by id. Some may already be stored.
     objects: dict[str, Stored] = field(default_factory=dict)
     #: The values of new secrets, by id.
     secrets: dict[str, str] = field(default_factory=dict, repr=False)
@@ -136,7 +135,7 @@ class Draft:
         }
 
     def prepared(self, reader: Reader) -> Prepared:
-        """Return the draft in its form for the log. Raises `InvalidInput` if it is too large."""
+        """Convert the draft for the Raft log. Raises `InvalidInput` if it is too large."""
         store, apps = _Packer(dict(self.objects)), list(self.apps.values())
         rows = [
             each.row if each.current.has_row else replace(each.row, revision=store.add(each.old))
@@ -183,7 +182,10 @@ class _Packer(msgspec.Struct):
     parts: int = 0
 
     def add(self, value: Revision | Tree) -> str:
-        """Return the id of an object. Raises `InvalidInput` beyond the limits."""
+        """Encode a revision or tree, add it to `objects`, and return its id.
+
+        Raises `InvalidInput` if it, or the release so far, is too large.
+        """
         object_id, raw = encode_object(value)
         if isinstance(value, Revision):
             _validate_size(value, len(raw))

@@ -104,7 +104,7 @@ async def _listed(
     names_of: Callable[[Any], Iterable[str]],
     show: Callable[[Any], T] = lambda row: row,
 ) -> ReadResponse[list[T]]:
-    """Run a list query, and leave out the rows of applications outside the request's subjects."""
+    """Run a list query, and leave out the applications that `block_endpoints` hides."""
     meta, paths = await ask(request, query), request.subjects
     rows = (each for each in meta.value if not paths or paths.allows(subjects_of(names_of(each))))
     shown = await in_background(lambda throttle: list(map(show, throttle.through(rows))))
@@ -170,12 +170,13 @@ async def apply(request: ApiRequest) -> ReleaseOutcomeObject:
     Files need write on all that their repository claims. With `Only`, and for overrides, write on
     all of `config/APP/` is enough. A rollback needs only write on `config/APP/rollback`.
 
-    Each application is judged alone, so the status is 200 also if some are `Stopped`. It is 409 if
-    `Base` is not that of a current plan, or if another repository has one of the applications. The
-    response does not wait for rollouts.
+    Each application is validated separately, so the status is 200 even if some are `Stopped`. It is
+    409 if `Base` is not that of a current plan, or if another repository has one of the
+    applications. The response does not wait for rollouts.
     """
     command = await _command(request)
-    if request.subjects is not None:  # only a plan tells which applications the files are for
+    # `block_endpoints` and the audit log need the affected applications, which only a plan reveals.
+    if request.subjects is not None:
         await _planned(request, command)
     outcome: Outcome = await write(request, command)
     assert outcome.plan is not None
@@ -336,7 +337,7 @@ _SERVICE: Final = Parameter(
 
 @routes.get("/v1/release/applications", *READ, _ONLY, _SERVICE)
 async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObject]]:
-    """List the known applications. With `app`, it also returns a name that only reads the head.
+    """List the known applications. With `app`, return that application even if it is not known.
 
     A token sees the profiles that it may read. The fields about releases need the right to read
     all of `config/APP/`, to approve the application, or to roll it back.
@@ -348,7 +349,7 @@ async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObje
 
 @routes.get("/v1/release/repositories", *READ)
 async def repositories(request: ApiRequest) -> ReadResponse[list[RepositoryObject]]:
-    """List the repositories, with those of their claims that the token may read."""
+    """List the repositories, each with the claimed applications that the token may read."""
     request.declare([])
     return await _listed(request, ListRepositories(), lambda each: each.claims)
 

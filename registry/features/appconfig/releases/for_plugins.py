@@ -1,7 +1,8 @@
 """`api.releases`: plans and releases for plugins.
 
-On a server, a plugin writes with the server's authority, and only the files say which applications
-they are for. So each call plans first, and compares the plan with the declared permissions.
+On a server, a plugin writes with the server's own authority, so its declared permissions must be
+checked here. The affected applications are known only once the files are parsed. So each call first
+asks for a plan, and checks the permissions for the applications in that plan.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Finds what an application was served in the past, for rollbacks and diffs.
 
-Its history has its own releases, and the heads that it read before it became known.
+The history consists of the application's own rollouts. Before it had a revision of its own, it was
+served its repository's full releases (heads), so those count too.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Earlier(NamedTuple):
 
 
 def was_head_for(current: Current, release: Release) -> bool:
-    """Whether the application was served this release as its repository's head."""
+    """Whether the application was served this full release directly, without its own revision."""
     if release.repository != current.repository or release.number > current.last_head:
         return False
     # Only a release of the whole directory has claims.

@@ -1,4 +1,4 @@
-"""Decides for each application of a draft whether its release is stopped or rolled out."""
+"""Validates each application of a release, and either rejects its change or plans its rollout."""
 
 from __future__ import annotations
 
@@ -42,13 +42,16 @@ _IMMEDIATE: Final = "it was asked for without a rollout"
 @dataclass(slots=True)
 class Judge:
     attempt: Attempt
-    attesting: Collection[str]  # the nodes whose agents confirm checks
-    judges: tuple[str, ...]  # the names of the judges that plugins add
+    attesting: Collection[str]  # the nodes whose agents can confirm that a health check has run
+    judges: tuple[str, ...]  # the names of the rollout judges that plugins provide
     room_bytes: int  # the space left for the changes that the plan lists
     salt: str
 
     async def judge(self, draft: AppDraft) -> None:
-        """Set the verdict of a draft, and describe it in the plan."""
+        """Decide whether one application's change is stopped, rolled out, or needs no action.
+
+        The outcome is stored in `draft` and described in the plan.
+        """
         if draft.new is not None and draft.new.content.errors:
             self._stop(draft, "broken", draft.new.content.errors)
         elif self._continues(draft):
@@ -111,7 +114,8 @@ class Judge:
     def _is_stopped(self, draft: AppDraft, found: Comparison) -> bool:
         """Whether the application must stay on its present release.
 
-        A rollback or a removal is never stopped. An invalid override is refused instead.
+        If so, the reason is added to the plan. A rollback or a removal is never stopped, and an
+        invalid override raises `InvalidInput` instead.
         """
         proposal = self.attempt.proposal
         if proposal.assignments and (errors := found.errors + found.override_errors):
@@ -161,7 +165,7 @@ class Judge:
         return await attempt.read(plan_rollout, rollout, self.attesting)
 
     def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> str:
-        """Return why the release needs no rollout regardless of its instances, or "" if it does."""
+        """Return why the release is served at once, without a rollout; "" if it may need one."""
         if draft.rollback_of:
             return f"it returns to release {draft.rollback_of}"
         if draft.is_removal:
@@ -178,7 +182,7 @@ class Judge:
         case = await self.attempt.read(self.attempt.draft.case, draft.app, draft.base, new)
         return await in_sandbox(self.attempt.team, comparing.needs_approval, case)
 
-    # The plan
+    # Describing the outcome in the plan
 
     def _describe_pending(self, draft: AppDraft, action: Action) -> None:
         assert draft.pending is not None

@@ -1,7 +1,7 @@
-"""The leader's step for a release: it drafts a proposal, judges it, and proposes the result.
+"""Prepares a release on the leader: works out the changes, validates them, and proposes them.
 
-It holds no lock, so a slow release delays no other. It works on one snapshot, and `apply` refuses
-the result if an application that was judged has changed since. Then the step begins again.
+No lock is held, so a slow release delays no other. The work is based on one snapshot of the state.
+If an affected application has changed since, `apply` refuses the result and the work is repeated.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ async def _prepare(
 
 
 async def _draft(server: ServerParts, attempt: Attempt, command: ApplyRelease) -> dict[str, str]:
-    """Draft the proposal, whatever its kind. Return how each file was understood."""
+    """Fill `attempt.draft` from the proposal. Return a description of each uploaded file's role."""
     proposal = attempt.proposal
     if proposal.terms:
         proposal.terms.validate()
@@ -175,7 +175,7 @@ def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> N
 
 
 def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> None:
-    """Fill in what the plan says about the whole proposal."""
+    """Fill in the plan's summary: the repository, changed files, and applications left behind."""
     draft, plan, permissions = attempt.draft, attempt.plan, attempt.permissions
     plan.has_changes = draft.has_changes
     if len(names := {each.current.repository for each in draft.apps.values()}) == 1:
@@ -194,7 +194,7 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
 
 
 def _excuse_earlier_stops(attempt: Attempt) -> None:
-    """Only warn about a stopped application if its files are the same as in the current head.
+    """Turn an application's error into a warning if the last full release had the same files.
 
     One team's plan must not fail because of files that another team has already merged.
     """
@@ -215,9 +215,10 @@ def _stays_behind(reader: Reader, draft: AppDraft) -> bool:
 
 
 async def _describe_file_values(attempt: Attempt, room_bytes: int) -> None:
-    """Add each file's own changes to the plan.
+    """Add the changed settings of each file of a Spring repository to the plan.
 
-    Most names of a Spring repository are not known applications, so their changes appear only here.
+    Most applications of such a repository have no revision of their own to compare, so the plan
+    would otherwise not show their changes.
     """
     old, new, plan = attempt.draft.old_tree, attempt.draft.tree, attempt.plan
     if new and new.is_spring and may_read_claims(attempt.permissions, old.claims):

@@ -32,17 +32,18 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     repository: str = ""  # the repository to upload to, or to remove
-    upload: bytes = b""  # from `uploads.pack`
+    upload: bytes = b""  # the files, as encoded by `uploads.pack`
     only: tuple[str, ...] = ()  # the applications that get the upload; empty for all
     assignments: tuple[Assignment, ...] = ()
     rollback: str = ""  # the application to roll back
     rollback_to: int = 0  # the number of a release; 0 for the previous release
     removes: bool = False
     base: str = ""  # `Plan.base` of the plan that was reviewed; "" skips this check
-    prunes: bool = False  # allows empty results, and removes unclaimed applications
+    prunes: bool = False  # allow empty configurations, and remove applications without files
     takes_over: bool = False  # whether the release may take applications from other repositories
     is_retry: bool = False  # whether the release may repeat changes that were rolled back
-    # If False, a dry run only warns about applications that an earlier release has already stopped.
+    # Whether a dry run lists an application as stopped even if the last full release already had
+    # the same faulty files. If False, the plan only has a warning.
     lists_earlier_stops: bool = False
     is_immediate: bool = False  # whether it skips the rollout
     terms: Terms | None = None  # overrides the rollout terms of the manifest
@@ -51,8 +52,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The change of one setting. A value is JSON, empty for a secret, or None if absent."""
 
-    application: str  # "" if this is the change of a single file
-    path: str  # the path of that file
+    application: str  # "" if the change is listed for a file instead of an application
+    path: str  # the changed file, if `application` is ""
     profile: str  # "default" for a change without a profile
     name: str
     old: bytes | None
@@ -63,15 +64,15 @@ FileAction = Literal["", "added", "changed", "removed"]
 
 
 class ReleaseFileObject(ApiObject, frozen=True):
-    """A file of a release. `Meaning` says how the plan has understood it."""
+    """A file of a release. `Meaning` describes its role, such as "web, profile prod: yaml"."""
 
     path: str
     action: FileAction
     meaning: str
 
 
-#: "hides": the override stays, and hides a change in the files. "contained": the files now have the
-#: override's value.
+#: What a release does to an override. "hides": the override stays, and hides a change in the files.
+#: "contained": the override is dropped, because the files now have its value.
 DriftAction = Literal["set", "kept", "hides", "dropped", "contained"]
 
 
@@ -92,8 +93,8 @@ StopKind = Literal["broken", "invalid", "withdrawn", "empty"]
 class StoppedObject(ApiObject, frozen=True):
     """An application that stays on its present release.
 
-    Either it could select a `broken` file, or its result is `invalid` or would become `empty`, or
-    the same changes were rolled back before and are `withdrawn`.
+    `Kind` gives the cause: one of its files is `broken`, its configuration would be `invalid` or
+    `empty`, or the same changes were rolled back before (`withdrawn`).
     """
 
     application: str
@@ -110,7 +111,8 @@ class ReleaseStepObject(ApiObject, frozen=True):
     instances: list[str]
 
 
-#: "continues": an unfinished rollout already has what is wanted. "ends": that rollout is aborted.
+#: What a release does to an application. "continues": an unfinished rollout is already delivering
+#: the same change. "ends": the unfinished rollout is aborted, and no new one starts.
 Action = Literal["releases", "removes", "continues", "ends"]
 
 

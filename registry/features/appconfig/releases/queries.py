@@ -54,8 +54,8 @@ def shown_time(time_ms: int) -> str:
 class ReleaseStandingObject(ApiObject, frozen=True):
     """The outcome of a release for one application, which has been in `State` since `Time`.
 
-    `Withdrawn`: it was taken back, in its rollout or later. `Removed`: it removes the application.
-    `MayApprove`: it waits for an approval that this token can give.
+    `Withdrawn`: the release was rolled back, during its rollout or later. `Removed`: the release
+    removes the application. `MayApprove`: it waits for an approval that this token can give.
     """
 
     application: str
@@ -69,9 +69,9 @@ class ReleaseStandingObject(ApiObject, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """A release as one token sees it."""
+    """A release's metadata and its state for each application, filtered for one token."""
 
-    # The tree's id is removed, because this digest would let a caller test guesses of the files.
+    # `release.tree` is blanked: it is a hash of the files, so it could confirm a guess of them.
     release: Release
     is_head: bool
     applications: list[ReleaseStandingObject]
@@ -161,10 +161,10 @@ class GetSummary(Query, tag="config-release-state", frozen=True, kw_only=True):
 
 
 class Side(msgspec.Struct, frozen=True):
-    """The content of a release."""
+    """The revisions and files of a release, as the old or the new side of a diff."""
 
     revisions: dict[str, Revision] = {}
-    tree: Tree = Tree()  # set if the release was a head, and the token may read all of it
+    tree: Tree = Tree()  # empty unless the whole directory was released and the token may read it
 
     @property
     def parts(self) -> set[str]:
@@ -175,9 +175,10 @@ class StoredRelease(msgspec.Struct, frozen=True):
     summary: Summary
     content: Side
     earlier: Side  # what the same applications were served before, if requested
-    objects: dict[str, bytes]  # digest -> compressed file or document, for both sides
+    objects: dict[str, bytes]  # digest -> compressed file or document, of `content` and `earlier`
     is_partial: bool  # whether parts are left out because the token may not read them
-    reported: dict[str, list[Profiles]]  # the instances' present profiles; only with `is_compared`
+    # Application -> the profile sets that its instances run with. Only set for a diff.
+    reported: dict[str, list[Profiles]]
 
 
 class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
@@ -246,7 +247,8 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
     def _earlier_revision(self, reader: Reader, app: str) -> Revision:
         current, rollout = current_of(reader, app), get_rollout(reader, app, self.number)
         if rollout and rollout.former == current.number:
-            return revision_of(reader, current)  # the current release may no longer be stored
+            # Use the served revision, because the release that it came from may have been removed.
+            return revision_of(reader, current)
         return revision_as_of(reader, current, rollout.former if rollout else self.number - 1)
 
     def _earlier_head(self, reader: Reader, release: Release) -> Release | None:

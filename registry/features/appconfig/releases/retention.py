@@ -40,13 +40,13 @@ from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
-#: The space for all releases. Each counts as its packed size plus `_OVERHEAD_BYTES`, so about 1,024
-#: fit. A release with many applications counts more, since each has a rollout.
+#: The space for all stored releases. Each counts as its compressed size plus an overhead, so at
+#: most 1,024 fit. The overhead grows with the number of applications, since each has a rollout.
 STORED_BYTES_MAX: Final = 64 << 20
 _OVERHEAD_BYTES: Final = 64 << 10
 _APPLICATION_BYTES: Final = 1 << 10
 
-#: How many leading characters of a name are compared to tell teams apart.
+#: `make_room` groups releases into teams by application name prefixes of up to this length.
 _PREFIX_MAX: Final = 12
 
 
@@ -59,9 +59,9 @@ def make_room(tx: Transaction) -> None:
     """Remove old releases until all fit. Keep the newest, and any with unfinished rollouts.
 
     A busy team must not push out the releases to which another team may roll back. Teams are told
-    apart by the prefixes of their names, since tokens change with each login. The prefix that takes
-    the most space loses its oldest release. If that would be the new release, the limit stays
-    exceeded until the next release.
+    apart by the prefixes of their application names, since tokens change with each login. The
+    prefix that takes the most space loses its oldest release. If that would be the new release, the
+    limit stays exceeded until the next release.
     """
     *older, new = RELEASES.scan(tx)
     if sum(map(_weight, (*older, new))) <= STORED_BYTES_MAX:
@@ -71,7 +71,7 @@ def make_room(tx: Transaction) -> None:
     unfinished.update(each.number for each in ACTIVITIES.scan(tx))
     ended = [each for each in older if each.number not in unfinished]
     excess_bytes = sum(map(_weight, (*ended, new))) - STORED_BYTES_MAX
-    # Remove served releases last, so that a burst of failed rollouts does not push them out.
+    # Remove currently served releases last, so that many failed rollouts cannot evict them.
     ended.sort(key=lambda each: each.number in served)
     order = _largest_share_first([*ended, new], _first_name)
     for length in range(_PREFIX_MAX, 0, -1):
@@ -118,9 +118,9 @@ def _remove(tx: Transaction, release: Release) -> None:
 
 
 class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=True):
-    """Erase the files of a release, for example with a leaked password. It stays in the list.
+    """Erase the files of a release, for example if they contain a password.
 
-    A file remains for as long as it is served, or another stored release has it.
+    The release stays in the list. A file is kept while it is served or another release contains it.
     """
 
     number: Unsigned
@@ -129,7 +129,8 @@ class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=Tru
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         release = get_release(reader, self.number)
-        # Refuse an unknown number now. By the time of `apply`, it could be another team's release.
+        # Refuse a release that does not exist yet. Before `apply` runs, another team could create a
+        # release with that number, for which no permission was checked.
         if release is None or not may_see(permissions, release):
             raise NotFound(unknown_release(self.number).reason)
         validate_writer(permissions, (*release.applications, *release.claims))

@@ -79,7 +79,7 @@ class DirectoryBody(ApiObject, frozen=True, forbid_unknown_fields=True):
 
 
 class InitBody(DirectoryBody, frozen=True):
-    """The files for which to propose a manifest. Without `Framework`, they are used to guess it."""
+    """The files for which to propose a manifest. `Framework` is guessed if it is not given."""
 
     framework: _Name = ""
 
@@ -97,10 +97,10 @@ class ReleaseBody(DirectoryBody, frozen=True):
     It has either the files of a `Repository`, or `Set` and `Unset`, or a `Rollback`, or the name of
     a repository to `Remove`.
 
-    A file that the repository has may be in `Digests`. `Only` names the applications that get the
-    files. `Prune` lets results become empty, and removes applications that are no longer claimed.
-    `TakeOver` moves applications from other repositories. `Retry` allows changes that were rolled
-    back. `Now` skips the rollout.
+    For a file that the repository already has, its hash in `Digests` is enough. `Only` names the
+    applications that get the files. `Prune` lets configurations become empty, and removes
+    applications that are no longer claimed. `TakeOver` moves applications from other repositories.
+    `Retry` allows changes that were rolled back. `Now` skips the rollout.
     """
 
     repository: _Name = "default"
@@ -120,7 +120,10 @@ class ReleaseBody(DirectoryBody, frozen=True):
     rollout: RolloutBody | None = None
 
     def proposal(self) -> Proposal:
-        """Build the proposal, or raise `InvalidInput`. Call it in the background: it compresses."""
+        """Convert the body to a `Proposal`, or raise `InvalidInput`.
+
+        This compresses the files, so do not call it on the event loop.
+        """
         has_files = bool(self.files or self.binary or self.digests)
         if not has_files and (self.only or self.prune or self.take_over):
             raise InvalidInput("Only, Prune and TakeOver need files")
@@ -155,10 +158,10 @@ class ManifestObject(ApiObject, frozen=True):
 
 
 class ReleaseChangeObject(ApiObject, frozen=True):
-    """A change of the result of an `Application`, or else of the file with this `Path` alone.
+    """A changed setting, in the configuration of an `Application` or in the file at `Path`.
 
-    `Profile` is also `default` or `prod,eu`. A value is missing if the name does not exist on that
-    side, or if it contains a secret.
+    `Profile` can also be `default`, or a list such as `prod,eu`. `Old` or `New` is omitted if the
+    setting does not exist on that side, or contains a secret.
     """
 
     application: str
@@ -173,8 +176,9 @@ class ReleaseChangeObject(ApiObject, frozen=True):
 class ReleaseDriftObject(ApiObject, frozen=True):
     """What a release does to an override.
 
-    The override is `contained` if the files now have its value. It `hides` a change if the files
-    now have another `FileValue`, or none. A secret has no `Value`.
+    The `Action` is `contained` if the override is dropped because the files now have its value. It
+    is `hides` if the override masks a change in the files, whose new value is `FileValue`. A secret
+    has no `Value`.
     """
 
     application: str
@@ -202,13 +206,15 @@ class ReleaseComparisonObject(ApiObject, frozen=True):
 class PlannedApplicationObject(ApiObject, frozen=True):
     """What a release does to one application.
 
-    `releases` and `removes` make a new release, which has the number 0 in a plan. `Replaces` names
-    the unfinished rollout that it replaces. `continues` means that an unfinished rollout already
-    has the wanted content. `ends` means that the current release has it, so the rollout is aborted.
-    In these two cases, `Release` is the number of that rollout.
+    The `Action` `releases` or `removes` makes a new release, whose number is 0 in a plan.
+    `Replaces` is the unfinished rollout that the new release replaces. `continues` means that an
+    unfinished rollout already delivers this content. `ends` means that the content is already
+    served, so the unfinished rollout is aborted. In these two cases, `Release` is that rollout's
+    number.
 
-    `State` is that of `Release` for this application. Without `Steps`, `Reason` says why it is
-    served at once. If it is `waiting` for approval, it then begins in the state `AfterApproval`.
+    `State` is the release's state for this application. If there are no `Steps`, `Reason` says why
+    the release is served at once. A release that is `waiting` for approval enters the state
+    `AfterApproval` once it is approved.
     """
 
     application: str
@@ -245,7 +251,7 @@ class ReleaseOutcomeObject(ApiObject, frozen=True):
 
 
 class ReleasePlanObject(ReleaseOutcomeObject, frozen=True):
-    """What `apply` would answer, with the changes. `Base` stands for what the plan builds on.
+    """What `apply` would answer, with the changes. Pass `Base` to `apply` to detect a stale plan.
 
     `More`: changes may be missing, because they are too many or the token may not read them. If
     files are `Missing`, nothing else is known yet: ask again with their content.
@@ -334,9 +340,9 @@ def release_object(summary: Summary) -> ReleaseObject:
 
 
 class OverrideObject(ApiObject, frozen=True):
-    """A value that is not in the files. A `Secret` has no `Value` here.
+    """An override: a value that is set on top of the files. A `Secret` has no `Value` here.
 
-    In the list of overrides, `FileValue` is the value that it hides, if the files have one.
+    In the list of overrides, `FileValue` is the value in the files that the override replaces.
     """
 
     application: str

@@ -25,7 +25,7 @@ _LARGEST_SHOWN: Final = 3
 
 class Upload(msgspec.Struct, frozen=True):
     files: dict[str, bytes]
-    digests: dict[str, str]  # by path, for the files that are not sent
+    digests: dict[str, str]  # path -> SHA-256 of each file whose content is not sent
 
 
 class Parsed(msgspec.Struct, frozen=True):
@@ -90,7 +90,10 @@ def unsent(packed: bytes, only: tuple[str, ...]) -> dict[str, str]:
 
 
 def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -> Parsed:
-    """Read the directory. `stored` has each `unsent` file, compressed, by digest."""
+    """Parse an uploaded directory.
+
+    `stored` supplies the files that the client did not send, as digest -> compressed content.
+    """
     from registry.features.appconfig.files.directory import read_directory
 
     upload, paths = _wanted(packed, only)
@@ -99,7 +102,7 @@ def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -
     }
     if sum(map(len, files.values())) > BYTES_MAX:
         raise too_large(f"{BYTES_MAX >> 20} MiB", {it: len(data) for it, data in files.items()})
-    # The other applications are not released, so empty files can stand in for their files.
+    # With `only`, other applications' files are neither sent nor released. Use empty placeholders.
     if only:
         files = dict.fromkeys(paths, b"") | files
     found = read_directory(files, paths)

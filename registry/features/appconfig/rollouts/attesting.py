@@ -1,4 +1,4 @@
-"""The task of each agent that confirms, when a rollout asks, that checks have run and passed.
+"""An agent task that confirms to a rollout that an instance's health checks have passed again.
 
 Agents tell the catalog only when a status changes, so the catalog cannot show that a check has
 passed again. A run counts only if it began after the agent received the request. That way, no
@@ -32,25 +32,25 @@ logger = logging.getLogger("registry.appconfig")
 LINGER_S: Final = 0.05
 
 _WATCH_MS: Final = 600_000
-#: The backoff after an outage and after a refusal. The pauses are long because all agents retry,
-#: although a rollout waits for only a few. They stay well below a rollout's timeout.
+#: The retry pauses while the servers are unavailable, and after other errors. They are long because
+#: every agent retries, but still well below a rollout's timeout.
 _OUTAGE, _REFUSAL = Backoff(0.1, 5.0), Backoff(5.0, 60.0)
 
-#: A request to confirm checks: the id of an instance, and its trial's `asked_index`.
+#: A request to confirm an instance's checks: its id, and the Raft index of the request.
 _Request = tuple[str, int]
 
 
 class Attester:
     def __init__(self, agent: AgentFacade) -> None:
         self._agent, self._local = agent, agent.local
-        #: When this agent received each request, by bucket and `asked_index`.
+        #: Hash of an instance id -> Raft index of a request -> when this agent first saw it.
         self._heard: dict[int, dict[int, float]] = {}
         self._answered: set[_Request] = set()
         self._has_news = asyncio.Event()
         self._rng = random.Random()
 
     async def run(self) -> None:
-        """Answer requests until cancelled. An agent without service checks makes no reads."""
+        """Confirm checks until cancelled. Idle while the agent has no service checks."""
         while True:
             while not self._local.has_service_checks:
                 with self._local.waiting_for_any() as waiter:
@@ -94,7 +94,7 @@ class Attester:
             await asyncio.sleep(LINGER_S)
 
     def _due(self) -> dict[tuple[str, str], list[_Request]]:
-        """The requests that can be answered now, by the token and the name of their service."""
+        """Return the open requests whose checks have passed, grouped by (token, service name)."""
         local = self._local
         asked = {
             (instance, index): since

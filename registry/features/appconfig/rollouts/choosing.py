@@ -1,4 +1,4 @@
-"""Chooses the instances that a step takes. Nothing here reads a clock or the state."""
+"""Chooses which instances get the release in a rollout step. All functions are pure."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Group(NamedTuple):
     service: str
     present: Sequence[Trial]  # the instances that have got the release and have not left
     departed: Sequence[Trial]  # the instances that have left during this step
-    eligible: Sequence[Candidate]  # the instances that a step may take, in order
+    eligible: Sequence[Candidate]  # the instances that may get the release next, best first
 
     @property
     def size(self) -> int:
@@ -46,7 +46,7 @@ class Group(NamedTuple):
         return len(self.departed) > self.departures_max and not is_settled
 
     def lacking(self, step: str) -> list[Candidate]:
-        """Return the instances of this group that the step still has to take."""
+        """Return the instances of this group that must still get the release in this step."""
         if self.is_deserted:
             return [each for each in self.eligible if each.instance.is_new][:1]
         if step == "all":
@@ -60,7 +60,10 @@ class Group(NamedTuple):
 
 
 def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]) -> list[Group]:
-    """Group the instances of a rollout. `trials` may include trials of replaced releases."""
+    """Group a rollout's instances by service and profiles.
+
+    `trials` may include instances that still run an earlier, replaced release.
+    """
     changed = (each for each in trials if each.instance.profiles not in rollout.unchanged)
     by_group = grouped(changed, lambda each: each.instance.group)
     eligible = grouped(_eligible(rollout, trials, fleet), lambda each: each.instance.group)
@@ -76,7 +79,7 @@ def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candida
 def _eligible(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> list[Candidate]:
-    """Return the instances that a step may take, in order.
+    """Return the instances that may get the release next, best first.
 
     Instances that run a replaced release come first, especially if that release made them fail. New
     instances are preferred, because a deployment is least likely to replace them. Ties are broken
@@ -100,9 +103,9 @@ def _eligible(
 
 
 def paced(groups: Sequence[tuple[int, Sequence[Instance]]]) -> list[Instance]:
-    """Choose the instances of a service that may restart together.
+    """Choose the instances of a service that may restart together: a quarter, but at least one.
 
-    `groups` has the size of each group, and its waiting instances.
+    Each item of `groups` is a group's size and its instances that have yet to switch releases.
     """
     batch = [each for size, queue in groups for each in queue[: max(1, size // PACE)]]
     return batch[: max(1, sum(size for size, _ in groups) // PACE)]

@@ -65,16 +65,16 @@ _Reason = Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)]
 
 OVERTAKEN: Final = Refused("the rollout has changed since it was judged", "conflict")
 
-# The decisions of people
+# Commands from operators
 
 
 class _Steering(Command, frozen=True, kw_only=True):
-    """A change of the running rollout of an application."""
+    """The base of the operator commands that promote, pause or resume a running rollout."""
 
     app: _App
     reason: _Reason = ""
 
-    is_slow = True  # it may change the trials of thousands of instances
+    is_slow = True  # it may update the rows of thousands of instances
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_rollback(permissions, self.app)
@@ -103,7 +103,7 @@ class PromoteRollout(_Steering, tag="config-rollout-promote", frozen=True, kw_on
 
 
 class PauseRollout(_Steering, tag="config-rollout-pause", frozen=True, kw_only=True):
-    """Take no further instance. A failure still rolls the release back."""
+    """Stop giving the release to further instances. A failure still rolls it back."""
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if not rollout.is_paused:
@@ -122,7 +122,10 @@ class ResumeRollout(_Steering, tag="config-rollout-resume", frozen=True, kw_only
 
 
 def _afresh(tx: Transaction, rollout: Rollout) -> Rollout:
-    """Restart the time limit and the confirmations of a rollout that was paused or held."""
+    """Restart the phase of a resumed rollout, so that time limits and check results are fresh.
+
+    A confirming step goes back to baking. A step that is already baking is left as it is.
+    """
     if rollout.phase == BAKING:
         return rollout
     return in_phase(tx, rollout, STARTING if rollout.phase == STARTING else BAKING)
@@ -144,8 +147,8 @@ class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         release = get_release(reader, self.number)
-        # Refuse an unknown number now. By the time of `apply`, it could be the approver's own
-        # release.
+        # Refuse a release that does not exist yet. Before `apply` runs, the approver could create a
+        # release with that number, and so approve their own release.
         if release is None or not may_see(permissions, release):
             raise NotFound(unknown_release(self.number).reason)
         for app in self.applications:
@@ -161,19 +164,21 @@ class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only
         for rollout in waiting:
             note_rollout(tx, rollout, "approved", self.reason)
             approved = replace(rollout, state=State.APPLIED)
-            # Decide again how it begins, because the instances may have changed since the plan.
+            # Decide again whether a gradual rollout is possible, because the instances may have
+            # changed while the release waited for approval.
             begin_rollout(tx, with_first_state(tx, approved) if rollout.steps else approved)
         return None
 
 
-# The decisions of the leader
+# Commands from the leader
 
 
 class LeaderCommand(Command, frozen=True, kw_only=True):
     app: _App
     number: Unsigned
     reason: _Reason = ""
-    #: The rollout's `modify_index` when the leader made this decision; 0 skips the comparison.
+    #: The rollout's `modify_index` when the leader made this decision. The command is refused if
+    #: the index has changed since; 0 skips that check.
     judged_index: Unsigned = 0
 
     is_slow = True
@@ -219,7 +224,10 @@ class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, k
 
 
 class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
-    """Change a rollout's step, phase or trials, as in `Advance`. A `reason` holds the rollout."""
+    """Move a rollout to another step or phase, or switch instances to another release.
+
+    `deciding.Advance` describes the fields. A non-empty `reason` puts the rollout on hold.
+    """
 
     step: Unsigned
     phase: str
@@ -230,7 +238,10 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
     gaps: tuple[Gap, ...] = ()
 
     def fits(self, rollout: Rollout) -> bool:
-        """Whether the rollout may enter this phase. After its verdict, no new phase begins."""
+        """Whether the rollout may enter `self.phase`.
+
+        A rollout that has ended begins no new one.
+        """
         if rollout.state is State.RUNNING:
             return self.phase in (STARTING, BAKING, CONFIRMING)
         return self.phase in (rollout.phase, "")

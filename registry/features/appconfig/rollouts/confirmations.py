@@ -21,9 +21,10 @@ CONFIRMED_AT_ONCE: Final = 64
 
 
 class AskedChecks(Query, tag="config-asked-checks", frozen=True, kw_only=True):
-    """Returns the bucket and the `asked_index` of each trial on a node that waits for its checks.
+    """Returns the instances on a node whose checks a rollout wants confirmed.
 
-    A bucket is a hash of the instance's id and does not reveal it, so this needs no permission.
+    Each is a pair of a hash of the instance's id (`bucket_of`) and the Raft index of the request.
+    The hash does not reveal the id, so the query needs no permission.
     """
 
     node: str

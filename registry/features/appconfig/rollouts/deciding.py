@@ -1,4 +1,4 @@
-"""What the evidence about a rollout means, and what the leader does next. It does no I/O.
+"""Decides a rollout's next action from the health and reports of its instances. It does no I/O.
 
 The rules are those of "Rollouts" in `registry/docs/config-reference.md`.
 """
@@ -31,19 +31,22 @@ TOLERANCE: Final = 10
 #: How long a restart may take to show in the checks. During this time a passing check may still
 #: come from the old process, if the instance has only fetched the release or has no agent.
 SETTLE_MS: Final = 10_000
-#: The most instances that one command takes.
+#: The most instances that one `AdvanceRollout` command changes.
 TAKEN_MAX: Final = 200
 
 
 class Stopwatch:
-    """Measures the time since the leader first saw an index, and tracks the next deadline."""
+    """Measures the time since events in the Raft log, on the leader's monotonic clock.
+
+    An event is identified by its Raft index, and its timer starts when `begin` first sees it.
+    """
 
     def __init__(self) -> None:
         self._seen: dict[int, int] = {}
         self.begin(0, ())
 
     def begin(self, now_ms: int, indexes: Sequence[int]) -> None:
-        """Set the current time. Start timing each new index in `indexes`; forget unlisted ones."""
+        """Set the current time. Start a timer for each new Raft index; drop unlisted timers."""
         self._now_ms = now_ms
         self._seen = {index: self._seen.get(index, now_ms) for index in indexes}
         #: The next time at which `has_passed` will give a different answer.
@@ -57,10 +60,10 @@ class Stopwatch:
 
 
 class Judgement(NamedTuple):
-    """What the judges of plugins say about the present step."""
+    """The verdict of the plugins' rollout judges on the current step."""
 
     verdict: str = "pass"  # or "fail", "wait" (not yet), "error"
-    reason: str = ""  # empty for "wait" if all judges have passed, but the bake has not ended
+    reason: str = ""  # empty if the judges pass, and "wait" only means that the bake is not over
 
 
 class Advance(NamedTuple):
@@ -70,7 +73,7 @@ class Advance(NamedTuple):
     phase: str
     # The instances that get the new release or, in a rollback, return to the current release.
     taken: Sequence[Instance] = ()
-    baked: Sequence[Place] = ()  # instances that have baked, and must pass a check again
+    baked: Sequence[Place] = ()  # instances that have served the bake time and need a new check
     freed: Sequence[Place] = ()  # instances that stop being served a replaced release
     held: str = ""
 
@@ -88,7 +91,7 @@ def decide(
     watch: Stopwatch,
     now_ms: int,
 ) -> Advance | Verdict | None:
-    """Return the action that is due at `now_ms`, a monotonic time.
+    """Return a rollout's next action or its final verdict. `now_ms` is a monotonic time.
 
     If it returns None, `watch.due_ms` says when to decide again.
     """
@@ -122,13 +125,13 @@ def decide(
     return _confirm(rollout, groups, judgement, watch)
 
 
-# Harm and departures
+# Instances that fail or leave
 
 
 def _harm_in(group: Group, terms: Terms, watch: Stopwatch) -> str:
-    """Describe the harm that the release has done to a group, or return "" if it is tolerable.
+    """Describe how the release has made a group's instances fail; "" if at most a tenth have.
 
-    A rejection counts even after its instance has left, since the program may have crashed.
+    An instance that rejected the release counts even after it has left, since it may have crashed.
     """
     trials = [*group.present, *(each for each in group.departed if each.error)]
     harms = [text for each in trials if (text := _harm(each, terms, watch))]
@@ -192,7 +195,10 @@ def _next_instances(
 
 
 def _to_free(rollout: Rollout, trials: Sequence[Trial], groups: Sequence[Group]) -> list[Place]:
-    """Return the instances that are down with a replaced release, unless this step takes them."""
+    """Return the instances that are critical on a replaced release, and should be taken off it.
+
+    Instances that are about to get the new release in this step are left out.
+    """
     step = rollout.terms.steps[rollout.step]
     wanted = {each.instance.place for group in groups for each in group.lacking(step)}
     down = (it.instance.place for it in trials if it.number != rollout.number and it.is_critical)
@@ -202,9 +208,9 @@ def _to_free(rollout: Rollout, trials: Sequence[Trial], groups: Sequence[Group])
 def _unwatched(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> list[Instance]:
-    """Return the instances to begin watching once all readers get the release.
+    """Return the instances whose health the rollout should watch but does not watch yet.
 
-    These are the instances that are healthy, or that registered after that moment.
+    These are the healthy instances, and any that registered after the release was served to all.
     """
     watched = {each.instance.place for each in trials if each.number == rollout.number}
     found = (it for it in fleet if it.is_serving or 0 < rollout.open_index < it.create_index)
@@ -238,7 +244,10 @@ def _is_settled(trial: Trial, terms: Terms, watch: Stopwatch) -> bool:
 
 
 def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advance | Verdict | None:
-    """Decide what follows in the starting phase when the step has no instance left to take."""
+    """Decide whether a step whose instances all have been given the release can begin to bake.
+
+    It waits while they restart, and ends the rollout as unconfirmed if that takes too long.
+    """
     terms, trials = rollout.terms, [it for group in groups for it in group.present]
     services = grouped(groups, lambda each: each.service).values()
     is_restarting = any(_is_restarting(each, terms, watch) for each in services)
@@ -275,7 +284,7 @@ def _confirm(
 def _is_confirmed(rollout: Rollout, group: Group) -> bool:
     """Whether enough instances of a group have passed a check after their bake.
 
-    Instances that came after the bake are not waited for, unless the group has no others.
+    Instances that got the release after the bake are not waited for, unless there are no others.
     """
 
     def is_proven(trial: Trial) -> bool:
@@ -303,7 +312,7 @@ def _await_judges(rollout: Rollout, judgement: Judgement, watch: Stopwatch) -> A
 def _hold(rollout: Rollout, reason: str) -> Advance | None:
     """Hold the rollout, or end the hold if `reason` is "".
 
-    A step that was confirming bakes again, since its confirmations get outdated during the hold.
+    A confirming step goes back to baking, because its check results get outdated during the hold.
     """
     if reason == rollout.held:
         return None
@@ -321,9 +330,9 @@ def _watch_untried(
     groups: Sequence[Group],
     watch: Stopwatch,
 ) -> Advance | None:
-    """Watch a release that no canary could try, for the bake time.
+    """Monitor the instances for the bake time after a release was served to all without canaries.
 
-    The watch lasts longer while failed instances may still recover.
+    Monitoring is extended while too many instances are critical, to see whether they recover.
     """
     if not watch.has_passed(rollout.terms.bake_ms, rollout.phase_index):
         new = _unwatched(rollout, trials, fleet)
@@ -340,8 +349,8 @@ def _return_more(
 ) -> Advance | None:
     """Choose the next instances that return to the current release.
 
-    An instance that is down returns at once. The others wait until that instance has recovered, for
-    at most `grace`.
+    An unhealthy instance is switched at once. Healthy instances follow in batches. Each batch waits
+    until the previous one has restarted, for at most the grace period.
     """
     terms, target = rollout.terms, rollout.returns_to
     known = {each.instance.place: each.instance for each in fleet}

@@ -48,10 +48,10 @@ def subjects_of(claims: Iterable[str]) -> list[subjects.Subject]:
 
 @routes.get("/v1/release/rollout/", APPLICATION, *READ, _RELEASE, UNKNOWN)
 async def rollout(request: ApiRequest) -> ReadResponse[RolloutObject]:
-    """Return what became of a release for one application.
+    """Return the rollout of a release for one application: its state, steps and instances.
 
-    It needs the right to read, approve or roll back the application. `Instances` has those whose
-    service and node the token may read.
+    It needs the right to read, approve or roll back the application. `Instances` lists only the
+    instances whose service and node the token may read.
     """
     query = GetRollout(app=APPLICATION.of(request), number=_RELEASE.of(request) or 0)
     request.declare(subjects_of([query.app]))

@@ -53,7 +53,7 @@ def _effect(check: Check) -> tuple[str, str]:
 
 
 def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -> Trial:
-    """Begin the trial of an instance, which may be running the release already."""
+    """Create the record that tracks an instance on release `number`, from its health and report."""
     checks = _checks_of(tx, instance)
     health = GONE if checks is None else own_health(checks)
     trial = Trial(
@@ -83,13 +83,13 @@ def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool)
 
 
 def _with_report(trial: Trial, report: Report, *, is_new_error: bool) -> Trial:
-    """Update a trial from a report.
+    """Copy an instance's reported release, profiles and error into its `Trial`.
 
-    A new error that names no release counts against the release being tried.
+    A new error that names no release is blamed on the release being rolled out.
     """
     is_meant = report.rejected == trial.number if report.rejected else is_new_error
     has_release = report.release == trial.number
-    # An instance that started with the release may send its first report after its trial began.
+    # An instance that started with this release may only now report that it reloads changes.
     follows = trial.instance.follows or (report.follows and has_release)
     return replace(
         trial,
@@ -127,7 +127,9 @@ def _record(tx: Transaction, old: Trial, new: Trial) -> None:
     put_trial(tx, old, new)
     is_bad_news = old.runs_release and not new.runs_release
     if is_bad_news and (rollout := unfinished_rollout(tx, new.instance.app)) is not None:
-        put_rollout(tx, rollout)  # raises `modify_index`, which voids decisions in flight
+        # Raise `modify_index`, so that a decision that the leader made before this failure is
+        # refused.
+        put_rollout(tx, rollout)
 
 
 def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:

@@ -28,7 +28,7 @@ from registry.values.traffic import locality_of
 
 
 class Candidate(NamedTuple):
-    """An instance whose configuration changes, or may change."""
+    """An instance that a rollout may give the release to, with its current health."""
 
     instance: Instance
     health: str = PASSING  # see `own_health`
@@ -79,14 +79,14 @@ def attesting_nodes(members: Iterable[Member]) -> set[str]:
 
 
 def services_of(rollout: Rollout) -> list[str]:
-    """Return the rollout's services: the application's name, and the services in its terms."""
+    """Return the services in a rollout: the application's namesake, and `terms.services`."""
     return sorted(set(map(fold, (rollout.app, *rollout.terms.services))))
 
 
 def read_fleet(
     reader: Reader, rollout: Rollout, attesting: Collection[str] = ()
 ) -> list[Candidate]:
-    """The instances of an application, except those whose configuration stays as it is."""
+    """Return an application's instances, except those whose configuration does not change."""
     fleet, unchanged = [], set(rollout.unchanged)
     for service in services_of(rollout):
         for each in _instances(reader, service):

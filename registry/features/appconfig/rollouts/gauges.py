@@ -1,4 +1,4 @@
-"""The gauges of rollouts. They come from the state, so each server has them."""
+"""Metrics of rollouts. They are computed from the replicated state, so every server has them."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ _WORST_FIRST: Final = ("fail", "error", "wait", "pass")
 
 
 class Question(NamedTuple):
-    """What the judges are asked about. An answer counts only for the question it was given to."""
+    """Identifies the rollout phase that the judges are asked about, to detect outdated answers."""
 
     judges: tuple[str, ...] = ()
     phase_index: int = 0
@@ -50,7 +50,7 @@ class Answers(NamedTuple):
     by_judge: Mapping[str, Judgement | None] = {}
 
     def judgement(self, rollout: Rollout) -> Judgement:
-        """What all judges say together."""
+        """Combine the judges' answers. The worst wins, and a missing answer means "wait"."""
         if not rollout.judges:
             return Judgement()
         is_current = self.question.phase_index == rollout.phase_index
@@ -77,7 +77,7 @@ def _worst(found: list[Judgement | None]) -> Judgement | None:
 
 
 class Judges:
-    """The judges of one rollout on one leader."""
+    """Polls the plugins' judges about one rollout, and keeps their latest answers."""
 
     def __init__(
         self, server: ServerParts, app: str, number: int, group: asyncio.TaskGroup
@@ -92,9 +92,9 @@ class Judges:
         return self._answers
 
     def ask(self, question: Question) -> None:
-        """Replace the question that the judges are asked.
+        """Start polling the judges about a new phase.
 
-        A "fail" for the old question still counts.
+        Earlier answers are dropped, except "fail".
         """
         if question == self._answers.question:
             return
@@ -138,7 +138,10 @@ async def _judgement(judge: RolloutJudge, step: RolloutStep) -> Judgement | None
 
 
 def _step(app: str, number: int, question: Question, reader: Reader) -> RolloutStep | None:
-    """The step to judge, if an instance has the release. Runs in the background."""
+    """Describe the current step for the judges. Runs in the background.
+
+    Returns None if the rollout has moved on, or if no instance has the release.
+    """
     rollout = attended_rollout(reader, app)
     if rollout is None or (rollout.number, rollout.phase_index) != (number, question.phase_index):
         return None

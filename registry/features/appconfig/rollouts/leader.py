@@ -1,7 +1,8 @@
 """The leader's task that drives rollouts: it examines each, and proposes the next action.
 
-It measures with its own monotonic clock, and a new leader begins each wait again. So the clocks of
-two servers are never compared, and time in which no failure could be recorded does not count.
+All waiting times are measured on the leader's monotonic clock, and a new leader restarts them. So
+the clocks of two servers are never compared. Time without a leader, in which no failure could be
+recorded, does not count.
 """
 
 from __future__ import annotations
@@ -59,8 +60,8 @@ logger = logging.getLogger("registry.appconfig")
 _REST_FACTOR, _REST_MS_MIN, _REST_MS_MAX = 4, 20, 2000
 #: The most rollouts that are examined at once, so that a thousand of them delay no other write.
 _LOOKS_MAX: Final = 4
-#: If the leader wakes up later than this, it was stalled, and check results may not have reached it
-#: yet.
+#: If a timer fires this much too late, the leader was stalled and may have missed check results. It
+#: then restarts the rollout's waiting times.
 _LATE_MS_MAX: Final = 5000
 
 _RESTORED: Final = "a snapshot was restored, so its evidence is out of date"
@@ -110,7 +111,7 @@ class _Attendant:
         self._turn = turn
 
     async def run(self, judges: Judges, group: asyncio.TaskGroup) -> None:
-        """Drive the rollout until it has no phase left, waking at each change and deadline."""
+        """Drive the rollout until it needs no more work, waking at each change and deadline."""
         machine, topics = self._server.state.machine, tuple[Topic, ...]()
         renewals = Renewals(machine.topics, group, self._propose)
         while activity_of(machine.reader, self._app).number == self._number:
@@ -212,7 +213,7 @@ def next_command(
 def _with_forecast(
     command: AdvanceRollout, rollout: Rollout, trials: list[Trial], fleet: list[Candidate]
 ) -> AdvanceRollout:
-    """Update the planned steps and gaps in the command, since instances come and go."""
+    """Recompute the planned steps and warnings (gaps) for `command`, as instances come and go."""
     steps = forecast(replace(rollout, step=command.step), trials, fleet)
     taken = (Candidate(each.instance) for each in trials if not each.has_left)
     known = {each.instance.place: each for each in (*fleet, *taken)}

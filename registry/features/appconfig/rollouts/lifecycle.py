@@ -48,10 +48,10 @@ from registry.state.base import Transaction
 
 
 def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
-    """Store a rollout in its first state, or in its first state after approval.
+    """Begin a new or just approved rollout: run it, await approval, or serve the release at once.
 
-    An unfinished earlier rollout is replaced. The caller has stored the application's row, and has
-    retained the revision.
+    An unfinished earlier rollout is replaced. The caller must have stored the application's
+    `Current` row, and called `retain` for the revision.
     """
     earlier = unfinished_rollout(tx, rollout.app)
     if earlier is not None and earlier.number != rollout.number:
@@ -78,8 +78,9 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
 def end_rollout(
     tx: Transaction, rollout: Rollout, state: State, reason: str, *, withdraws: bool = False
 ) -> None:
-    """End an unfinished rollout, or the watch over a release that no canary could try.
+    """Give a rollout its final state, and either serve its release to all or roll it back.
 
+    This also applies to a release that was served without canaries and is still being monitored.
     With `withdraws`, releasing the same changes again will need `-retry`.
     """
     ended = _put_verdict(tx, replace(rollout, is_withdrawn=withdraws), state, reason)
@@ -103,16 +104,18 @@ def end_activity(tx: Transaction, app: str) -> None:
     ACTIVITIES.delete(tx, app)
     tx.touch(TOPIC)
     current, waiting = current_of(tx, app), unfinished_rollout(tx, app)
-    if activity.modify_index:  # the index of a read must not fall
+    # Blocking reads have seen the deleted activity's index. Rewrite the row, so that their index
+    # does not go backwards.
+    if activity.modify_index:
         put_current(tx, current)
     if waiting is not None and waiting.state is State.RUNNING:
         put_rollout(tx, _run(tx, waiting))
 
 
 def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: list[Trial]) -> None:
-    """Begin trials for these instances.
+    """Give these instances the rollout's release, or during a rollback the release to return to.
 
-    An instance that already had a trial keeps its `is_starting` and `has_served`.
+    `trials` are the existing trials to keep.
     """
     number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
     taken = _taken_over(tx, trials, instances, number, rollout.step)
@@ -133,7 +136,7 @@ def _taken_over(
 
 
 def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: str) -> Rollout:
-    """Store a rollout's new state and a summary of its trials.
+    """Store a rollout's final state, and a summary of how its instances fared.
 
     The summary counts towards the stored size of the release.
     """
@@ -163,7 +166,10 @@ def _hand_over(
     served: int,
     fallback: Current | None = None,
 ) -> None:
-    """Make this rollout and its trials the application's `Activity`, which the leader drives."""
+    """Make rollout `number` the one that the leader drives for this application.
+
+    `trials` replace the application's trials. Instances without a trial get the release `served`.
+    """
     activity, earlier = activity_of(tx, app), attended_rollout(tx, app)
     if earlier is not None and earlier.number != number and earlier.phase:
         if earlier.phase != RETURNING:
@@ -223,9 +229,9 @@ def _without_rollout(current: Current) -> Current:
 
 
 def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
-    """Mark the published releases after `number` as withdrawn.
+    """After a rollback to release `number`, mark the releases served since then as withdrawn.
 
-    Rollbacks to `number` or to an older release are skipped.
+    A later release that was itself a rollback to `number`, or further back, is not marked.
     """
     for each in rollouts_of(tx, app):
         is_later = (each.rollback_of or each.number) > number
@@ -234,13 +240,13 @@ def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
             touch_release(tx, each.number)
 
 
-# An untried release
+# A release that is served without canaries
 
 
 def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
-    """Begin to watch the instances of an untried release.
+    """Begin to monitor the instances of a release that is served to all without canaries.
 
-    If the previous release is still being watched, its instances and its fallback are kept.
+    If the previous release is still being monitored, a failure rolls back both releases.
     """
     app = rollout.app
     fallback = activity_of(tx, app).fallback
@@ -257,7 +263,7 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
     app = rollout.app
     fallback = activity_of(tx, app).fallback
     assert fallback is not None, "a release that is watched has one"
-    retain(tx, fallback.revision, {})  # the activity is about to discard this revision
+    retain(tx, fallback.revision, {})  # keep the revision alive: `_begin_return` drops a reference
     rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)
     _serve(tx, current_of(tx, app), fallback)
     discard(tx, fallback.revision)
@@ -269,7 +275,10 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
 
 
 def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
-    """Return the trials of the instances that must switch gradually to a release without steps."""
+    """Return the instances that should switch gradually although the release has no steps.
+
+    These are the canaries of an earlier rollout or, if the release is a rollback, all instances.
+    """
     trials = trials_of(tx, rollout.app)
     if not rollout.rollback_of:
         return trials
@@ -280,8 +289,8 @@ def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
 def _begin_return(tx: Transaction, rollout: Rollout, trials: list[Trial], number: int) -> Rollout:
     """Begin to return instances to release `number`.
 
-    Instances that run their trial's release and are healthy switch a few at a time. The others
-    switch at once.
+    Healthy instances that run the release being left switch a few at a time. The others switch at
+    once.
     """
     following = [each for each in trials if each.instance.follows]
     if not following:

@@ -24,8 +24,8 @@ UNTRIED_REASON: Final = f"no serving instance follows changes; {NEXT_START}"
 
 
 class Planned(NamedTuple):
-    rollout: Rollout  # with its first state, the reason for that state, its steps and its gaps
-    instances: list[list[Instance]]  # the instances that each planned step takes
+    rollout: Rollout  # with `state`, `reason`, `planned_steps` and `gaps` filled in
+    instances: list[list[Instance]]  # the instances that get the release in each planned step
 
 
 def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -> Planned:
@@ -40,7 +40,7 @@ def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -
 def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
     """Decide whether the release is rolled out, or served at once because no instance can try it.
 
-    An instance that an earlier release has brought down can still try this release.
+    A canary of an earlier rollout counts even if it is unhealthy, since this release may fix it.
     """
     fleet, trials = read_fleet(reader, rollout), trials_of(reader, rollout.app)
     followers = [each.instance for each in fleet if each.is_serving and each.instance.follows]
@@ -62,7 +62,7 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
 def forecast(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> dict[Step, list[Instance]]:
-    """Return the instances that each step has taken or will take.
+    """Return the instances that have got, or will get, the release in each step.
 
     Steps without instances are left out, except for the last step.
     """
@@ -84,7 +84,7 @@ def forecast(
 
 
 def gaps_of(fleet: Collection[Candidate]) -> list[Gap]:
-    """Return the reasons why some instances cannot try a release, or give weaker evidence."""
+    """Count, by reason, the instances on which a rollout cannot fully test the release."""
     counts = Counter(filter(None, map(_weakness, fleet)))
     return [Gap(count, reason) for reason, count in sorted(counts.items())]
 

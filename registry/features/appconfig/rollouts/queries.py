@@ -58,8 +58,8 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         trials_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
     )
     trials = (it for it in evidence.trials if may_read_instance(permissions, it.instance))
-    # Show the rollback as finished once no instance is pinned, although the leader still waits for
-    # the last restarts.
+    # Show a rollback as finished once all instances are served the current release, although the
+    # leader still waits for the last restarts.
     has_returned = rollout.phase == RETURNING and not activity_of(reader, app).pins
     phase = "" if has_returned else rollout.phase
     until_ms = rollout.phase_ms + rollout.terms.bake_ms
@@ -127,13 +127,13 @@ def may_read_instance(permissions: Permissions, instance: Instance) -> bool:
 
 
 def _shown(permissions: Permissions, trial: Trial) -> Trial:
-    """Hide a trial's error unless the token may read all profiles, since it may quote any value."""
+    """Mask an instance's error, which may quote any value, unless the token may read them all."""
     hides_error = trial.error and permissions.hides_some("key", folder_of(trial.instance.app))
     return replace(trial, error=HIDDEN) if hides_error else trial
 
 
 class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
-    """A rollout of an application, also after its end."""
+    """Returns one rollout of an application, whether it is running or has ended."""
 
     app: str
     number: int = 0  # the release; 0 for the application's last release

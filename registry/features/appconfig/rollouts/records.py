@@ -1,12 +1,12 @@
-"""A rollout, and the trial of each instance that has got its release.
+"""The stored records of a rollout (`Rollout`) and of each instance in it (`Trial`).
 
-A rollout is what became of one release for one application, also if it was served at once.
+Each release has one rollout per application, even if the release is served at once.
 
 Each step has three phases. While it is *starting*, its instances get the release, a few at a time.
 Then it is *baking*: the instances are watched for a set time. Finally it is *confirming*: each
-instance that has served for a whole bake has to pass a check once more. Two phases outlast the
-verdict: an untried release is still *baking*, and the instances of a release that was taken back
-are *returning*.
+instance that has served for a whole bake has to pass a check once more. A rollout in a final state
+can still have a phase: *baking* while a release without canaries is monitored, and *returning*
+while instances switch back after a rollback.
 """
 
 from __future__ import annotations
@@ -74,36 +74,36 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
 
     @property
     def group(self) -> tuple[str, Profiles | None]:
-        """Return the key of the instance's group.
+        """The instance's service and profiles.
 
-        A canary stands for all instances of its group.
+        A canary represents the instances that share both.
         """
         return fold(self.service), self.profiles
 
 
 class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The release that one instance is served, and what has become of the instance since."""
+    """One instance in a rollout: the release that it is given, its reports and its health."""
 
     instance: Instance
     number: int  # of the release
-    step: int = 0  # the step that has taken the instance
+    step: int = 0  # the step in which the instance got the release
     taken_index: int = 0
-    has_release: bool = False  # according to its last report
+    has_release: bool = False  # whether the instance's last report names this release
     has_applied: bool = False  # whether it has reported "applied", and not only fetched the release
-    error: str = ""  # why it has rejected the release
+    error: str = ""  # why the instance has rejected the release
     health: str = PASSING
     is_starting: bool = False  # not yet healthy since it registered or left maintenance
-    # Whether the instance has been healthy during this step. If not, its departure costs the
-    # rollout no evidence.
+    # Whether the instance has been healthy during this step. Only then does the rollout count it as
+    # lost if it leaves.
     has_served: bool = True
     failures: int = 0  # how often it has turned critical
-    problem: str = ""  # its last failure
+    problem: str = ""  # a description of the instance's last failure
     # The index at which the instance got the release, or became healthy or unhealthy.
     changed_index: int = 0
     #: If not 0, the rollout waits for a check of the instance that starts after this index and
     #: passes.
     asked_index: int = 0
-    baked_index: int = 0  # the `phase_index` of the bake that the instance has completed
+    baked_index: int = 0  # the rollout's `phase_index` when the instance completed its bake time
 
     @property
     def is_serving(self) -> bool:
@@ -132,7 +132,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
 
 
 class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Instances on which a release cannot be tried, or only with weaker evidence."""
+    """A warning that a rollout cannot fully test the release on `count` instances."""
 
     count: int
     reason: str  # completes "2 instances ...", or "APP ..." if the count is 0
@@ -153,7 +153,8 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # Explains the state; names no instance, because tokens that may not read instances see it.
     reason: str = ""
     state_ms: int = 0  # the wall-clock time of the last change of state
-    #: Rises with each decision and each new failure. A decision based on an older value is refused.
+    #: Rises with each change of the rollout and each failure of an instance. The leader's commands
+    #: are refused if they are based on an older value.
     modify_index: int = 0
 
     # What the release does to the application
@@ -162,22 +163,22 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     former: int = 0  # the release that was current when this one was made
     is_removal: bool = False
     rollback_of: int = 0  # for a rollback: the release to which it returns
-    #: A sample of the fingerprints of the values that the release changes. A rollback has the
-    #: fingerprints of the changes that it undoes.
+    #: Hashes of some of the values that the release changes, or that a rollback undoes. They are
+    #: used to detect a later release that repeats rolled-back changes.
     changes: tuple[int, ...] = ()
     is_withdrawn: bool = False  # whether the release was rolled back, during the rollout or later
     is_immediate: bool = False  # all instances get the release at once, as with `-now`
 
     # The plan
     after_approval: State = State.APPLIED  # the state in which it begins once approved
-    terms: Terms = Terms()  # has no steps if the release skips the rollout
+    terms: Terms = Terms()  # steps and durations; no steps if the release is served at once
     #: The sets of profiles whose configuration does not change. All other sets count as changed.
     unchanged: tuple[Profiles, ...] = ()
-    salt: str = ""  # shuffles the order in which instances are taken
+    salt: str = ""  # shuffles the order in which instances get the release
     # The leader updates the steps and gaps as instances come and go.
     planned_steps: tuple[Step, ...] = ()
     gaps: tuple[Gap, ...] = ()
-    judges: tuple[str, ...] = ()  # the judges that the leader had when the release was made
+    judges: tuple[str, ...] = ()  # the plugin judges on the leader when the release was made
 
     # The progress
     began_index: int = 0  # the index at which the first step began

@@ -34,7 +34,7 @@ class Renewals:
     _tasks: dict[ConfirmChecks, asyncio.Task[None]] = field(default_factory=dict)
 
     def expect(self, confirmations: Iterable[ConfirmChecks]) -> None:
-        """Propose each confirmation when its instance renews. Forget the earlier expectations."""
+        """Propose each confirmation when its instance renews its lease. Cancel unlisted ones."""
         before = self._tasks
         self._tasks = {
             each: before.pop(each)

@@ -78,15 +78,16 @@ class RolloutTermsObject(ApiObject, frozen=True):
 
 
 class RolloutObject(ApiObject, frozen=True):
-    """What became of one release for one application. It has had its `State` since `Time`.
+    """The rollout of one release for one application. It has had its `State` since `Time`.
 
-    `Steps` are those that take instances, and the last one; after a failure, the step that failed
-    stays `current`. `Phase` is `baking` also while an untried release is watched, `returning` while
-    instances go back, and empty at the end. `Until` is the end of a bake. `Held` says why a judge
-    holds it.
+    `Steps` omits steps without instances, except for the last step. After a failure, the step that
+    failed stays `current`. `Phase` is `baking` also while an untried release is watched,
+    `returning` while instances go back, and empty at the end. `Until` is the end of a bake. `Held`
+    says why a judge holds the rollout.
 
-    `Ready` of the `Taken` instances have the release and pass their checks. `Instances` has up to
-    200, those with problems first. `RequestedBy` is the author, for those who may approve.
+    `Taken` counts the instances that were given the release, and `Ready` those that run it and pass
+    their checks. `Instances` lists up to 200, those with problems first. `RequestedBy` is the
+    author, shown to tokens that may approve.
     """
 
     application: str

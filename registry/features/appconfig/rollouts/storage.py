@@ -36,10 +36,10 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import fold
 
-#: The most trials that are shown, and that are kept after a rollout ends.
+#: The most instances of a rollout that the API lists, and that are stored after it ends.
 SHOWN_MAX: Final = 200
 
-#: Touched when an activity begins or ends.
+#: Touched when an application's `Activity` row is created or deleted.
 TOPIC: Final = table_topic("config-rollouts")
 
 
@@ -47,31 +47,35 @@ class Pin(msgspec.Struct, frozen=True):
     """A group of instances that are served a release other than the current release."""
 
     number: int
-    revision: str  # the revision's id; the pin holds a reference to the revision
-    #: Sorted. Each instance has two entries: `place_hash(node, id)` and `place_hash("", id)`.
+    revision: str  # the id of that release's revision, which is kept while the pin exists
+    #: Sorted hashes that identify the instances. Each has two, so that it can be looked up with or
+    #: without its node: `place_hash(node, id)` and `place_hash("", id)`.
     hashes: tuple[int, ...]
 
 
 class Activity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The trials and pins of one application, while the leader drives or watches its rollout."""
+    """Which instances of an application are in a rollout, and which release each is served.
+
+    The row exists only while the leader drives or monitors a rollout of the application.
+    """
 
     app: str
     # The number of the rollout that the leader drives. If it is being rolled back, a later rollout
     # waits until that is done.
     number: int = 0
     began_index: int = 0
-    places: tuple[Place, ...] = ()  # the instances that have trials
+    places: tuple[Place, ...] = ()  # (node, id) of each instance that has a `Trial`
     pins: tuple[Pin, ...] = ()
     modify_index: int = 0  # the index at which the pins last changed
-    #: While an untried release is watched: the row to restore if the release does harm. The row
-    #: holds a reference to its revision.
+    #: While a release without canaries is monitored: the previous `Current` row, to restore if
+    #: instances fail. Its revision is kept until then.
     fallback: Current | None = None
 
 
 class Evidence(msgspec.Struct, frozen=True):
     taken: int = 0
     ready: int = 0
-    trials: tuple[Trial, ...] = ()  # a sample, the trials with problems first
+    trials: tuple[Trial, ...] = ()  # up to `SHOWN_MAX` instances, those with problems first
 
     @classmethod
     def of(cls, trials: Iterable[Trial], number: int) -> Evidence:
@@ -99,7 +103,7 @@ def pins_topic(app: str) -> Topic:
 
 
 def asked_topic(node: str) -> Topic:
-    """Touched when the `asked_index` of a trial on this node changes."""
+    """Return the topic that is touched when a node's requests to confirm checks change."""
     return ("config-trials", fold(node))
 
 
@@ -176,7 +180,8 @@ def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
 def put_trials(tx: Transaction, activity: Activity, trials: Sequence[Trial], served: int) -> None:
     """Store an activity and replace its trials. Of two trials for one instance, the later wins.
 
-    All other readers get the release `served`. Call this before `Current` discards a revision.
+    `served` is the release for instances without a trial. Call this before `put_current` discards a
+    revision, because instances may have to be pinned to that revision.
     """
     app, by_place = activity.app, {each.instance.place: each for each in trials}
     before = {each.instance.place: each for each in trials_of(tx, app)}

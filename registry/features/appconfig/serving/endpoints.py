@@ -145,7 +145,8 @@ async def configuration(request: ApiRequest) -> ApiResponse:
     """Return the configuration of an application, or one of its files.
 
     It is merged from the released files and the application's overrides. The status is 422 if the
-    format cannot hold it, or if it selects a file of which only a broken version was released.
+    requested format cannot express the configuration, or if a needed file is broken and has no
+    earlier valid version.
     """
     selection = Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
@@ -177,7 +178,9 @@ def _form(request: ApiRequest) -> Form:
     return Form(is_masked=is_masked, file=file, respond=_file_response)
 
 
-@cache  # requests share a wait only if `respond` is the same object
+# Cached so that equal requests get the same `respond` object, which lets them share one blocking
+# read.
+@cache
 def _document_form(style: Style, is_masked: bool) -> Form:
     if (name := style.format) not in _FORMATS:
         raise _UNKNOWN_FORMAT.error(name, ", ".join(_FORMATS))
@@ -202,7 +205,7 @@ def _file_response(reading: Reading) -> ApiResponse:
 def _headers(reading: Reading) -> list[tuple[str, str]]:
     served, rendering = reading.result.value, reading.rendering
     headers = index_headers(replace(reading.result, filtered=Filtered.NO))
-    # Also on errors, so that a client can report which release it rejects.
+    # Send the release number with errors too, so that a client can report which release it rejects.
     if served.release and rendering.status != 403:
         headers.append((RELEASE_HEADER, str(served.release)))
     if rendering.status == 200:
@@ -229,10 +232,10 @@ _REFUSALS: Final = {
 class RunningBody(ApiObject, frozen=True):
     """An instance's report of the `Release` and `Digest` that it runs; null if it has none.
 
-    With an `Error`, the instance does not use the release `Rejected`. `Error` is the type of the
-    error: invalid, missing, exited, check-failed, reload-failed, write-failed, or the name of a
-    class such as ValueError. Any other text is stored as "other". `Setting` is stored only as far
-    as it is a name in the configuration.
+    With an `Error`, the instance has refused the release whose number is `Rejected`. `Error` is the
+    type of the error: invalid, missing, exited, check-failed, reload-failed, write-failed, or the
+    name of a class such as ValueError. Any other text is stored as "other". `Setting` names the
+    faulty setting, and is cut to the part that exists in the configuration.
 
     `Follows` is false for a program that reads only at its start. `Node` is needed if several nodes
     have the id, and the agent does not hold the instance.
@@ -318,7 +321,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
 
 
 class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
-    """The `Release` of an application. Instances in an unfinished `Rollout` may get another.
+    """The current `Release` of an application. During a `Rollout`, canaries get a newer release.
 
     `Behind` means that the `Repository` has newer files for the application.
     """

@@ -28,7 +28,10 @@ def bucket_topic(bucket: int) -> Topic:
 
 
 def bucket_indexes(reader: Reader, buckets: Iterable[int]) -> list[int]:
-    """The index of the last change in each bucket. A restore changes all."""
+    """Return the index at which an instance last registered or left, for each hash bucket.
+
+    A snapshot restore counts as a change in all buckets.
+    """
     floor = last_indexes(reader).restore_index
     return [max(floor, topic_index(reader, bucket_topic(each))) for each in buckets]
 
@@ -42,7 +45,10 @@ def after_command(tx: Transaction) -> None:
 
 
 class WatchInstances(Query, tag="config-watch-instances", frozen=True, kw_only=True):
-    """Returns the `bucket_indexes`. They reveal no instance, so this needs no permission."""
+    """Blocks until an instance whose id hashes to one of `buckets` registers or leaves.
+
+    It returns only an index for each bucket, so it needs no permission.
+    """
 
     buckets: Annotated[tuple[int, ...], Bound(max_length=BUCKETS)]
 

@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 
 
 def as_lines(sources: list[Source], is_for_spring: bool) -> Written:
-    """Write the lines, in the sandbox. Keys are sorted, or for Spring in the order of the files."""
+    """Merge the sources and encode one line per key. Runs in the sandbox.
+
+    The keys are sorted, except for Spring, which gets them in the order of the files.
+    """
     return written(sources, _spring_lines if is_for_spring else _sorted_lines)
 
 

@@ -7,10 +7,11 @@ Below `_appconfig/APP/PROFILES/INSTANCE/`:
     files/logback.xml    a file, whole
     spring/CONTEXT/…     for Spring Cloud Consul Config
 
-Spring reads one context for each profile, and merges them itself. None of these requests names all
-active profiles, so the prefix has to list them. The application's own context has the merged
-result, and only a read of that context counts as the instance's report. The other contexts are
-empty, and never block, because Spring watches one after another.
+Spring reads several folders (contexts), such as `application`, `web` and `web,prod`, and merges
+them itself. None of these requests names all active profiles, so the prefix has to list them. We
+put the whole merged result into the application's own context (`web`), and only a read of that
+context counts as the instance's report. The other contexts are empty. Reads of them never block,
+because Spring watches the contexts one after another.
 
 Keys that were stored below the prefix before it was reserved can still be listed and deleted.
 """
@@ -51,7 +52,7 @@ from registry.state.base import ReadResult
 
 routes = Routes(is_namespaced=True, is_overlay=True)
 
-#: Limited because a response repeats the folder in each key.
+#: The length limit of the requested key prefix, which the response repeats in every key.
 _FOLDER_CHARACTERS_MAX: Final = 512
 
 _SHAPE: Final = "APP/PROFILES/INSTANCE/ and then keys/, config.FORMAT, files/NAME or spring/"
@@ -81,8 +82,8 @@ _SPRING_FORMS: Final = {
     "spring-properties": _PROPERTIES,
     "spring-files": _PROPERTIES,
 }
-#: The answer for an empty context. Spring skips a refresh if another context already has the new
-#: index, so this has index 1, which no change can have.
+#: The answer for a Spring context (folder) that we leave empty. Its index is always 1, because
+#: Spring would skip a refresh if it had already seen the new index in another context.
 _EMPTY: Final = ReadResult(index=1, value=None)
 _ENTRY: Final = (
     b'{"LockIndex":0,"Key":"%b%b","Flags":0,"Value":%b,"CreateIndex":%d,"ModifyIndex":%d}'
@@ -93,9 +94,9 @@ class _Keys(NamedTuple):
     """The keys that a path asks for."""
 
     form: Form
-    folder: str  # the start of each key
-    wanted: str  # the rest of the path
-    only_key: str = ""  # the name of a document or a file; "" if the form gives `key_lines`
+    folder: str  # the prefix of all returned keys, such as "_appconfig/web/prod/-/keys/"
+    wanted: str  # the requested key or prefix, relative to `folder`
+    only_key: str = ""  # the key's name if the result is one document or file; otherwise ""
 
 
 @routes.get(
@@ -136,7 +137,7 @@ async def get(request: ApiRequest) -> ApiResponse:
 
 
 async def _stored(request: ApiRequest) -> ApiResponse:
-    """Answer from the stored keys, or raise an error that explains the valid paths.
+    """Serve a path that names no configuration from the ordinary KV store, or raise a 400.
 
     A plain 404 would let a program with a mistyped path start without its configuration.
     """
@@ -147,7 +148,7 @@ async def _stored(request: ApiRequest) -> ApiResponse:
 
 
 def _spring_keys(folder: str, kind: str, rest: str) -> tuple[str, _Keys]:
-    """Return the context that Spring asks for, and its keys.
+    """Split Spring's request into its context, such as "web,prod", and the keys that it asks for.
 
     The context is "" for a file whose suffix is not "properties".
     """
@@ -162,7 +163,7 @@ def _spring_keys(folder: str, kind: str, rest: str) -> tuple[str, _Keys]:
 async def _validate_same(
     request: ApiRequest, named: Selection, active: Selection, profile: str
 ) -> None:
-    """Raise `HttpError` if an active profile is missing from the prefix and changes the result."""
+    """Raise `HttpError` if the KV prefix omits an active Spring profile that changes values."""
     if request.options.min_index:
         return  # skip blocking reads: Spring also makes a plain read at each start and refresh
     form = Form(as_document, Style("properties"), is_masked=True)

@@ -46,12 +46,13 @@ from registry.values.bounds import Bound
 
 #: The most profiles in one request.
 PROFILES_MAX: Final = 32
-#: The size limit for all names of one request together, since a report stores them.
+#: The size limit for a request's application, profile, instance and node names together. They are
+#: stored in the instance's report.
 NAMES_BYTES_MAX: Final = 1024
 
 
 class Selection(NamedTuple):
-    """An application with its profiles and its instance. Later profiles override earlier ones."""
+    """What a client asks for: an application, its profiles, and the instance that is reading."""
 
     app: str
     profiles: tuple[str, ...] = ()
@@ -62,7 +63,7 @@ class Selection(NamedTuple):
     def parse(
         cls, app: str, profiles: Iterable[str], instance: str = "", node: str = ""
     ) -> Selection:
-        """Each of `profiles` may be a list with commas. Raises `InvalidInput`."""
+        """Validate the names in a request, or raise `InvalidInput`. "a,b" is two profiles."""
         if not app:
             raise InvalidInput("Missing application name")
         listed = ",".join(profiles)
@@ -95,7 +96,7 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     file: bytes = b""
     #: The digest of the sources or the file.
     digest: str = ""
-    #: The instances that may be pinned to a different release: release number -> `Pin.hashes`.
+    #: Release number -> hashes of the instances that get that release instead of the current one.
     pinned: dict[int, tuple[int, ...]] = {}
     release: int = 0
     repository: str = ""
@@ -109,11 +110,11 @@ class Choice(NamedTuple):
 
     number: int
     canary_revision: str | None  # the revision's id; None for the current release
-    pins: tuple[Pin, ...]  # all pins in force, including those of other instances
+    pins: tuple[Pin, ...]  # all groups of instances that get another release than the current one
 
 
 def choose_release(current: Current, activity: Activity, restore_index: int, pin: int) -> Choice:
-    """Return the release that an instance gets. `pin` is the release of its trial, or 0."""
+    """Return the release that an instance gets. `pin` is the release a rollout gave it, or 0."""
     if activity.began_index < restore_index:
         # Ignore a rollout that a snapshot has restored: it may have been rolled back since, and the
         # leader is about to abort it.
@@ -135,7 +136,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     app: str
     profiles: Annotated[tuple[str, ...], Bound(max_length=PROFILES_MAX)] = ()
     file: str = ""
-    pin: int = 0  # answer as for an instance that is pinned to this release, if the pin exists
+    pin: int = 0  # the release that a rollout has given the instance; ignored if outdated
     instance: str = ""
     node: str = ""  # the instance's node; without it, the reader is never a canary
     is_node_guessed: bool = False  # if True, the instance may be on another node than `node`
@@ -166,7 +167,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
             release=number,
             repository=current.repository,
             is_canary=is_canary,
-            # The steps of a rollout must not wake instances that are not canaries.
+            # 0 for other instances during a rollout, so that its steps wake only the canaries.
             release_index=index if is_canary or not current.rollout else 0,
         )
         return max([index, *bucket_indexes(reader, self._buckets)]), served
@@ -180,7 +181,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         return [bucket_of(self.instance)] if self.is_node_guessed else []
 
     def _pin_of(self, reader: Reader, activity: Activity) -> int:
-        """Return the release of the instance's trial, or 0.
+        """Return the release that a rollout has given this instance, or 0.
 
         If the node is only a guess, all instances with this id must have the same release.
         """
@@ -211,8 +212,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
             return self._file(permissions, reader, revision)
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
-        # Hash the sources with the digests of their documents, which is cheaper than with the
-        # content.
+        # Build the sources with digests in place of the documents, so that hashing them is cheap.
         found = revision.sources(self.profiles, str.encode)
         sources = (
             replace(it, document=packed_object(reader, it.document.decode())) for it in found

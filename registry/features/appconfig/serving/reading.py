@@ -1,9 +1,10 @@
 """Reads and renders configurations on an agent, once for all requests that ask for the same.
 
-Each configuration has a view (`registry/agent/views/DESIGN.md`). Blocking reads wait on it, and it
-answers while the servers are away. A view has no secrets: they are read for each rendering, and
-such a rendering is not kept. Its ETag comes from the masked rendering, so it cannot be used to test
-guesses of a secret.
+The agent keeps a live copy (a view) of each configuration's sources; see
+`registry/agent/views/DESIGN.md`. Blocking reads wait on the view, and it still answers while the
+servers are unreachable. A view contains no secret values. They are fetched for each rendering,
+which is then not cached. Its ETag comes from the masked rendering, so that the ETag cannot confirm
+a guessed secret.
 """
 
 from __future__ import annotations
@@ -44,10 +45,11 @@ _ENTRY_BYTES: Final = 1024
 #: host killed the sandbox.
 FAILURE_KEPT_S: Final = 60.0
 
-#: How long a read waits for a view to reach the index that another view has already shown.
+#: How long a canary's read waits for its own view to catch up with the other instances' view.
 _CATCH_UP_MS: Final = 1000
 
-#: How many times the sources are read, if secrets keep being removed before they can be read.
+#: The most attempts to render a configuration. An attempt fails if a secret is removed between
+#: reading the sources and reading the secret.
 _READINGS_MAX: Final = 3
 
 
@@ -65,7 +67,7 @@ class Rendering(msgspec.Struct, frozen=True):
 class Reading(msgspec.Struct, frozen=True):
     result: ReadResult  # its value is `Served`
     rendering: Rendering
-    #: The response with status 200, if the requests of a group share one.
+    #: The successful response, if it was built once for several equal blocking requests.
     response: ApiResponse | None = None
 
     @property
@@ -98,8 +100,8 @@ async def read_configuration(
 ) -> Reading:
     """Return a configuration, and report that its instance has fetched it.
 
-    It blocks as the options of the request say. With `etags`, only another configuration or
-    release ends the wait.
+    The read blocks if the request has an index. With `etags`, it returns early only if the content
+    or the release number has changed.
     """
     agent, options = request.agent, request.options
     renderer = agent.part(Renderer)
@@ -111,7 +113,8 @@ async def read_configuration(
             return not reading.matches(etags) or result.value.release_index > options.min_index
         return result.index > options.min_index or status == 403
 
-    def applies(reading: Reading) -> bool:  # false if the instance now needs another query
+    # False if a rollout has moved the instance to another release than `query` reads.
+    def applies(reading: Reading) -> bool:
         return _narrower(request, selection, query, reading.result.value) is None
 
     def ends_wait(reading: Reading) -> bool:
@@ -126,7 +129,7 @@ async def read_configuration(
     wait = GroupWait(request, options, form)
     query, reading = await renderer.current(request, selection, form, options.min_index)
     while not (wait.is_over or is_news(reading)):
-        # Report before waiting, since the client may have fetched through another agent.
+        # Report the fetch before blocking. The client may have got this version from another agent.
         if reports and reading.index == options.min_index:
             _report(request, selection, form, reading)
         render = partial(renderer.for_group, request, query, form)
@@ -151,7 +154,7 @@ def _report(request: ApiRequest, selection: Selection, form: Form, reading: Read
 def _narrower(
     request: ApiRequest, selection: Selection, query: ReadSources, served: Served
 ) -> ReadSources | None:
-    """If the instance is pinned, return the query that it needs instead of this shared query."""
+    """Return the query for the release that a rollout gives this instance; None if `query` fits."""
     if not (selection.instance and served.pinned and request.agent.is_home):
         return None
     node = known_node(request.agent, selection)
@@ -168,7 +171,7 @@ def _has(hashes: tuple[int, ...], wanted: int) -> bool:
 
 
 def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -> ReadSources:
-    """Return a query for an instance with an unknown node. The servers look up its trial."""
+    """Return a query in which the servers choose the release, as the instance's node is unknown."""
     return replace(
         shared,
         pin=0,
@@ -188,7 +191,7 @@ class _Until(NamedTuple):
         return time.monotonic() < self.end_s
 
 
-#: A rendering with its size in bytes, or with None if `find_or_make` must not keep it.
+#: A rendering and its size in bytes. The size is None if the rendering must not be cached.
 _Made = tuple[Rendering | None, int | None]
 
 
@@ -203,9 +206,9 @@ class Renderer:
     async def current(
         self, request: ApiRequest, selection: Selection, form: Form, known_index: int
     ) -> tuple[ReadSources, Reading]:
-        """Return the query of a selection and its present reading, without waiting.
+        """Read and render a configuration without blocking. Also return the query that was used.
 
-        `known_index` is what the client has seen, or 0 if it does not wait.
+        `known_index` is the index of the client's blocking request, or 0.
         """
         options = replace(request.options, min_index=known_index, wait_ms=0)
         query = ReadSources(app=selection.app, profiles=selection.profiles, file=form.file)
@@ -290,7 +293,7 @@ class Renderer:
     async def _write(
         self, key: Hashable, request: ApiRequest, form: Form, sources: list[Source]
     ) -> Rendering:
-        """Render in the sandbox. A failure is kept under `key`."""
+        """Render in the sandbox. A failure is cached under `key` for `FAILURE_KEPT_S`."""
         try:
             made = await in_sandbox(request.team, form.function, sources, form.argument)
         except InvalidInput as error:

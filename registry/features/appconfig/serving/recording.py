@@ -1,4 +1,4 @@
-"""The command that stores reports, and the query with which an agent finds out which are new."""
+"""The command that stores instances' reports, and the query that tells which need storing."""
 
 from __future__ import annotations
 
@@ -42,16 +42,16 @@ from registry.values.catalog import Service
 APPLICATIONS_MAX: Final = 16
 ERROR_CHARACTERS_MAX: Final = 512
 DIGEST_CHARACTERS_MAX: Final = 128
-#: The most notices in one command. Applying that many takes about 3 ms.
+#: The most reports in one `StoreReports` command. Applying that many takes about 3 ms.
 STORED_AT_ONCE: Final = 32
-#: The most notices in one query.
+#: The most reports in one `CheckReports` query.
 CHECKED_AT_ONCE: Final = 256
 
 _Name = Annotated[str, Bound(max_length=NAMES_BYTES_MAX)]
 
 
 class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A report on its way to the servers."""
+    """An instance's report of the release that it runs, as an agent sends it to the servers."""
 
     instance: _Name
     profiles: _Name = ""  # separated by commas
@@ -66,18 +66,18 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
     #: Whether the instance reloads its configuration. A fetch without this flag is a one-time read,
     #: which never replaces the report of an instance that reloads.
     follows: bool = True
-    follows_meta: _Name = ""  # a key in the service's metadata that also implies `follows`
+    follows_meta: _Name = ""  # if the service's metadata has this key, `follows` counts as True
     rejected: Unsigned = 0
 
     def after(self, old: Report | None, service: Service) -> Report | None:
-        """Return `old` updated by this notice, with its time unchanged; None if nothing changes."""
+        """Apply this notice to the stored report `old`. Return the result; None if unchanged."""
         old = old or Report(service.node, service.id, service.name)
         follows = self.follows or self.follows_meta in (service.meta or ())
         if self.is_fetch and (old.state == REJECTED or (old.follows and not follows)):
             return None
         profiles = tuple(self.profiles.split(",")) if self.profiles else ()
         digest, is_same_release = self.digest, self.release == old.release
-        # A report may omit the digest and the profiles.
+        # If the notice omits the digest or the profiles, keep the stored values.
         if not (digest or profiles or self.is_fetch):
             profiles = old.profiles
         if not digest and is_same_release and profiles == old.profiles:
@@ -178,11 +178,11 @@ class Outcome(enum.Enum):
 
 
 class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True):
-    """Returns for each notice whether it has to be written, and the node of its instance.
+    """Returns for each report whether it needs to be stored, and the node of its instance.
 
-    Only instances of the application count. A notice without a node means the instance on the
-    agent's `node`, or else the only instance with that id that the token may write. The index of
-    the result is the last change in the instances' buckets.
+    A report without a node refers to the application's instance with that id on the agent's `node`,
+    or else to the only such instance that the token may write. The result's index is comparable
+    with the indexes of `WatchInstances`.
     """
 
     app: _Name

@@ -1,4 +1,4 @@
-"""Reduces a rejection to what may enter the replicated log: a type of error, and a setting's name.
+"""Sanitizes the error with which an instance rejects a release, before it enters the Raft log.
 
 The text of an error may quote a secret, and a client may send it in either field by accident. So
 only recognized error types and existing setting names are kept. The rejection still counts if its
@@ -33,11 +33,11 @@ _FLAT: Final = Form(as_document, Style("json", True), True)
 async def describe_rejection(
     request: ApiRequest, selection: Selection, error: str, setting: str
 ) -> str:
-    """Return a text such as "invalid: db.url"."""
+    """Return the text to store for an instance's error, such as "invalid: db.url"."""
     kind = error if _TYPE.fullmatch(error) else "other"
     bodies = []
-    # Also search the current release, which a read without the instance gets. A setting that the
-    # new release lacks can only be found there.
+    # Look for the setting in the instance's release, and in the current release (a read without an
+    # instance), because the new release may have removed the setting.
     for each in (selection, selection._replace(instance="", node="")) if setting else ():
         with suppress(RegistryError):
             reading = await read_configuration(request, each, _FLAT, reports=False)

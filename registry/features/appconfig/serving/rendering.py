@@ -18,9 +18,9 @@ from registry.features.appconfig.store.revisions import unpacked
 if TYPE_CHECKING:
     from registry.features.appconfig.documents.merging import Configuration
 
-#: The format of a JSON object with the environment variables.
+#: The name of the output format that is a JSON object of environment variables.
 VARIABLES: Final = "variables"
-#: The format of a JSON object with Spring's properties.
+#: The name of the output format that is a JSON object of Spring properties.
 SPRING: Final = "spring"
 #: Like `SPRING`, but as a list with one entry for each file.
 SPRING_SOURCES: Final = "spring-sources"

@@ -1,7 +1,7 @@
-"""An agent's outbox: it keeps the last report of each instance, and gets it to the servers.
+"""An agent's outbox for the reports in which instances say which release they run.
 
-All instances report right after a release, so the reports of one token and application share their
-calls. A report is checked again when an instance with its id registers or leaves, and after a
+All instances report right after a release, so the reports of one token and application are sent in
+batches. A report is checked again when an instance with its id registers or leaves, and after a
 restore. So a report is stored even if its instance registers late, and is sent again if the servers
 have lost it.
 """
@@ -50,19 +50,19 @@ KEPT_S: Final = 900.0
 #: The most reports that an agent keeps. Each takes about 1 kB, and at most 8 kB.
 KEPT_MAX: Final = 32_768
 
-#: After this many refused writes in a row, a request stops waiting for its report.
+#: After the servers refuse a report this many times in a row, the client's request fails.
 _REFUSALS_MAX: Final = 3
 _WATCH_MS: Final = 300_000
 
-#: A token and an application.
+#: (token, application). Reports with the same sender are sent together.
 _Sender = tuple[str, str]
-#: A sender, an instance, its node if the client names it, and whether the report is a fetch.
+#: Identifies a report: (sender, instance id, node or "", whether the report is only a fetch).
 _Key = tuple[_Sender, str, str, bool]
 _Answer = asyncio.Future[Outcome | Exception]
 
 
 def known_node(agent: AgentFacade, selection: Selection) -> str:
-    """The node of the instance, if the client names it or this agent holds it; else ""."""
+    """Return the instance's node if the client names it or it is registered here; otherwise ""."""
     return selection.node or (agent.node_name if agent.local.service(selection.instance) else "")
 
 
@@ -79,8 +79,8 @@ class _Entry(msgspec.Struct, eq=False):
     bucket: int
     made_s: float = 0
     fetched_index: int = 0
-    #: The result of the last `CheckReports`. Reset when an instance in the same bucket registers or
-    #: leaves.
+    #: The result of the last `CheckReports`. Reset when an instance whose id has the same hash
+    #: (`bucket`) registers or leaves.
     outcome: Outcome | None = None
     found_node: str = ""
     checked_index: int = 0
@@ -91,12 +91,15 @@ class _Entry(msgspec.Struct, eq=False):
 
     @property
     def is_news(self) -> bool:
-        """Whether to skip `CheckReports`, because a known instance has applied a new release."""
+        """Whether the report surely needs storing, so that `CheckReports` can be skipped.
+
+        That is so if the instance's last report was stored, and it now confirms another release.
+        """
         is_known = self.outcome is Outcome.STORED
         return is_known and not self.notice.is_fetch and self.notice.release != self.sent_release
 
     def take(self) -> Notice:
-        """Return the notice to send now."""
+        """Return the notice with its node and age filled in, and mark it as sent."""
         age_ms = 0 if self.is_fresh else int((time.monotonic() - self.made_s) * 1000) + 1
         self.is_fresh, self.sent_release = False, self.notice.release
         return replace(self.notice, node=self.notice.node or self.found_node, age_ms=age_ms)
@@ -112,16 +115,17 @@ _Batch = list[tuple[_Entry, Notice]]
 
 
 class Outbox:
-    """The reports that one agent has received. `run` sends them."""
+    """Holds the latest configuration report of each instance. `run` sends them to the servers."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[_Key, _Entry] = OrderedDict()  # the oldest first
         self._budget = Budget(KEPT_MAX, "reports of instances")
-        #: The entries to send. Each sender here has a task, or is in `_starting`.
+        #: The reports waiting to be sent, by sender. Each sender has a `_send_all` task, or is
+        #: queued in `_starting` to get one.
         self._due: dict[_Sender, dict[_Entry, None]] = {}
         self._starting: asyncio.Queue[tuple[_Sender, CallerPath]] = asyncio.Queue()
         self._buckets: dict[int, dict[_Entry, None]] = {}
-        #: The last known index of each bucket that is watched.
+        #: Hash bucket of instance ids -> the index at which an instance last registered or left.
         self._indexes: dict[int, int] = {}
         self._has_new_buckets = asyncio.Event()
         self._rng = random.Random()
@@ -139,8 +143,8 @@ class Outbox:
     ) -> None:
         """Record that an instance has read its configuration, or a single file if `digest` is "".
 
-        The instance counts as reloading if it asks for a change, or if its service has the metadata
-        key `follows_meta`.
+        The instance is assumed to reload its configuration if the read is blocking or conditional,
+        or if its service has the metadata key `follows_meta`.
         """
         app, profiles, instance, node = selection
         key = (request.token, app), instance, node, True
@@ -164,8 +168,8 @@ class Outbox:
             follows_meta=follows_meta,
         )
         if entry := self._keep(request, key, notice):
-            # Skip only the repetition of a blocking read. Before any other read, the client may
-            # have used another agent, which has changed the report.
+            # Resend even an unchanged report, because the client may have reported something else
+            # through another agent meanwhile. Only a repeated blocking read needs no resend.
             is_repeated = entry.fetched_index == index == request.options.min_index
             entry.fetched_index = index
             if not is_repeated:
@@ -245,7 +249,7 @@ class Outbox:
             entry.answer(_too_many())
 
     def _renew(self, entry: _Entry) -> None:
-        """Queue a new report, unless it is a fetch whose instance is still missing."""
+        """Queue a report for sending, unless it is a fetch by an instance that was not found."""
         if entry.answers or entry.outcome not in (Outcome.WAITING, Outcome.AMBIGUOUS):
             entry.is_fresh = True
             self._schedule(entry)
@@ -264,7 +268,6 @@ class Outbox:
     # Sending
 
     async def run(self, agent: AgentFacade) -> None:
-        """Send reports until cancelled."""
         async with task_group() as group:
             group.create_task(self._watch(agent))
             while True:
@@ -321,7 +324,8 @@ class Outbox:
         query = CheckReports(app=app, node=agent.node_name, notices=tuple(it for _, it in batch))
         result, news = await read(agent, query, ReadOptions()), []
         for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
-            # They differ if `take` filled in a node for this query.
+            # Keep the outcome only if it is for the entry's own node, and not for a node that
+            # `take` filled in from an earlier check.
             if notice.node == entry.notice.node:
                 entry.checked_index = result.index
             entry.outcome, entry.found_node = outcome, node
@@ -344,7 +348,7 @@ class Outbox:
         command = StoreReports.of(app, *[notice for _, notice in batch])
         try:
             is_stored = await agent.write(command) is None
-        except PermissionDenied:  # the next check finds out which notices are denied
+        except PermissionDenied:  # the next `CheckReports` finds out which reports are denied
             is_stored = False
         for entry, notice in batch:
             if not is_stored:

@@ -1,4 +1,4 @@
-"""The leader refuses writes below the prefix of the computed keys (`kv_view`)."""
+"""Makes the leader refuse KV writes below `_appconfig/`, whose keys `kv_view` computes."""
 
 from __future__ import annotations
 

@@ -2,7 +2,8 @@
 
     config-current  application -> Current
 
-A known application has a row. Any other name reads the head of the repository that claims it.
+An application with a row has its own revision. Any other application is served from the last full
+release (the head) of the repository that claims its name.
 """
 
 from __future__ import annotations
@@ -39,13 +40,13 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     number: int = 0
     revision: str = ""  # the revision's id
     files_number: int = 0  # the release from which the files of the revision come
-    last_head: int = 0  # the last head that the application read before it had a row
-    #: True if the application is not known, and the row only keeps it on its last good files while
-    #: the head has a broken file.
+    last_head: int = 0  # the last full release that the application was served before it had a row
+    #: True if the row exists only to keep the application on its last valid files, because the
+    #: repository's latest files for it are broken.
     is_held: bool = False
     rollout: int = 0  # the release that waits for approval, or is being rolled out
-    rollout_revision: str = ""  # set while that release is being rolled out
-    is_open: bool = False  # whether all readers get that revision
+    rollout_revision: str = ""  # the revision id of the release `rollout`, while it is running
+    is_open: bool = False  # whether all readers get `rollout_revision`, and not only canaries
     modify_index: int = 0  # 0 if no row is stored; also rises when a rollout begins or ends
     time_ms: int = 0  # the time of `modify_index`
 
@@ -62,7 +63,7 @@ CURRENT: Final = Table("config-current", Current)
 
 
 def current_of(reader: Reader, app: str) -> Current:
-    """Return an application's row. If none is stored, derive it from its repository's head."""
+    """Return an application's row, or derive one from its repository's last full release."""
     if not app.isprintable():  # a name in a request need not be UTF-8
         return Current(app=app)
     if (row := CURRENT.get(reader, app)) is not None:
@@ -79,7 +80,7 @@ def revision_of(reader: Reader, current: Current) -> Revision:
     if current.has_row:
         return get_revision(reader, current.revision)
     content = head_of(reader, current.repository).content_of(current.app)
-    # Files that need approval are never served straight from the head.
+    # Without a row there is no rollout to approve, so files that need approval are not served.
     return EMPTY if content.approval else Revision(content)
 
 
@@ -99,7 +100,7 @@ def known_applications(reader: Reader) -> Iterator[Current]:
 
 
 def is_behind(reader: Reader, current: Current, revision: Revision) -> bool:
-    """Whether the application's files are older than its repository's head, and differ from it."""
+    """Whether the repository's last full release has newer, different files for the application."""
     if current.files_number >= get_repository(reader, current.repository).head:
         return False
     content = head_of(reader, current.repository).content_of(current.app)
@@ -118,7 +119,7 @@ def served_index(reader: Reader, current: Current) -> int:
 
 
 def put_current(tx: Transaction, new: Current) -> None:
-    """Store a row. If its revision changes, the caller must have retained the new revision."""
+    """Store an application's row. The caller must have called `retain` for a new revision."""
     old = CURRENT.get(tx, new.app)
     if old and old.revision != new.revision:
         discard(tx, old.revision)

@@ -1,4 +1,4 @@
-"""The objects of releases. Each is stored once, for as long as something uses it.
+"""Reference-counted storage for the files, documents, revisions, trees and secrets of releases.
 
     config-objects  id -> Stored    never changes, except that a secret may be encrypted again
     config-uses     id -> Uses
@@ -25,16 +25,18 @@ from registry.state.tables import Table
 from registry.storage.keys import decode_part
 from registry.storage.store import Reader
 
-#: The prefixes of ids.
+#: The prefixes that show an object's type in its id. Files and documents have none.
 REVISION, TREE, SECRET = "revision-", "tree-", "secret-"
 
-#: How many decoded trees a server caches. Each read that is served from a head needs its tree.
+#: How many decoded trees a server caches. Each read for an application without its own revision
+#: needs its repository's tree.
 _TREES_KEPT: Final = 16
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
     packed: bytes
-    # For a secret: the key that ACL rules apply to; the encryption authenticates it too.
+    # For a secret: the key name on which a reader needs `read-secret`. The ciphertext is bound to
+    # this name.
     key: bytes = b""
 
 
@@ -93,9 +95,9 @@ def encode_object(value: Revision | Tree) -> tuple[str, bytes]:
 
 
 def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
-    """Add a reference to an object.
+    """Add a reference to an object. If it is not stored yet, store it from `new`.
 
-    Return False if the object or any of its parts is neither stored nor in `new`.
+    Returns False if the object, or an object that it refers to, is neither stored nor in `new`.
     """
     if not object_id:
         return True

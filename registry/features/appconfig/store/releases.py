@@ -30,13 +30,13 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     create_index: int
     time_ms: int
     author: Author | None = None
-    person: str = ""  # the author, who may not approve it (`rights.person_of`)
+    person: str = ""  # the author's identity (`rights.person_of`), to forbid self-approval
     message: str = ""
     commit: str = ""  # the git commit
     commit_author: str = ""  # unverified text from the client, so approvals ignore it
     repository: str = ""
-    tree: str = ""  # the id of the release's `Tree`, if the release became the repository's head
-    claims: tuple[str, ...] = ()  # the claims that the repository held with this head
+    tree: str = ""  # the id of the release's `Tree`, if the whole directory was released
+    claims: tuple[str, ...] = ()  # with `tree`: the application names and prefixes that it serves
     applications: tuple[str, ...] = ()  # the applications concerned; each has a rollout
     size_bytes: int = 0
     is_purged: bool = False  # whether its files were erased

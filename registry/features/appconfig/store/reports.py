@@ -40,7 +40,7 @@ class Report(msgspec.Struct, frozen=True, gc=False, array_like=True):
     profiles: tuple[str, ...] = ()
     digest: str = ""  # "" if unknown
     state: str = ""  # "" if the instance has not reported
-    error: str = ""  # why it has rejected a newer configuration
+    error: str = ""  # why the instance has rejected a newer configuration
     #: Whether the instance reports "applied" or "rejected" for each release. If so, a mere fetch
     #: does not show that it runs the release.
     confirms: bool = False

@@ -24,18 +24,18 @@ from registry.storage.store import Reader
 #: The longest prefix in a claim, which is also the longest name of an application.
 _PREFIX_MAX: Final = 128
 
-#: Touched when a claim gets another holder.
+#: Touched when a claim is created, deleted, or moved to another repository.
 CLAIMS_TOPIC: Final = table_topic("config-claims")
 
 
 class Repository(msgspec.Struct, frozen=True):
     name: str
-    #: The claims in the repository's directory. Another repository may have taken over some of
-    #: them.
+    #: The application names and prefixes that the repository's files claim. Another repository may
+    #: have taken over some of them.
     claims: tuple[str, ...] = ()
     head: int = 0  # the number of the last release of the whole directory
-    tree: str = ""  # the id of the head's files
-    modify_index: int = 0  # also rises when one of its applications becomes known
+    tree: str = ""  # the id of the `Tree` of the release `head`
+    modify_index: int = 0  # also rises when one of its applications gets a `Current` row
 
 
 class Holder(msgspec.Struct, frozen=True):
@@ -52,7 +52,7 @@ def head_topic(repository: str) -> Topic:
 
 
 def claims_for(app: str) -> Iterator[str]:
-    """Yield each claim that would cover this name, the most specific first."""
+    """Yield the claims that match a name, most specific first: `ab`, `ab*`, `a*`, `*`."""
     yield app
     for length in range(min(len(app), _PREFIX_MAX), -1, -1):
         yield f"{app[:length]}*"
@@ -88,7 +88,7 @@ def head_of(reader: Reader, repository: str) -> Tree:
 
 
 def put_repository(tx: Transaction, new: Repository) -> None:
-    """Store a repository, or delete it if it has no claims. The caller has retained its tree."""
+    """Store a repository, or delete it if it has no claims. First call `retain` for its tree."""
     old = get_repository(tx, new.name)
     discard(tx, old.tree)
     if new.claims:

@@ -1,6 +1,6 @@
 """A revision: the files, overrides and secrets of one application at one time.
 
-The sandbox imports this module, so it knows nothing of the state.
+The sandbox imports this module, so it must not import the replicated state.
 """
 
 from __future__ import annotations
@@ -59,7 +59,10 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
         return [*self.content.select(profiles), *overrides]
 
     def sources(self, profiles: Sequence[str], document: Callable[[str], bytes]) -> list[Source]:
-        """The inputs of a merge, the lowest first. `document` returns a document by its digest."""
+        """Return the documents and overrides to merge for these profiles, lowest precedence first.
+
+        `document` looks up an encoded document by its digest.
+        """
         positions = self.content.positions(profiles)
         return [
             Source(

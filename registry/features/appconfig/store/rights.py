@@ -1,4 +1,4 @@
-"""The permissions of the config server. They are rules for names of keys, which need not exist.
+"""The config server's permissions: ACL rules for these KV paths, although no such key is stored.
 
 config/APP/default/           read: what applies to all profiles
 config/APP/profile/PROFILE/   read: what applies to one profile
@@ -39,12 +39,12 @@ def claim_prefix(claim: str) -> bytes:
 
 
 def secret_key(app: str, profile: str, name: str) -> bytes:
-    """The name on which the reader of a secret needs `read-secret`."""
+    """Return the key name on which a token needs `read-secret` to read this secret."""
     return prefix_of(app, profile) + name.replace(".", "/").encode()
 
 
 def may_read(permissions: Permissions, prefix: bytes) -> bool:
-    """Whether the token may read each name with this prefix."""
+    """Whether the token may read every key with this prefix."""
     return permissions.allows("key", prefix, "read") and not permissions.hides_some("key", prefix)
 
 
@@ -57,7 +57,7 @@ def may_read_claims(permissions: Permissions, claims: Iterable[str]) -> bool:
 
 
 def validate_reader(permissions: Permissions, prefix: bytes) -> None:
-    """Raise `PermissionDenied` unless the token may read each name with this prefix."""
+    """Raise `PermissionDenied` unless the token may read every key with this prefix."""
     permissions.validate("key", prefix, "read")
     if not may_read(permissions, prefix):
         name = prefix.decode(errors="replace")
@@ -112,7 +112,7 @@ def person_of(reader: Reader, accessor: str) -> str:
 
 
 def shown_revision(permissions: Permissions, revision: Revision) -> Revision:
-    """Return the revision with those authors blanked whom the token may not see."""
+    """Return a copy of the revision whose overrides name only authors that the token may see."""
 
     def shown(override: Override) -> Override:
         author = shown_author(permissions, Author(*override.author))

@@ -24,7 +24,8 @@ class ReadSecrets(SecretsQuery, tag="config-secrets", frozen=True, kw_only=True)
     ids: tuple[str, ...]
 
     authorize = any_token
-    # No filter: ids are random, so a caller has learned the id together with the secret's name.
+    # The secrets' names need no ACL filter: ids are random, so a caller who knows an id has already
+    # seen the name.
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, _Secrets]:
