@@ -117,7 +117,12 @@ class Delegate(Protocol):
         """Return an error text if these nodes of a push/pull are from another cluster, or None.
 
         Unless `join` is set, `nodes` has only this node and the nodes with new metadata.
+        A client agent may switch to the sender's cluster here, so merge the nodes after a None.
         """
+        ...
+
+    def is_foreign(self, node: SwimNode) -> bool:
+        """Whether the node's metadata names another cluster."""
         ...
 
     def alive_error(self, node: SwimNode) -> str | None:

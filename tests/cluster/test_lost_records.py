@@ -18,8 +18,6 @@ from support.agents.services import register
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-#: No periodic sync repairs anything.
-RARE_SYNCS = {"ae_interval": "1h"}
 PASSING = {"TTL": "1h", "Status": "passing"}
 ROOT = "11111111-2222-3333-4444-555555555555"
 
@@ -33,7 +31,7 @@ def wait_for_passing(agent: AgentProcess, *ids: str) -> None:
 
 
 def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
-    with AgentCluster(tmp_path, servers=1, clients=2, config=RARE_SYNCS) as cluster:
+    with AgentCluster(tmp_path, servers=1, clients=2) as cluster:
         server, a, b = cluster.agents
         register(a.client, "web", ID="dead", Check=PASSING)
         wait_for_passing(server, "dead")
@@ -86,7 +84,7 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
 
 def test_a_blank_server_that_has_lost_a_token(tmp_path: Path) -> None:
     acl = {"enabled": True, "default_policy": "deny"}
-    cluster = AgentCluster(tmp_path, servers=1, clients=1, config=RARE_SYNCS | {"acl": acl})
+    cluster = AgentCluster(tmp_path, servers=1, clients=1, config={"acl": acl})
     server, agent = cluster.agents
     tokens = {"initial_management": ROOT, "default": ROOT}
     server.write_config("tokens.json", {"acl": {"tokens": tokens}})
@@ -136,7 +134,7 @@ def test_a_frozen_agent_delays_discovery_after_a_restore(tmp_path: Path) -> None
 
 
 def test_followers_deny_nothing_after_a_restore(tmp_path: Path) -> None:
-    with AgentCluster(tmp_path, clients=1, config=RARE_SYNCS) as cluster:
+    with AgentCluster(tmp_path, clients=1) as cluster:
         command(cluster.clients[0], "snapshot", "save", str(tmp_path / "snapshot"))
         for agent in cluster.agents:
             register(agent.client, "web", ID=agent.name, Check=PASSING)
@@ -146,7 +144,7 @@ def test_followers_deny_nothing_after_a_restore(tmp_path: Path) -> None:
 
 def test_a_dead_service_leaves_without_its_token(tmp_path: Path) -> None:
     acl = {"enabled": True, "default_policy": "deny"}
-    cluster = AgentCluster(tmp_path, servers=1, clients=1, config=RARE_SYNCS | {"acl": acl})
+    cluster = AgentCluster(tmp_path, servers=1, clients=1, config={"acl": acl})
     server, agent = cluster.agents
     tokens = {"initial_management": ROOT, "default": ROOT}
     server.write_config("tokens.json", {"acl": {"tokens": tokens}})

@@ -209,6 +209,9 @@ class SerfCore:
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
         return self.clusters.state_error([member_of(node) for node in nodes], join=join)
 
+    def is_foreign(self, node: SwimNode) -> bool:
+        return self.clusters.alive_error(member_of(node)) is not None
+
     def alive_error(self, node: SwimNode) -> str | None:
         if (node.name, node.address) == (self._context.name, self._context.address):
             return None  # never reject our own alive message; the other members judge that

@@ -153,7 +153,7 @@ class Precedence:
         entry = context.nodes.get(node.name)
         if entry is None or entry.address != node.address or entry.meta == node.meta:
             return
-        if node.state is NodeState.ALIVE and context.delegate.cluster_error([node], join=False):
+        if node.state is NodeState.ALIVE and context.delegate.is_foreign(node):
             self.suspect(Suspect(entry.incarnation, entry.name, context.name))
 
     def _add_node(self, message: Alive) -> NodeEntry:

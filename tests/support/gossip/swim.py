@@ -87,6 +87,9 @@ class RecordingDelegate:
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
         return None
 
+    def is_foreign(self, node: SwimNode) -> bool:
+        return False
+
     def alive_error(self, node: SwimNode) -> str | None:
         return self.refuses(node)
 

@@ -141,6 +141,20 @@ def test_a_client_follows_servers_that_were_rebuilt_in_place(world: World) -> No
     assert (world.cluster("ac"), world.alive("a1")) == (C, {"a1", "a2", "ac"})
 
 
+def test_a_client_follows_a_rebuilt_server_in_a_push_pull_but_not_on_gossip(world: World) -> None:
+    """Gossip would leave the client in the new cluster without knowing any server."""
+    world.crash("a2")
+    world.run(SETTLE_MS)
+    world.server("a1", C)
+    # The change raises its incarnation. Its alive message then travels with the next ack.
+    world.ask("a1", lambda serf: serf.set_tags({**serf.local_member.tags, "news": "1"}))
+    world.run(2000)
+    assert "refused a member: Member 'a1'" in world.log("ac")
+    assert world.cluster("ac") == A
+    assert world.joined("ac", "a1") is None
+    assert (world.cluster("ac"), world.alive("ac")) == (C, {"a1", "ac"})
+
+
 def test_a_client_follows_no_rebuilt_server_while_another_is_alive(world: World) -> None:
     world.server("a2", C)
     assert world.joined("ac", "a2")
