@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Iterator
 import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from registry import builtins
 from registry.agent.process.collector import YOUNG_OBJECTS_MAX
@@ -33,6 +34,10 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("tests")
+# Hypothesis also draws constants from the source of all loaded modules. Parsing them takes seconds,
+# and makes the examples depend on the tests that ran before. So only campaigns use these constants.
+if not seeds.is_random():
+    providers.is_local_module_file = lambda path: False
 
 #: The folders with slow files, in `tests` or beside it, the slowest first.
 SLOW = [
@@ -115,23 +120,25 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=rank)
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture(scope="module", autouse=True)
 def _loggers_left_as_found() -> Iterator[None]:
-    """Fail if a test changes the logger, which could make later tests fail."""
+    """Fail if the tests of a file leave the logger changed, which could make later tests fail."""
     root = logging.getLogger("registry")
     before = (root.level, root.propagate, list(root.handlers))
     yield
     assert (root.level, root.propagate, list(root.handlers)) == before
 
 
-@pytest.fixture(autouse=True)
-def _reads_take_no_time(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(scope="module", autouse=True)
+def _reads_take_no_time(request: pytest.FixtureRequest) -> Iterator[None]:
     """In files that use a `ManualClock`, the real time of a read does not count either.
 
     Otherwise a garbage collection moves the read to a thread, for which `settle` does not wait.
     """
-    if hasattr(request.module, "ManualClock"):
-        monkeypatch.setattr("registry.server.long_reads.FIRST_SLICE_S", math.inf)
+    with pytest.MonkeyPatch.context() as patch:
+        if hasattr(request.module, "ManualClock"):
+            patch.setattr("registry.server.long_reads.FIRST_SLICE_S", math.inf)
+        yield
 
 
 def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
