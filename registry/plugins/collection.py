@@ -119,19 +119,18 @@ class Plugins:
         """Register a loaded module or object. Errors in its hooks are recorded, not raised."""
         record = self._record(name, source, version)
         manager = pluggy.PluginManager(hooks.PROJECT)
-        options = {name: manager.parse_hookimpl_opts(plugin, name) for name in dir(plugin)}
-        marked = [found["specname"] or name for name, found in options.items() if found]
+        manager.register(plugin, name=record.name)
+        marked = [caller.name for caller in manager.get_hookcallers(plugin) or ()]
         _record_hook_errors(plugin, marked, record)
         # Declare only the hooks that this plugin implements. Declaring all takes milliseconds.
         if declared := _DECLARATIONS.keys() & marked:
             module = ModuleType(hooks.__name__)
             vars(module).update({hook: _DECLARATIONS[hook] for hook in declared})
-            manager.add_hookspecs(module)
-        try:
-            manager.register(plugin, name=record.name)
-        except (pluggy.PluginValidationError, ValueError) as error:
-            record.failed("load", _last_line(error))
-            return
+            try:
+                manager.add_hookspecs(module)  # compares the plugin's arguments with the hooks'
+            except pluggy.PluginValidationError as error:
+                record.failed("load", _last_line(error))
+                return
         self._managers[record.name] = manager
         record.hooks = [hook for hook in HOOK_NAMES if hook in marked]
         if source == BUILTIN:
