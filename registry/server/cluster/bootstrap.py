@@ -341,7 +341,7 @@ class Bootstrap(Inquiry):
         try:
             await self.replace_former(answers.values())
         except (Rejected, Unavailable, TimeoutError) as error:
-            reason = f"its former entry cannot be removed now: {error or 'no answer'}"
+            reason = f"its former entry cannot be removed now: {str(error) or 'no answer'}"
             self._log_reason(Wait(reason))
             return False
         return True

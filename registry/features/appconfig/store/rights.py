@@ -82,10 +82,6 @@ def may_list(permissions: Permissions, app: str) -> bool:
     )
 
 
-def may_write(permissions: Permissions, app: str) -> bool:
-    return permissions.enforced.would_allow("key", folder_of(app), "write-tree")
-
-
 def validate_writer(permissions: Permissions, claims: Iterable[str]) -> None:
     """Raise `PermissionDenied` unless the token may change all of these applications or claims."""
     for claim in claims:
