@@ -164,7 +164,10 @@ async def list_response(
 
 
 async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
-    """Compile `?filter=` like `filter_of`, but add the index headers to its error."""
+    """Compile `?filter=` like `filter_of`, but add the index headers to its error.
+
+    Call it before reading, so that a blocking read does not delay the error.
+    """
     try:
         return await filter_of(request, kind) if kind else None
     except HttpError as error:

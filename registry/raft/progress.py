@@ -178,7 +178,7 @@ class Progress:
 
     def heartbeat_answered(self) -> None:
         """Allow one more append. The peer has answered a heartbeat, so the appends that it has not
-        answered were probably lost (R-27)."""
+        answered may have been lost (R-27)."""
         self.is_probe_sent = False
         if self.state is ProgressState.REPLICATE and self.inflight.is_full:
             self.inflight.free_one()

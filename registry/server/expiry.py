@@ -202,8 +202,8 @@ class SessionExpiry:
     async def keep_timers(self, grace_s: Callable[[set[str]], dict[str, float]]) -> None:
         """Start the timers of all sessions, now and after each restore of the state.
 
-        An agent cannot renew before it has found the servers, so `grace_s` returns extra seconds
-        for the sessions of such nodes.
+        An agent cannot renew before it has found the servers, so `grace_s` returns, by node, the
+        extra seconds for that node's sessions.
         """
         while True:
             with self._machine.topics.waiting((ALL,)) as restored:

@@ -103,7 +103,10 @@ class Server:
         return any(server.id != self.driver.server_id for server in servers)
 
     async def removed(self) -> None:
-        """Have this server removed from the Raft configuration, unless it is the only server."""
+        """Have this server removed from the Raft configuration, unless it is the only server.
+
+        Call it after leaving the gossip pool. It waits a limited time for the removal.
+        """
         if self.has_others:
             await self.departure.leave(self.ask)
 

@@ -262,7 +262,10 @@ class ChangeJournal:
         self._store.write(batch)
 
     def _count_before(self, stop: bytes) -> int:
-        """Count the journal's rows before `stop`, without scanning all of the longer side."""
+        """Count the journal's rows before `stop`.
+
+        If fewer rows follow `stop`, it is faster to count those and subtract them from the total.
+        """
         before = self._store.scan(_ROWS, stop)
         others = self._store.scan(stop, _ROWS_STOP)
         count = 0

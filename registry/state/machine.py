@@ -326,7 +326,7 @@ class StateMachine:
             self.journal.note(tx.index, tx, tx.origin)
 
     def _run_command(self, tx: Transaction, entry: LogEntry) -> Any:
-        """Apply one command to `tx` and return its result. This may run in any thread.
+        """Run one command and return its result. It changes only `tx`, so any thread may call it.
 
         A command that raises an exception is refused. All servers refuse it alike, because the
         exception depends only on the entry and the state.

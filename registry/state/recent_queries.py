@@ -68,7 +68,7 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     def find_as(
         self, permissions: Permissions, memory: StateMemory, cluster_id: str
     ) -> tuple[int, Changed]:
-        index = max(1, memory.index)  # clients must never see the index 0
+        index = max(1, memory.index)  # clients must not see 0, and entry 1 changes no state
         is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
         parts = tuple(
             _readable(permissions, memory, part, self.index) if is_known else None
@@ -91,8 +91,8 @@ _RESOURCES: Final = {
     "sessions": "session",
 }
 
-#: If more names than this have changed, the client must read everything again. Checking the
-#: permission for each name takes some microseconds.
+#: If more names than this have changed in a part, a client whose token cannot read all names must
+#: read the part again. Checking the permission for each name takes some microseconds.
 _CHECKED_MAX: Final = 1000
 
 

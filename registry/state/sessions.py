@@ -120,7 +120,7 @@ def store_session(tx: Transaction, session: Session) -> None:
 
 
 def invalidate_sessions_of_node(tx: Transaction, node: str, *, spares_ttl: bool) -> None:
-    """End the sessions of a removed node. With `spares_ttl`, keep those with only a TTL."""
+    """End the sessions of a removed node. `spares_ttl` keeps those with a TTL and no checks."""
     for session in list(sessions_of_node(tx, node)):
         if not (spares_ttl and session.outlives_node()):
             end_session(tx, session)

@@ -54,7 +54,7 @@ def topic_index(reader: Reader, topic: Topic) -> int:
 
 
 def subject_index(reader: Reader, query: Query) -> int | None:
-    """Return the index of the last change to the query's topics, or None if it does not opt in."""
+    """Return the highest `topic_index` of the query's topics; None without `uses_subject_index`."""
     if not query.uses_subject_index:
         return None
     return max_index(reader, *map(_row, query.topics(reader)))

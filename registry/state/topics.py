@@ -46,7 +46,7 @@ def kv_prefix_topic(prefix: bytes) -> Topic:
 
 
 def kv_tree_topic(prefix: bytes) -> Topic:
-    """The topic that a write touches when it deletes all keys under `prefix`. Not for waiting."""
+    """The topic that a write touches when it deletes a large key tree. Do not wait for it."""
     return ("kv-tree", prefix)
 
 

@@ -57,8 +57,8 @@ TOO_MANY: Final = "Transaction contains too many operations"
 _VALUE_VERBS: Final = frozenset({"set", "cas", "lock", "unlock"})
 _KV_WRITES: Final = _VALUE_VERBS | {"delete", "delete-tree", "delete-cas"}
 
-#: The key permission that each verb needs; "" means none. Unlisted verbs need "write", even
-#: check-not-exists, as in Consul.
+#: The key permission that each verb needs; "" means that only its results are filtered. Unlisted
+#: verbs need "write", even check-not-exists, as in Consul.
 _KV_ACCESS: Final = {
     "get": "",
     "get-tree": "",

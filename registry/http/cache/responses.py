@@ -195,7 +195,8 @@ class ResponseCache:
         return cached
 
     async def _watch(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Answer a blocking read. A group is formed only from the second identical read on."""
+        """Answer a blocking read. Most queries have one watcher, so the first reads alone. Further
+        identical reads form a group."""
         name = read.key, options.min_index
         self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
         try:

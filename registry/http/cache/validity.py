@@ -20,8 +20,8 @@ _WITH_LEASE: Final = ReadOptions()
 class FromState(msgspec.Struct, gc=False):
     """Checks, before each use, that a response cached from this server's state is still valid.
 
-    It checks the contact with the leader and the token's permissions. Writes need no check here,
-    because they remove the affected responses from the cache.
+    It checks the contact with the leader, the token's permissions and `applied_index`. A write to
+    the response's topics needs no check here, because it removes the response from the cache.
     """
 
     validator: CacheValidator

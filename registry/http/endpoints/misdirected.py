@@ -39,7 +39,7 @@ class _Deregistered(BoundedDict[int, float]):
 
 
 async def validate_right_agent(request: ApiRequest, kind: Literal["service", "check"]) -> None:
-    """Raise 404 if the service or check to deregister belongs to another node."""
+    """Raise 404 if this agent lacks the id to deregister, but the token sees it on another node."""
     agent, wanted = request.agent, request.argument
     deregistered, key = agent.part(_Deregistered), hash((kind, fold(wanted)))
     find_here = agent.local.service if kind == "service" else agent.local.check

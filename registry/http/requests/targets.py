@@ -63,7 +63,7 @@ _ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
 }
 _ABSENT_NAMES = frozenset(parameter.name for parameter in ABSENT)
 
-#: The request headers that `resolve` looks at. A request without them is determined by its URL.
+#: The request headers that `resolve` looks at.
 TARGET_HEADERS = frozenset((*_ABSENT_HEADERS, CACHE_CONTROL.name.lower()))
 
 #: The query parameters that `resolve` looks at: `?stale` and `?consistent`, and then the others.

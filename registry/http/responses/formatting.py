@@ -57,7 +57,7 @@ STATUS_LINES = {
 class SharedPiece(bytes):
     """A piece of a body that many responses share. It caches its compressed form."""
 
-    #: (the first two bytes of the compressed text, the compressed bytes). The text starts with "["
+    #: (the first two bytes of the plain text, the compressed text). The plain text starts with "["
     #: or ",", depending on the piece's position in the response.
     deflated: tuple[bytes, bytes] | None = None
 

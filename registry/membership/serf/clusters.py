@@ -29,8 +29,9 @@ from registry.membership.serf.messages import encode_tags
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
-#: After a state exchange with one of its servers, a client agent stays in its cluster at least this
-#: long. If it had marked that server as dead, the server has time to refute.
+#: A client agent that searches for new servers stays in its cluster for this long after a state
+#: exchange with one of its own servers. If it had marked that server as dead, the server has time
+#: to refute.
 REFUTATION_MS = 5000
 
 #: The most refused members that are logged per minute. Each is logged once in that minute.

@@ -169,7 +169,8 @@ class QueryHandling:
             self._context.outputs.append(answer)
 
     def start_name_vote(self) -> None:
-        """Ask the pool which of two nodes with our name may keep it, unless we already have."""
+        """Ask the pool which of two nodes with our name may keep it, unless that vote is
+        running."""
         if not any(query.vote for query in self._open.values()):
             host, port = self._context.address
             query_id = self.ask(NewQuery(name=conflict.QUERY, payload=self._context.name.encode()))

@@ -37,7 +37,7 @@ class Joins:
         self._waiting: dict[int, asyncio.Future[RemoteProtocolError | None]] = {}
 
     async def join(self, addresses: Sequence[str], default_port: int) -> int:
-        """Join through each address, and return how many answered. See `GossipPool.join`."""
+        """Join through each address, and count the nodes reached. See `GossipPool.join`."""
         self._live.raise_if_left()
         core = self._live.now()
         self._joining += 1

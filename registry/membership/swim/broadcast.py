@@ -45,7 +45,7 @@ class Broadcast:
         return (self.transmits, -len(self.data), -self.number)
 
     def should_go_to(self, recipient: Recipient) -> bool:
-        """Whether to send this message. In a small pool, all get it once before any repeat."""
+        """Whether to send this message. In a small pool, no node gets it twice until all got it."""
         return recipient.address not in self.sent_to or self.sent_to >= recipient.hearers
 
     def record_sent(self, recipient: Recipient, transmits_max: int) -> None:

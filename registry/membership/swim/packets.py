@@ -139,14 +139,15 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
         return message
 
     def refuses_stream(self, data: bytes) -> bool:
-        """Whether a TCP message's first byte shows that its encryption does not match our own."""
+        """Whether to refuse a TCP message by its first byte: it is encrypted and we have no key, or
+        it is plain and we require encryption."""
         is_encrypted = data[:1] == bytes([MessageType.ENCRYPT])
         if self.keyring is None:
             return is_encrypted
         return self.verifies_incoming and not is_encrypted
 
     def decode_stream(self, data: bytes) -> bytes:
-        """Decrypt and decompress a TCP message. Raises `OuterLayerError` with a reply's text."""
+        """Decrypt and decompress a TCP message. Raises `OuterLayerError`."""
         if self.refuses_stream(data):
             raise OuterLayerError(PLAIN_REFUSED if self.keyring else ENCRYPTED_REFUSED)
         try:

@@ -80,7 +80,10 @@ class LeaseHolder:
         return self._replica.log.last_index + len(self.uncommitted) + 1
 
     def propose(self, data: Sequence[bytes], kind: EntryKind) -> list[tuple[int, int]]:
-        """Queue one entry per item for the engine; returns the (term, index) of each."""
+        """Queue one entry per item for the engine; returns the (term, index) of each.
+
+        The queue needs no limit here, because the driver limits the waiting proposals.
+        """
         self._validate_accepting()
         # Check again: the driver may have checked against Raft's limit just before a migration.
         if max(map(len, data), default=0) > (limit := self._replica.config.max_entry_bytes):

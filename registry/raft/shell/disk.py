@@ -107,11 +107,14 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class EngineNotes(msgspec.Struct, frozen=True):
-    """A server's findings about one log in an engine; see `registry.raft.shell.engine.history`."""
+    """A server's findings about one log in an engine; see `registry.raft.shell.engine.history`.
+
+    The log's *generation* rises with each failover of the engine's database.
+    """
 
     log_name: str = ""
     highest_generation: int = 0
-    matched_generation: int = 0  # the engine's failover count when it last had all our entries
+    matched_generation: int = 0  # the last generation in which the engine had all our entries
     is_diverged: bool = False
     # Whether this data directory, or its original if it is a copy, has ever used the log.
     was_bound: bool = False

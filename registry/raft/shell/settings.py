@@ -30,7 +30,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     trailing_bytes: int = 32 << 20
     snapshot_chunk_bytes: int = 256 << 10
     snapshot_bytes_per_second: int = 64 << 20
-    #: The timeout of a snapshot transfer. Log compaction waits for the transfer (R-54).
+    #: The timeout of a snapshot transfer. Until the transfer ends, the log entries after the
+    #: snapshot cannot be compacted (R-54).
     snapshot_transfer_ms_max: int = 600_000
 
     @classmethod

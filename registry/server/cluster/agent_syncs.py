@@ -99,8 +99,8 @@ class AgentSyncs:
         self._members: dict[str, Member] = {}
         #: By node: the time of its report, and the records that it could not sync.
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
-        #: By node: when its agent last sent a sync report, or else when it joined, changed or
-        #: disconnected. The agent's silence is measured from then.
+        #: By node: when its agent last sent a sync report, joined, changed or disconnected. The
+        #: agent's silence is measured from then.
         self._heard_at_s: dict[str, float] = {}
         #: The nodes whose agents have reported in this term and are still connected. The value
         #: identifies the latest call, so that the cancellation of an older call does not remove the

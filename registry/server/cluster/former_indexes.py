@@ -15,8 +15,8 @@ from typing import Final
 from registry.server.host import ReplicatedState
 from registry.state.cluster import FORMER_INDEX_MAX, PassFormerIndex
 
-#: How often the leader raises the cluster's index at most. If n agents report their indexes in
-#: random order, about ln(n) rises are needed: 9 for 5,000 agents.
+#: The leader raises the cluster's index at most this many times. If n agents report their indexes
+#: in random order, about ln(n) rises are needed: 9 for 5,000 agents.
 RISES_MAX: Final = 32
 
 

@@ -129,7 +129,7 @@ def judge(
 
 
 def _passed_alone(name: str, others: set[str], findings: Sequence[Finding]) -> Iterator[str]:
-    """Yield a reason not to stop `name` for each self-check that no other voter is known to
+    """Yield a reason not to stop `name` for each self-check that only this voter is known to
     pass."""
     failed = {it.check: it for it in findings if it.severity == "critical" and it.node in others}
     for check, example in failed.items():

@@ -424,7 +424,10 @@ class Reconciler:
             self.request_pass()
 
     async def _handle_events(self, until: float) -> None:
-        """Handle gossip events until the next pass over all members: sooner if an event fails."""
+        """Handle gossip events until the next pass over all members is due.
+
+        A failed event brings that pass forward.
+        """
         loop = asyncio.get_running_loop()
         while not self._is_pass_due and loop.time() < until:
             self._wake.clear()

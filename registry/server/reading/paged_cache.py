@@ -166,7 +166,10 @@ def _version(key: str, index: int, pages: list[CachedPage]) -> _Version:
 def _updated(
     pages: list[CachedPage], changed: set[str], rows_of: Callable[[str], Iterable[NamedRow]]
 ) -> list[CachedPage]:
-    """Return `pages` with the rows of the `changed` nodes or services read again by `rows_of`."""
+    """Return `pages` with the rows of the `changed` nodes or services read again by `rows_of`.
+
+    The rows of one node may span several pages.
+    """
     pages = pages or [CachedPage(page_of([]))]
     ends = [page.names[-1] for page in pages[:-1]]
     added = defaultdict[int, list[str]](list)

@@ -16,7 +16,8 @@ from registry.server.views.rows import Content, Edit
 #: The most diffs kept for one result. Their total size is also limited to the size of the result.
 STEPS_MAX: Final = 16
 
-#: Updates are sent in pieces of about this size, which an agent decodes in a millisecond.
+#: Updates are sent in pieces of about this size, which an agent decodes in a millisecond. A single
+#: row may be larger.
 PIECE_BYTES: Final = 64 << 10
 
 #: Estimated overhead of an edit, in addition to the bytes of its row.

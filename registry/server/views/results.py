@@ -59,7 +59,7 @@ class Follower(Protocol):
         """Called after the result was read again, whether or not it has changed."""
 
     def fail(self, error: RegistryError) -> None:
-        """Called when the result can no longer be updated. It must call `SharedResults.leave`."""
+        """Called when the result is dropped. The follower must call `SharedResults.leave`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -84,7 +84,7 @@ class SharedResult:
     touches_read: int = -1
     #: The task that runs the query again and then pauses; None while idle.
     task: asyncio.Task[None] | None = None
-    #: Set to end the pause between updates early, because a new subscriber waits for its rows.
+    #: Set to end an expensive query's extra pause, because a new subscriber waits for its rows.
     is_awaited: asyncio.Event = field(default_factory=asyncio.Event)
 
     def callers(self) -> Iterator[CallerPath]:

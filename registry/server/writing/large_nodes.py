@@ -24,8 +24,8 @@ from registry.values.catalog import CRITICAL
 from registry.values.session import Session
 
 #: Removing a node takes one small command per service, check and session if there are more than
-#: this many. They are proposed in groups of this size, because a whole group may be applied in one
-#: iteration of the event loop.
+#: this many. A failing check that ends as many sessions is split too. The commands are proposed in
+#: groups of this size, because a whole group may be applied in one iteration of the event loop.
 GROUP_MAX: Final = 32
 
 #: When sizing a group, this many locks count as one service, because removing them takes as long.

@@ -99,7 +99,7 @@ class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
 
 
 class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, kw_only=True):
-    """Store policies, roles and tokens that were copied from the primary datacenter."""
+    """Store policies, roles and tokens from the primary datacenter, which has validated them."""
 
     replicas: Replicas
 

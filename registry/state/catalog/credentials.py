@@ -43,7 +43,7 @@ def may_be_esm(permissions: Permissions, reader: Reader) -> bool:
 
 
 def as_esm_reads(permissions: Permissions, reader: Reader, check: Check) -> Check:
-    """Return the check for consul-esm: with credentials if it may write its node and service."""
+    """Add the check's credentials if consul-esm's token may write the check's node and service."""
     if check.definition == NO_DEFINITION or not permissions.enforced.would_allow(
         "node", check.node, "write"
     ):

@@ -99,7 +99,7 @@ def _is_counted(row: InstanceHealth) -> bool:
 
 
 def _may_have_worked(row: InstanceHealth) -> bool:
-    """Whether an instance without a check history may fail open.
+    """Whether an instance may fail open when none of the instances is known to have worked.
 
     Its critical checks must have run at least once, which their output shows.
     """

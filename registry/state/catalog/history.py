@@ -76,7 +76,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def critical_shares(self, now_ms: int) -> list[tuple[int, float]]:
-        """Return (start time, fraction spent critical) for each period between status changes.
+        """Return (start time, fraction spent critical) for each period before the current status.
 
         Past statuses are not stored, so they are inferred from each hour's downtime. If that is
         ambiguous, the downtime is spread over the periods that may have been critical.

@@ -128,7 +128,10 @@ _decode_tagged = msgspec.msgpack.Decoder(_Tagged).decode
 
 
 def tagged_instances(reader: Reader, name: str | None = None) -> Iterator[_Tagged]:
-    """Yield the name and tags of each instance of one service, or of all services if None."""
+    """Yield the name and tags of each instance of the service `name`.
+
+    Without `name`, it covers all services, in the order of their lower-case names.
+    """
     start = INSTANCES.prefix if name is None else INSTANCES.key(fold(name))
     return (_decode_tagged(raw) for _, raw in reader.scan(start, prefix_stop(start)))
 
@@ -424,7 +427,7 @@ _decode_addressed = msgspec.msgpack.Decoder(_Addressed).decode
 
 
 class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
-    """Find the nodes and services that have an IP address. Returns `AddressOwners`.
+    """Find the nodes and services that have an IP address. Returns `AddressOwners`, in node order.
 
     Any spelling of the address matches. The query scans the tables: an index of addresses would
     slow down every registration, and agents cache the results.

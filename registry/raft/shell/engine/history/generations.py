@@ -87,7 +87,7 @@ class Generations:
             await self._engine.put_json(_KEY, _Stored(found, count), version=version)
 
     async def begin(self) -> None:
-        """Before an empty database is filled, give it a failover count above all earlier ones."""
+        """Before an empty database is filled, give its log a generation above all earlier ones."""
         if count := (await self._engine.describe()).generation:
             await self._engine.put_json(_KEY, _Stored(self.highest + 1, count))
 

@@ -20,7 +20,7 @@ from registry.raft.shell.engine.history.generations import Generations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 
-#: How often a `LogQuestion` is sent to a silent server. Attempts are counted instead of time,
+#: How many times a `LogQuestion` is sent to a silent server. Attempts are counted instead of time,
 #: because a deadline could expire while this process is paused.
 _ROUNDS = 8
 

@@ -62,7 +62,7 @@ class History:
         self.inquiry = Inquiry(core, parts, engine, self.generations, lease_s / 2)
         self._doubts = 0
         self._compared_at = 0  # `_doubts + _health.failures` at the last comparison
-        self._spare = 0, 0  # (failover count, highest term that must not be used after it)
+        self._spare = 0, 0  # (a generation of the log, the highest term to skip in it)
         self._is_refusing = False
         self.stepped()
 

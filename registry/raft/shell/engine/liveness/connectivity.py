@@ -49,7 +49,7 @@ class Connectivity:
         self._lease_s = parts.seconds(core.engine_lease_ticks)
         self._process = f"{parts.rng.getrandbits(64):016x}"
         self._survey = Survey(engine, self._lease_s)
-        self._is_blind = False  # whether the last attempt to read the engine failed
+        self._is_blind = False  # whether the last read of the other servers' `Presence` failed
         self._lacks_majority = asyncio.Event()
         self._was_cut_off = False
         self.contacts = Contacts()

@@ -53,7 +53,7 @@ _RETRIES_PER_LEASE = 4
 
 
 class TakeoverWaits(EngineUnavailable):
-    """New servers must not take over the engine's log yet: other servers may still own it."""
+    """The engine works, but new servers must not take over its log: others may still own it."""
 
     def __str__(self) -> str:
         return f"this new server does not take over the log in {self.engine}: {self.reason}"

@@ -71,7 +71,7 @@ async def read_manifest(engine: LogConnection) -> Manifest | None:
 
 
 async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
-    """Whether the engine has all pieces of the snapshot, and the log from its last entry on.
+    """Whether the engine has the whole snapshot, and the log from the snapshot's last entry on.
 
     A failover may lose pieces, or bring back an old manifest whose later entries are trimmed.
     """
