@@ -139,7 +139,7 @@ class Unavailable(RegistryError):
 
 
 class CatalogCold(Unavailable):
-    """The servers have lost data, and the agents have not yet registered their services again."""
+    """The servers have lost data, and agents may not have registered their services again yet."""
 
     def __init__(self) -> None:
         super().__init__("the servers wait until the agents have synced their services; try again")

@@ -59,7 +59,10 @@ class ObservingPermissions(RecordingPermissions):
 
 
 def _is_always_enforced(resource: str, name: str | bytes, access: str) -> bool:
-    """Whether observe mode still enforces a permission, as it reveals secrets or runs programs."""
+    """Whether a permission is enforced even in observe mode.
+
+    That is true of the permissions to see secrets or to run programs.
+    """
     if resource in ("event", "key") and access == "write":
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
         return text.partition("/")[0] == "_rexec"  # the prefix that `registry exec` uses

@@ -70,7 +70,7 @@ class Plugins:
         self._contributions: dict[type, list[Any]] = {}
         #: The types of contributions that were requested so far. `configure` collects them again.
         self._used_kinds: list[type] = []
-        #: (hook, plugin) -> what the hook returned, wrapped to run in the plugin's threads.
+        #: (hook, plugin) -> what the hook returned, wrapped by `isolation` unless it is built in.
         self._isolated_items: dict[tuple[str, str], list[Any]] = {}
         #: Increases when contributions change because settings were added or removed.
         self.generation = 0

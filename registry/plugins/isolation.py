@@ -113,7 +113,10 @@ def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> St
 
 
 def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:
-    """Wrap a log engine's `open` as an async call without a timeout. The log is not wrapped."""
+    """Wrap a log engine's `open` as an async call. The caller sets the timeout.
+
+    The opened log is not wrapped, because it is trusted like the core.
+    """
     wrong_settings = (ValueError, OSError)
     return replace(
         engine,

@@ -1,4 +1,6 @@
-"""The helper process that runs an agent's check scripts. It imports only the standard library.
+"""The helper process that runs an agent's check scripts.
+
+This file is itself run as a script, so it may import only the standard library.
 
 Each script has a process group of its own. The reaper kills that group when the script exits, when
 the agent asks for it, and when the agent's socket closes.

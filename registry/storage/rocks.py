@@ -727,6 +727,7 @@ class RocksStore:
             return error
         translated = translate(error, self.directory)
         if isinstance(translated, Corrupt) and ".sst" in str(error):
-            # A table is damaged. Fail the next write, which stops this server.
+            # A table is damaged. Fail the next write, which stops this server, so that another
+            # server takes over.
             self._failure = translated
         return translated

@@ -1,4 +1,4 @@
-"""Runs the HTTP API on a free port, backed by an `AgentFacade` with fake parts."""
+"""Runs the HTTP API on a free port, backed by an `AgentFacade` whose parts the test chooses."""
 
 from __future__ import annotations
 

@@ -185,7 +185,7 @@ def service_state(
 
 
 def is_severe(healthy: int, instances: int) -> bool:
-    """Whether under half of a service's instances are healthy, so that it is shown in red."""
+    """Whether a service with a failure is shown in red."""
     return 2 * healthy < instances
 
 

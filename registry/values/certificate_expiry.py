@@ -58,7 +58,7 @@ def announced_expiries(members: Iterable[Member]) -> list[Expiry]:
 
 
 def expiry_findings(members: Iterable[Member], now_s: float) -> list[Finding]:
-    """Return a finding for each certificate that is about to expire, up to `FINDINGS_MAX`."""
+    """Return up to `FINDINGS_MAX` findings for certificates that have expired or soon will."""
     return [
         Finding(
             check="certificates",

@@ -115,7 +115,8 @@ class HclReader:
             value = self._value(member, depth + len(labels))
             for label in reversed(labels):
                 value = {label: value}
-            # A repeated block adds to a list. Any other repeated key replaces the earlier value.
+            # A repeated object, with or without "=", is appended to a list. With `joins_lists`,
+            # repeated lists are joined. Any other repeated key replaces the earlier value.
             repeats = isinstance(value, dict) or (self._joins_lists and isinstance(value, list))
             if isinstance(value, dict):
                 value = [value]

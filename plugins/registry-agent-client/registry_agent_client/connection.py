@@ -248,7 +248,7 @@ class Watch:
         # The ETag and body of the last response. With the ETag, the agent keeps blocking until the
         # body really changes.
         self._etag, self._body = "", b""
-        self._failures = 0  # failed reads since the last successful blocking read; sets the backoff
+        self._failures = 0  # all reads since the last successful blocking read; sets the backoff
         self._has_failed, self._asked_s = False, 0.0
         self._outage = Outage(f"follow {path}")
 

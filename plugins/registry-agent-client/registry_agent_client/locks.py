@@ -99,7 +99,10 @@ class Lock:
 
 
 class Contender:
-    """Acquires a lock and keeps renewing it. Calls `on_lost` on the event loop if it is lost."""
+    """Acquires a lock once, and keeps renewing its session.
+
+    Calls `on_lost` on the event loop if the lock is lost.
+    """
 
     def __init__(
         self,
@@ -167,7 +170,8 @@ class Contender:
     async def _try_to_acquire(self, deadline: float) -> bool:
         """Try once to acquire the lock, and return whether that succeeded.
 
-        If the lock is taken, first wait for its key to change, for at most a third of the TTL.
+        If another session holds it, wait for the key to change before returning False. That wait
+        lasts at most a third of the TTL, so that our session does not expire meanwhile.
         """
         session = self._session
         if not (session.id and await session.renew()):

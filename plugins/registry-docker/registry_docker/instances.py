@@ -79,7 +79,10 @@ def instances_of(container: Container, settings: Settings, node: str) -> list[So
 
 
 def _options(container: Container) -> dict[int | None, Options]:
-    """Return the `SERVICE_*` options by port (None: all ports). Labels override variables."""
+    """Return the `SERVICE_*` options by port. The key None has the options for all ports.
+
+    Labels override environment variables.
+    """
     variables = (each.partition("=")[::2] for each in container.config.env or ())
     found: dict[int | None, Options] = {}
     for name, value in (*variables, *(container.config.labels or {}).items()):

@@ -20,7 +20,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     #: With `internal`, the Docker network whose address is registered. By default, the container's
     #: first network in alphabetical order.
     network: str = ""
-    #: The address to register for published ports. By default, the address of the node.
+    #: The host's address. It is registered for ports that are published on all interfaces, and for
+    #: containers in the host's network. By default, the address of the node.
     address: str = ""
 
     def __post_init__(self) -> None:

@@ -36,7 +36,10 @@ class EtcdClient:
         return int(found[0].value) if found else 0
 
     async def write(self, conditions: Sequence[bytes], operations: Sequence[bytes]) -> int:
-        """Run a transaction. Returns the new revision, or 0 if a condition was false."""
+        """Run a transaction, and return the new revision.
+
+        Returns 0 if a condition was false, in which case nothing was written.
+        """
         request = wire.transaction(conditions, operations)
         return wire.written_revision(await self.call("KV/Txn", request))
 

@@ -123,7 +123,7 @@ class EtcdMember:
             self._channel = grpc.aio.secure_channel(target, credentials, _OPTIONS)
         self._token: str | None = None  # "" if etcd's authentication is off
         self._logging_in = asyncio.Lock()
-        self._login: grpc.aio.UnaryUnaryCall | None = None  # the login request in progress
+        self._login: grpc.aio.UnaryUnaryCall | None = None  # kept until its result has been read
         self._refusal, self._next_login_s = "", 0.0
         self._watchers: set[asyncio.Task[object]] = set()
         self._calls = 0

@@ -1,6 +1,6 @@
 """Keeps etcd within its quota, and removes as little of its history as that allows.
 
-A compaction affects all users of an etcd, so it is done as late as possible. A key, the *mark*,
+A compaction affects all users of an etcd, so it is done only as etcd grows. A key, the *mark*,
 records a revision and etcd's size at that time. Once etcd has grown by a share of its free quota,
 the history up to the marked revision is compacted, and the mark moves to the current revision. If
 another program compacts sooner, our compaction has no effect. The mark survives a change of leader,

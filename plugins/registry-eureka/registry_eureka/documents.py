@@ -49,7 +49,10 @@ def registration_of(row: InstanceHealth) -> Registration:
 
 
 def document(row: InstanceHealth) -> Document | None:
-    """Return an instance in Eureka's format, or None if its lease has expired."""
+    """Return an instance in Eureka's format, without the field `actionType`.
+
+    Returns None if its lease has expired, unless the instance fails open.
+    """
     if _has_lapsed(row) and not row.fails_open:
         return None
     found = registration_of(row)

@@ -28,8 +28,8 @@ from .settings import SERVERS, Settings
 #: The memory limit for the listings of all tokens. A dropped listing is rebuilt, as after a
 #: restart.
 _BYTES_MAX = 256 << 20
-#: A listing with more rows than the first number pauses between updates, for the given seconds per
-#: row. Each update makes a server read all rows.
+#: A listing with more than `_ROWS_WITHOUT_REST` rows pauses between updates, in proportion to its
+#: size, because each update makes a server read all rows.
 _ROWS_WITHOUT_REST, _REST_S_PER_ROW = 1000, 0.0005
 #: The pause between background updates, which run without a client's request.
 _FOLLOW_PAUSE_S = 5

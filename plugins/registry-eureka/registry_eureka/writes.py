@@ -165,7 +165,7 @@ async def _leased(api: Api, app: str, instance_id: str) -> Registration | None:
 
 
 async def _store(api: Api, app: str, new: Registration, old: Registration | None) -> None:
-    # Update the timestamps only if the registration has changed.
+    # Keep the timestamps of an unchanged registration, so that the servers treat it as a renewal.
     if old is None or to_catalog(app, new) != to_catalog(app, old):
         now_ms = time.time_ns() // 1_000_000
         up_since_ms = new.up_since_ms or (now_ms if new.instance.status == "UP" else 0)

@@ -29,7 +29,10 @@ LOOK = CallHandler(name="look", request=list[str], response=None, answer=_look)
 
 
 def is_signed(secret: str, headers: Mapping[str, str], body: bytes) -> bool:
-    """Whether a webhook is signed with `secret` (GitHub, Gitea, Bitbucket) or has it (GitLab)."""
+    """Whether the sender of a webhook knows `secret`.
+
+    GitHub, Gitea and Bitbucket sign the body with it. GitLab sends it in a header.
+    """
     signature = "sha256=" + hmac.new(secret.encode(), body, "sha256").hexdigest()
     proofs = {
         "x-hub-signature-256": signature,

@@ -1,8 +1,8 @@
 """Finds the PostgreSQL primary among the configured hosts, and pools connections to it.
 
 asyncpg's own pool is not used, because it resets a connection after each use, and waits for the
-database after a cancelled call. This pool just closes the socket. It sends no cancel request
-either: that would make a commit visible before a synchronous standby has it.
+database after a cancelled call. This pool closes the socket of a cancelled call. It sends no cancel
+request: that would make a commit visible before a synchronous standby has it.
 """
 
 from __future__ import annotations

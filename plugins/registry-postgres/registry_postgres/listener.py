@@ -1,6 +1,7 @@
 """Waits for new log entries with LISTEN, on a connection that stays open between waits.
 
-LISTEN does not work through a connection pooler such as PgBouncer, so there the listener polls.
+Behind a connection pooler such as PgBouncer, the listener polls instead. A LISTEN would stay with
+one of the pooler's connections to the database, not with our connection to the pooler.
 """
 
 from __future__ import annotations

@@ -95,7 +95,7 @@ class _LimitedUses:
     """Expires a cached reply after a number of uses.
 
     The reply for a very large service has only a sample of its instances. Using that sample for
-    long would send all traffic to those instances.
+    long would send all traffic to those instances, so it is used only once per record in it.
     """
 
     def __init__(self, source: Source, uses: int) -> None:

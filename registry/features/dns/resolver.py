@@ -95,8 +95,8 @@ class Question(msgspec.Struct, frozen=True):
     """One DNS question.
 
     `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). `records_max` is the
-    most records that fit into the response. A reply that is not cached has at most one instance
-    more than that, which shows the caller that it is truncated.
+    most instances that the response may have. Unless the reply is a pool, it has at most one
+    instance more than that, which shows the caller that the response is incomplete.
     """
 
     name: Name

@@ -319,7 +319,7 @@ def _is_news(result: Result, check: Check) -> bool:
 def _write_of(check: Check, result: Result, *, must_reap: bool) -> Txn:
     """Return the transaction that stores a result, and with `must_reap` deletes the service.
 
-    It uses compare-and-set, so it fails if the check has changed meanwhile.
+    It uses compare-and-set, so it fails if the check has changed. The check is then read again.
     """
     # Omit the service's tags: the catalog fills them in from the service.
     tags = None if check.service_id else check.service_tags

@@ -1,4 +1,7 @@
-"""Moves outdated files into a backup folder, during a migration from or to Consul."""
+"""Moves outdated files into a backup folder, during a migration from or to Consul.
+
+Only the user deletes these folders.
+"""
 
 from __future__ import annotations
 

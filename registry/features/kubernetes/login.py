@@ -125,8 +125,8 @@ def _settings(config: Mapping[str, Any]) -> _Settings:
         isinstance(each, str) and each for each in audiences
     ):
         raise ValueError("Config.Audiences must be a list of names")
-    # Use the pod's own credentials only if the config sets nothing. If they filled in single
-    # fields, an operator could set `Host` to their own server and receive the pod's token.
+    # Use the pod's own credentials only if the config sets nothing. With a default for each field,
+    # an operator could set only `Host`, to their own server, and receive the pod's token.
     given = given or _own_cluster()
     for key in _KEYS:
         if not isinstance(given.get(key.lower()), str):

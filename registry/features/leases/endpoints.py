@@ -56,7 +56,10 @@ async def register_lease(request: ApiRequest) -> bool:
 
 
 def _ms(nanoseconds: int) -> int:
-    """Convert to milliseconds. A huge value is clamped, so that it cannot overflow the encoder."""
+    """Convert to milliseconds.
+
+    A huge value is clamped, so that it fails validation instead of overflowing the encoder.
+    """
     return min(max(0, nanoseconds // MILLISECOND), 1 << 62)
 
 

@@ -396,8 +396,9 @@ class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
 class HasQueriesBelow(Query, tag="query-names-below", frozen=True, kw_only=True):
     """Returns whether any prepared query has a name that ends in `.NAME`.
 
-    A template with a dot in its name or regexp always counts, because the names that it matches
-    cannot be listed. This scans the table, but only negative DNS answers need it.
+    A template with a dot in its name, or an escaped dot in its regexp, always counts, because the
+    names that it matches cannot be listed. This scans the table, but only negative DNS answers
+    need it.
     """
 
     name: str

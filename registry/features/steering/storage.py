@@ -89,7 +89,10 @@ def key_of(target: Target) -> tuple[str, ...]:
 
 
 def group_of(target: Target) -> tuple[str, ...]:
-    """Return the storage key prefix of the targets that count towards the same `GROUP_MAX`."""
+    """Return the storage key prefix of the targets that count towards the same `GROUP_MAX`.
+
+    All targets of a group need the same permission.
+    """
     return key_of(target)[: 1 if target.service else 2]
 
 

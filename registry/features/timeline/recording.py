@@ -158,7 +158,7 @@ def _record_key(
 
 
 def _key_sources(who: bytes, key: bytes) -> list[Source]:
-    """Return the counters that a write adds to: for its key, its folders, and all keys."""
+    """Return the sources that count a write, narrowest first: its key, its folders, all keys."""
     folder, tree = key[: key.rfind(b"/") + 1], key[: key.find(b"/") + 1]
     sources = [(who + b"k" + key, SUBJECT_LIMIT, None), (who + b"f" + folder, FOLDER_LIMIT, folder)]
     if subtree := key[: key.find(b"/", len(tree)) + 1]:

@@ -12,8 +12,8 @@ An entry belongs to one *group*, such as the keys that one author changes. Withi
   entry is frequent if its group or its narrowest source has had many entries without a pause. So
   programs that never stop push out only each other's entries, however many they are.
 - Each source has a limit of entries per `WINDOW_MS`. Above it, the source is *busy*: its changes
-  are folded into one entry per window, which ends in the lane `BUSY`. A folded change counts for no
-  other source, so a busy key does not make its folder busy. It costs one row write.
+  are merged into one entry per window (a `Fold`), which ends in the lane `BUSY`. A merged change
+  counts for no other source, so a busy key does not make its folder busy. It costs one row write.
 - A token can have many groups, such as services. So a full lane of rare entries drops those of the
   token that has the most.
 
@@ -44,7 +44,7 @@ WINDOW_MS: Final = 10 * 60_000
 BUSY: Final = "busy"
 #: Frequent entries are stored apart from rare entries, in the lane named `kind + FREQUENT`.
 FREQUENT: Final = ".frequent"
-#: The most entries to keep in each lane (one list per kind of entry). The default is `_BUDGET`.
+#: The most entries to keep, by the name of the lane. Other lanes keep `_BUDGET`.
 BUDGETS: Final = {
     **dict.fromkeys(("check", "service", "key"), 10_000),
     **dict.fromkeys(("check" + FREQUENT, "service" + FREQUENT, "key" + FREQUENT), 5_000),

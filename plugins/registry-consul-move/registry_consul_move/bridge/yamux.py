@@ -147,7 +147,7 @@ class Yamux:
     def _handle_end(self) -> End | None:
         """Handle the FIN or RST flag of the frame just received.
 
-        Returns how the stream has ended.
+        Returns how the frame ends its stream, or None if it does not.
         """
         if (stream := self._streams.get(self._body_stream)) is None:
             return None

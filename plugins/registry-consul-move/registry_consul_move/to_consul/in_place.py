@@ -214,7 +214,7 @@ def _write(server: Client, handover: Handover, plan: Plan) -> object:
 
 
 def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
-    """Abort the switch: remove Consul's files, allow writes, and return a message for the user.
+    """Abort the switch: remove Consul's snapshot, allow writes, and return a message to print.
 
     Raises `Advised` unless all servers run the registry and Consul has run on none. With
     `is_forced`, it is enough that a quorum runs the registry and no server answers as Consul.
@@ -245,8 +245,8 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
             apis[name].delete(PATH, timeout=TIMEOUT_S)
 
     handover.validate_claim()
-    # Remove the files before going back to the stage "frozen". If we are interrupted in that stage,
-    # the next `abort` only allows writes again, and would leave the files behind.
+    # Remove the snapshot before going back to the stage "frozen". If we are interrupted in that
+    # stage, the next `abort` only allows writes again, and does not remove it.
     withdraw_files()
     handover.set_stage("frozen")
     withdraw_files()  # withdraw again, since another run may have rewritten the files meanwhile

@@ -296,7 +296,7 @@ class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
 
 
 class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
-    """Returns the auth method with this name, or None. Hides its secrets without acl write."""
+    """Returns the auth method with this name, or None. Seeing its secrets needs acl write."""
 
     name: str
 

@@ -71,7 +71,7 @@ async def node_states(request: ApiRequest) -> ReadResponse[list[CheckState]]:
     SuccessResponse(Diagnosis, headers=INDEX_HEADERS),
 )
 async def triage_of_all(request: ApiRequest) -> ApiResponse:
-    """List failures, recoveries and maintenance, and group the failures by probable cause.
+    """List failures and recoveries, and group the failures by probable cause.
 
     `registry status` shows the same lists.
     """

@@ -70,7 +70,7 @@ _REMOVALS: Final = Table("availability.removals", Removal)
 def availability(reader: Reader, name: str, now_ms: int) -> float | None:
     """Return the fraction of the last day in which the service had a healthy instance.
 
-    Returns None if the service has no history.
+    Returns None if the service has not been observed yet.
     """
     found = _HISTORIES.get(reader, fold(name))
     return found.history.past(found.status, now_ms).availability if found else None

@@ -68,7 +68,9 @@ def convert(
 
 
 def converter_of(agent: AgentFacade) -> ConvertState:
-    """Return a blocking function that converts Consul snapshots for the agent's cluster.
+    """Return a function that converts Consul snapshots for the agent's cluster.
+
+    Call that function in a thread, because it waits for the event loop.
 
     The cluster keeps the authority of `auto_encrypt`, so that the certificates of its agents stay
     valid. The function raises `SnapshotRefused`, and the errors of `convert` and of calls.

@@ -25,7 +25,7 @@ _BATCH_BYTES: Final = 128 << 10
 def write_consul_archive(
     target: Target, dump: StateDump, servers: list[dict[str, Any]], throttle: Throttle
 ) -> IO[bytes]:
-    """Write a snapshot archive for Consul. `meta.json` gets an extra field, `Report`."""
+    """Write a snapshot archive for Consul. Consul ignores the extra `Report` in `meta.json`."""
     with spool() as state:
         with dump:
             report = write_state(dump, state, target, throttle)

@@ -1,4 +1,4 @@
-"""Sorts our tables into four groups, by how the export to Consul treats them."""
+"""Puts each of our tables in exactly one group, by how the export to Consul treats it."""
 
 from __future__ import annotations
 

@@ -176,7 +176,7 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
 class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=True):
     """Lists the keys whose value or flags have changed since `before`, to plan a rollback.
 
-    An erased value differs from every other version.
+    The list is in key order. An erased value differs from every other version.
     """
 
     before: Point

@@ -79,7 +79,7 @@ def after_command(tx: Transaction) -> None:
 
 
 class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
-    """Set the prefixes and limits of versioning, and start the resulting cleanup.
+    """Set the prefixes and limits of versioning, and start the resulting copying or cleanup.
 
     The versions of the keys that no prefix covers any more are dropped. Until they are gone, the
     command does not change the settings, because a prefix that is added again would have gaps in
@@ -143,7 +143,7 @@ class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
 
 
 class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
-    """Do one batch of the pending copying or cleanup of versions. The leader proposes this."""
+    """Do one piece of the pending copying or cleanup of versions. The leader proposes this."""
 
     authorize = servers_only
 
@@ -336,7 +336,7 @@ class _Writer:
     # Work in pieces
 
     def tidy(self, tx: Transaction) -> None:
-        """Do one batch of the pending copying or cleanup.
+        """Do one piece of the pending copying or cleanup.
 
         Tree deletions come first, because the other work may drop the versions of their keys.
         """
