@@ -15,9 +15,9 @@ When a request fails:
 * If a rate limit refuses it, it tries the next server, with growing pauses, for the hold time.
 * If the server is overloaded, only the agent's own calls are retried, because retries add load.
 
-A server without a leader still answers stale reads, so no error makes these reads leave it. The
-subscription of the views finds a better server for them (`needs_leader_status`,
-`move_stale_waits`).
+A server without a leader still answers stale reads, so no error tells the agent to switch servers.
+Instead, the views' subscription notices the missing leader and moves these reads to another server
+(`needs_leader_status`, `move_stale_waits`).
 """
 
 from __future__ import annotations
@@ -346,7 +346,10 @@ class ClientBackend:
         return bool(self._stale_waits)
 
     def move_stale_waits(self) -> None:
-        """Resend to the current server the blocking stale reads that wait at other servers."""
+        """Resend to the current server the blocking stale reads that wait at other servers.
+
+        Call this only if the current server has a leader.
+        """
         now_s = asyncio.get_running_loop().time()
         for server, waits in self._stale_waits.items():
             if server != self.servers.current:

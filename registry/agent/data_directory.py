@@ -1,7 +1,7 @@
 """Creates the data directory, and refuses an existing directory in another format.
 
 Each agent first creates an empty file whose name has the number of the format, such as `layout-5`.
-So a directory can be judged without opening its store, which would already write to it.
+So the format can be checked without opening the store, which would write to the directory.
 """
 
 from __future__ import annotations

@@ -176,9 +176,10 @@ def _prefers_leader(view: View, options: ReadOptions) -> bool:
 async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
     """Await `asked`, a read from the leader. Raises `TimeoutError` if `view` should answer instead.
 
-    There is no time limit while the view is current. Once the view has lost contact with the
-    leader, the limit is `_LEADER_WAIT_S`. It drops to `_OUTAGE_WAIT_S` only after a read has failed
-    too, because the lost contact alone may just mean that this agent was frozen.
+    There is no time limit while the view is current, because a slow leader may only be busy. Once
+    the view has lost contact with the leader, the limit is `_LEADER_WAIT_S`. It drops to
+    `_OUTAGE_WAIT_S` only after a read has failed too, because the lost contact alone may just mean
+    that this agent was frozen.
     """
     if not view.age_s:
         return await asked
@@ -199,7 +200,7 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
 
 
 def _shares_calls(query: Query, options: ReadOptions) -> bool:
-    """Whether identical concurrent reads may share one RPC, which helps when many clients start."""
+    """Whether identical reads in one loop iteration may share an RPC, as in a mass start."""
     is_alone = options.takes_pages or (options.min_index and options.wait_ms)
     return query.kept is not None and query.kept.outlasts_servers and not is_alone
 

@@ -10,7 +10,7 @@ from registry.values.format import FORMAT
 #: An empty marker file, such as `layout-5`, shows that a directory is ours and names its format.
 LAYOUT_PREFIX = "layout-"
 LAYOUT_FILE = f"{LAYOUT_PREFIX}{FORMAT}"
-#: Our directory inside that of a Consul agent.
+#: The subdirectory for our files, if Consul has used the data directory.
 SUBDIRECTORY = "registry"
 #: A file in `SUBDIRECTORY` that lists what was imported from Consul. An import writes it last.
 IMPORTED_FILE = "taken-over"

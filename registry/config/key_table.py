@@ -113,7 +113,8 @@ for _key in _derived(AgentConfig):
 for _path, _kind in _DEFINITIONS.items():
     _add(Key(_path, _kind, "core"))
 for _row in ROWS.values():
-    # A key listed without a switch is always ignored, even if `AgentConfig` has a field for it.
+    # `switch` names the setting that makes a key work. A key without a switch is always ignored,
+    # even if `AgentConfig` has a field for it.
     if not _row.switch:
         (KEYS.get(_row.path) or _add(Key(_row.path, _row.kind, ""))).use = "ignored"
 # `PluginSelection` is in a lower layer and cannot import `RELOADS` and `SECRET`, so set them here.

@@ -271,7 +271,10 @@ def _certificate_versions(config: AgentConfig) -> dict[str, frozenset[FileVersio
 
 
 def _keys_text(sources: Sequence[ConfigSource]) -> str:
-    """Return the settings of all sources as text, to detect changes (as values, `1 == True`)."""
+    """Return the settings of all sources as text, so that a reload can detect changes.
+
+    Comparing the values would miss a change from `1` to `true`, which are equal in Python.
+    """
     keys = ((each.name, each.decoded.values, each.decoded.ignored) for each in sources)
     return repr([(name, values, ignored) for name, values, ignored in keys if values or ignored])
 

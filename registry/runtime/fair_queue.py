@@ -39,7 +39,7 @@ GROWING_ROUNDS: Final = 4
 #: because senders that back off empty the queue for a moment.
 CALM_S: Final = 1.5
 
-#: A queue is never overloaded while its excess (arrivals minus starts) is at most this. By default,
+#: Overload cannot begin while a queue's excess (arrivals minus starts) is at most this. By default,
 #: even a single address may have about this many requests open.
 EXCESS_MAX: Final = 256
 

@@ -83,9 +83,8 @@ class _Connections:
         self.total = open_files.connections_max()
         self.opening = Budget(self.total, "connections without a request")
         self.established = Budget(self.total, "connections")
-        #: Where a connection that is closed to make room is listed until its socket is gone. This
-        #: is the `Port.closing` of the port that admitted last, so the port that needed room slows
-        #: down.
+        #: The `Port.closing` set of the port that last admitted a connection. Displaced connections
+        #: stay in it until they are closed, which slows down the port that displaced them.
         self.closing: set[Accepted] = set()
 
     def make_room(self) -> None:

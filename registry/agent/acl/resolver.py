@@ -14,10 +14,10 @@ request with a token that the agent already knows, also from its last run, waits
 `KNOWN_WAIT_S`, and the lookup continues in the background. A request with an unknown token waits
 the full time, so that a short election does not bring the down policy into force.
 
-A read with `?stale` does not wait for a leader: it uses the copy of a server without one. Any
-client can ask for that during an election, so such a read does not get the rights of `allow`.
+A read with `?stale` does not wait for a leader: any server can look its token up. Every client can
+send such a read during an election, so it never gets the extra rights of the down policy `allow`.
 
-No policy extends a token beyond its expiration time. The agent master token needs no server.
+No policy extends a token beyond its expiration time. The `agent_recovery` token needs no server.
 """
 
 from __future__ import annotations

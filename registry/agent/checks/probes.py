@@ -107,7 +107,7 @@ class Probes:
 
 
 class _Youth:
-    """Holds a probe's slot among the recently started probes, for `YOUNG_S` or until `end`."""
+    """Counts a probe towards `YOUNG_MAX`, until `YOUNG_S` has passed or `end` is called."""
 
     def __init__(self, slots: asyncio.Semaphore, clock: Clock) -> None:
         self._slots, self._has_ended = slots, False

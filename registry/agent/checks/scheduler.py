@@ -38,8 +38,8 @@ START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
 TICK_S = 1 / 16
 #: A longer wait in the `StartQueue` means that many checks are starting together.
 CROWD_WAIT_S = 0.2
-#: How often a check without an interval, such as an alias, records that its state is still current.
-#: After a restart, this tells how old the stored state is.
+#: How often a check with neither an interval nor a TTL, such as an alias, records that its state is
+#: still current. After a restart, this tells how old the stored state is.
 CONFIRM_S = 30.0
 #: Pause before a check's `follow` method is restarted after an error.
 FOLLOW_RETRY_SECONDS = 10.0
@@ -113,8 +113,9 @@ async def run_check(
     """Run a check at its interval until cancelled, or let it report by itself (`Follower`).
 
     The schedule resumes from `check.progress`. `report` receives each result that has passed the
-    check's thresholds. `ran` is called after each run, with True if the count of successes or
-    failures has changed. The semaphore `turn` limits how many checks run at once.
+    check's thresholds. `ran` is called after each update of `check.progress`, with True if the
+    count of successes or failures has changed. Each run holds the semaphore `turn`, which a group
+    of checks can share.
     """
     runner, definition, progress = check.runner, check.definition, check.progress
     assert runner is not None, "maintenance checks do not run"

@@ -24,8 +24,8 @@ GRACE_S_MIN, GRACES_MAX = 0.25, 4
 class TtlRunner:
     """Holds the deadline of one check; each `refresh` moves it.
 
-    `refresh` only changes the number. `follow` wakes up at the old deadline and then reads the new
-    one, so that frequent reports cost neither a timer nor a wake-up each.
+    `refresh` only stores the new deadline. `follow` wakes up at the old deadline and then reads the
+    new one, so that frequent reports cost neither a timer nor a wake-up each.
 
     If the agent is stalled at the deadline, a report may wait in a socket. The application then
     gets the lost time again, up to one TTL.

@@ -23,14 +23,14 @@ class LoadedFiles:
         settings = config.tls.internal_rpc
         self._own = self._trusted = b""
         self._found: Fingerprints | None = None
-        with suppress(OSError):  # TLS has just loaded these files; a reload will report errors
+        with suppress(OSError):  # loading these files for TLS reports the error
             if settings.cert_file and not uses_issued(config, "internal_rpc"):
                 self._own = Path(settings.cert_file).read_bytes()
             files = authority_files(settings.ca_file) + authority_files(settings.ca_path)
             self._trusted = b"".join(map(Path.read_bytes, files))
 
     def answer(self, encrypt: str, *, was_federated: bool) -> bytes:
-        """Return the encoded answer to a fingerprint query. `encrypt` is the configured key."""
+        """Encode the answer to a fingerprint query. `encrypt` is the configured gossip key."""
         if self._found is None:
             self._found = self._parse() if self._trusted else Fingerprints()
         key = encrypt and fingerprint(b64decode(encrypt))

@@ -1,13 +1,15 @@
 """Joins the agents that the configuration names: once at the start, or with retries.
 
-`start_join` is tried before the start ends; if no agent answers, it counts as `retry_join`, which
-retries every `retry_interval`, up to `retry_max` times (0: no limit), and more often
-during the first interval (`retry_pauses`). One address that answers is enough, because gossip finds
-the other members. Each attempt expands templates, asks discovery providers and resolves host names.
+The agent tries `start_join` once during startup. If no agent answers, these addresses are treated
+like `retry_join`, which is tried every `retry_interval`, up to `retry_max` times (0: no limit), and
+more often during the first interval (`retry_pauses`). One address that answers is enough, because
+gossip finds the other members. Each attempt expands templates, asks discovery providers and
+resolves host names.
 
 Gossip retries failed members only at their old addresses. So an agent that has lost its servers
 joins through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`). If
-they belong to another cluster, a client agent follows them once none of its own servers is alive.
+they belong to another cluster, a client agent switches to that cluster once none of its own servers
+is alive.
 """
 
 from __future__ import annotations

@@ -132,7 +132,7 @@ class AntiEntropy:
         cluster_size: returns the current number of nodes in the pool.
         announce: tells the leader whether the catalog may show failed checks as healthy.
         steps: what features add to each full sync.
-        own_records: asks the leader for the ids on this node, without a token.
+        own_records: asks the leader which records this agent has written; needs no token.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
     """

@@ -6,8 +6,9 @@ removes it. A crash can cut off the last line. That change was never acknowledge
 The file is rewritten with only the current records when it has doubled, so the cost of a change
 does not depend on the number of records.
 
-Zeros follow the last line. Only removals may use them up, so that they succeed on a full disk. At
-least one zero remains, so a file that does not end in a zero was truncated.
+The file is padded with zeros, which reserve disk space. Only removals may use up this reserve, so
+that they succeed on a full disk. At least one zero remains, so a file that does not end in a zero
+was truncated.
 
 The last record of a line has its checksum: `["crc", "CHECKSUM", null]`, or `"crc+"` if the line was
 written together with the line before it. The empty file `NAME.crc` says that the file must exist
@@ -34,7 +35,7 @@ from registry.runtime.private_files import (
 
 logger = logging.getLogger("registry.agent")
 
-#: The file is compacted only above this size. Below it, the two extra disk syncs are not worth it.
+#: Growth causes a rewrite only above this size. Below it, the space is not worth two more syncs.
 REWRITE_BYTES_MIN = 256 * 1024
 
 #: Disk space reserved so that removals work on a full disk: enough for several hundred services.

@@ -41,8 +41,8 @@ SYNC_AT_REFUSALS = 4
 #: If the leader knows no agents, about this many agents send it their member lists in each round.
 INTRODUCERS = 3
 
-#: Shortest pause between two requests for this node's drains and weights. Each request makes the
-#: leader read all records of the node.
+#: Pause after fetching this node's changed drains and weights. Each fetch makes the leader read all
+#: records of the node.
 ADJUSTMENTS_PAUSE_S = 1.0
 
 
@@ -59,7 +59,8 @@ class SyncReports:
     refusal: Callable[[], str] = str
 
     def __post_init__(self) -> None:
-        #: Publishes when this agent should introduce itself to the servers' gossip.
+        #: Publishes when the leader does not know this agent, which should then send its member
+        #: list to a server.
         self.is_unknown = Publisher[None]()
         self._refusals = 0
 

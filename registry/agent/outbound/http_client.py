@@ -178,7 +178,12 @@ def _parse_url(text: str, base: Url | None = None) -> Url:
 
 
 def _redirected(request: Request, code: int, location: bytes) -> Request:
-    """Return the request that follows a redirect. Credentials are dropped if the server changes."""
+    """Return the request that follows a redirect.
+
+    If the scheme, host or port changes, `Authorization` and `Cookie` are dropped, except in an
+    upgrade to HTTPS on the same host's default ports. Credentials in any other header, such as
+    `X-Consul-Token`, are sent to the new server.
+    """
     old, method, body = request.url, request.method, request.body
     new = _parse_url(location.decode("utf-8", "replace"), old)
     if (code in (302, 303) and method not in ("GET", "HEAD")) or (code, method) == (301, "POST"):

@@ -76,7 +76,7 @@ logger = logging.getLogger("registry.agent")
 HAND_OVER_S = 5.0
 
 #: The time limit of that transfer if the leader only stops. It is short because all servers may be
-#: stopping at once, so that none can take over.
+#: stopping at once, so that none can take over. A transfer needs only a few round trips.
 STOP_HAND_OVER_S = 1.0
 
 

@@ -39,8 +39,7 @@ _TOO_MANY = Finding(
 class TokenCheck:
     def __init__(self, server: Server) -> None:
         self._server = server
-        #: Tokens known to exist and never expire. Cleared when an ACL change or restore changes
-        #: `_version`.
+        #: Tokens known to exist and never expire. Cleared after an ACL change or a restore.
         self._lasting: set[str] = set()
         self._version = (0, 0)
 

@@ -100,7 +100,7 @@ class Interval(msgspec.Struct):
 
 
 class Meter:
-    """A handle for recording values of one series cheaply: it looks it up only once per interval.
+    """Records values of one series cheaply, by looking the series up only once per interval.
 
     Append to `names` to publish the same values under another name at no extra cost.
     """

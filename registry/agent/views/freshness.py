@@ -1,7 +1,7 @@
 """Decides whether a cached result may answer a read.
 
-Views, cached responses, DNS replies and fetched results each know the facts about their result.
-None of them decides by itself: all pass those facts to `may_answer`.
+The agent has several caches: views, HTTP responses, DNS replies and `ResultCache`. All of them ask
+`may_answer`, so that they apply the same rules to a result's age, consistency and permissions.
 """
 
 from __future__ import annotations
@@ -46,8 +46,9 @@ def may_answer(
 
     The caller must already have dropped results that it knows to be outdated. `mode` is the
     consistency that the result has now: "default" with the leader's lease, "consistent" after a
-    quorum round, else "stale". `has_permissions` says that the token still has the permissions with
-    which the result was read. In an outage, these are trusted up to the age `trusted_s`.
+    quorum round, else "stale". `has_permissions` says that the token is valid and still has the
+    permissions with which the result was read. In an outage, these are trusted up to the age
+    `trusted_s`.
     """
     return (
         has_permissions

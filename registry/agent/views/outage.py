@@ -1,7 +1,7 @@
-"""What the views of a client agent do while the servers are away (DESIGN.md, "In an outage").
+"""Keeps a client agent's views answering without servers (DESIGN.md, "In an outage").
 
-A view keeps its last result. A file has those results for the next run: if no server answers the
-first read, the view begins with its stored result. The first server that returns replaces it.
+A view keeps its last result. The results are also saved to a file. If no server answers the first
+read after a restart, the view starts from its saved result, and is updated once a server is back.
 """
 
 from __future__ import annotations

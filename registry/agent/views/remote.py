@@ -1,7 +1,8 @@
 """The views of a client agent, which one subscription to a server keeps current.
 
 A view begins with an ordinary stale read. The subscription then tells the server the digest of the
-result, and gets only what has changed. It does the same for all views at the next server.
+result, and gets only what has changed. After a switch of servers, it sends the digests of all views
+again.
 
 The class also works outside an agent. Each instance needs its own `Pool`, because a connection
 carries only one subscription.

@@ -1,7 +1,8 @@
 """The file `views`, from which a client agent answers if it restarts during an outage.
 
-It is only a cache: a file that cannot be read or written costs a warning. It has digests in place
-of tokens, and checks without their output and definition, which may quote credentials.
+It is only a cache: if it cannot be read or written, the agent just logs a warning. To keep
+credentials off the disk, it has digests in place of tokens, and omits the output and definition of
+checks.
 """
 
 from __future__ import annotations

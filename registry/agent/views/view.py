@@ -37,9 +37,9 @@ class _Comparison(NamedTuple):
 class View:
     """The result of one query for one token.
 
-    `result` equals a stale read with that token. It is replaced and never changed, so its identity
-    is its version, and callers must not change it either. Its `known_leader` and `last_contact_ms`
-    date from the read; use `age_s` for the current age.
+    `result` equals a stale read with that token. An update replaces the object, so `is` tells
+    whether the result has changed. Callers must not modify it. Its `known_leader` and
+    `last_contact_ms` date from the read; use `age_s` for the current age.
     """
 
     #: Incremented to end the waits of callers whose index comes from a state that no longer exists.

@@ -1,4 +1,4 @@
-"""Blocking reads that wait on a view, so that a server holds nothing for them.
+"""Blocking reads that wait on a view, so that they keep no request open at a server.
 
 Both waits return the view if its result answers the read. Otherwise they return the options, with
 the time that is left, for an ordinary read. Both raise what a read raises.
@@ -29,8 +29,8 @@ async def wait_while_current(
     """On a client agent, let a blocking read wait on a view while that view is current.
 
     Returns the view if it can answer, which it can only for a stale read without `max_stale`.
-    Otherwise returns the options with which to ask a server. The wait also ends early if the view
-    loses contact with the servers, or is behind the caller's index.
+    Other reads only wait on the view, and then get the options with which to ask a server. The wait
+    also ends early if the view loses contact with the servers, or is behind the caller's index.
     """
     if agent.config.server or not _may_wait(query, options):
         return options

@@ -47,7 +47,7 @@ class Watch:
 class Watches:
     """All watches of an agent. `render` comes from the HTTP layer.
 
-    Use: call `replace(definitions)` at any time, also before `run`; `await run()` in a task.
+    Await `run` in a task. Pass the result of `prepare` to `replace` at any time, even before `run`.
     """
 
     def __init__(self, facade: AgentFacade, render: Render, data_dir: Path | None = None) -> None:

@@ -147,7 +147,7 @@ def _read_secrets(declared: Sequence[_Declared]) -> dict[str, _Declared]:
 def _outdated_tokens(
     wanted: Mapping[str, _Declared], existing: Mapping[str, Fields]
 ) -> dict[str, Fields]:
-    """Return the tokens to delete because their secret or name has changed, keyed by secret.
+    """Return this command's tokens whose declared secret or name has changed, keyed by secret.
 
     Raises `CommandError` if a wanted secret belongs to another token.
     """

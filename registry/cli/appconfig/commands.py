@@ -27,7 +27,7 @@ from registry.errors import RegistryError
 
 _FAILED = "Error reading the configuration"
 
-#: Without -follow: how long `render` waits for the agent, or for a first release.
+#: The default wait for the agent or a first release, if `render` writes files without -follow.
 _ONCE_WAIT_S = 60
 #: How long to wait for the agent to deregister the instance at shutdown.
 _LEAVE_S = 5

@@ -52,7 +52,7 @@ def replace_files(files: Files, mode: int) -> None:
 
 @contextmanager
 def preview(files: Files) -> Iterator[Path]:
-    """Yield a temporary copy of the target directory with the new files, for the -check command.
+    """Yield a private copy of the target directory with the new files, for the -check command.
 
     The other files appear in it as symlinks, so that a new file can include its neighbours.
     """

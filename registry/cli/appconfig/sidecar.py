@@ -119,7 +119,7 @@ class Sidecar:
         if isinstance(error, Unusable):
             self.reporter.rejects(error.kind, self._source.release)
         elif isinstance(error, ApiError) and error.status in (401, 403) and self._last_good:
-            # Access is denied, so delete the cached copy. It would still be used in an outage.
+            # Delete the cached copy, or it would bypass this denial in the next outage.
             self._last_good.delete()
 
     def _say_once(self, consequence: str, error: RegistryError) -> None:

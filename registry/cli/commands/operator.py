@@ -77,7 +77,10 @@ def _peer_table(servers: Iterable[Any], *, detailed: bool) -> str:
 
 
 def _describe_engine(log: Any) -> None:
-    """Print the state of an external log engine on stderr, if it fails or stderr is a terminal."""
+    """Print the state of an external log engine on stderr, if it fails or stderr is a terminal.
+
+    So while the engine works, scripts get the same output as with Raft.
+    """
     if log["Engine"] != "raft" and (sys.stderr.isatty() or not log["Available"]):
         state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
         if log.get("Name") == "" and log["Problem"]:

@@ -118,7 +118,10 @@ class ClusterDirectory:
             yield
 
     def replace(self, files: Mapping[Path, str]) -> None:
-        """Replace all of these files or none, even after a crash, by first writing a journal."""
+        """Replace all of these files or none, even after a crash, by first writing a journal.
+
+        Otherwise a crash could leave a key without its certificate.
+        """
         texts = {str(path.relative_to(self.path)): text for path, text in files.items()}
         replace_private_file(self._journal, json.dumps(texts).encode())
         sync_directory(self.admin)

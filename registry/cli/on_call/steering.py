@@ -183,7 +183,7 @@ def weight(call: Invocation) -> int:
 def _asks_for_list(call: Invocation, flags: tuple[Flag, ...]) -> bool:
     """Whether the command was called without a target and without `flags`, and so should list.
 
-    Flags without a target do not list but fail later, since a script's variable may be unset.
+    With any of `flags`, a missing target is an error, because a script's variable may be unset.
     """
     is_change = call.arguments or any(each.name in call.flags.given for each in flags)
     if is_change and call.wants_json:

@@ -118,7 +118,10 @@ def diff(call: Invocation) -> None:
 
 
 def _print_request(rollout: Any) -> None:
-    """Show an approver the steps and durations of a rollout that waits for approval."""
+    """Show an approver the steps and durations of a rollout that waits for approval.
+
+    The diff does not show them if the author has set them with flags.
+    """
     screen.say(progress_text(rollout), screen.BOLD)
     if not (rollout["Steps"] and (terms := rollout["Terms"])):
         screen.say("  It then reaches all instances at once, with no rollout.", screen.YELLOW)

@@ -22,7 +22,11 @@ def release_number(text: str) -> int:
 
 
 def application_argument(call: Invocation, advice: str) -> str:
-    """Return the APP argument. Refuse a release number given by mistake, with `advice`."""
+    """Return the APP argument.
+
+    A number is probably a release, so it is refused with `advice`, unless an application has that
+    name.
+    """
     app = call.only_argument("APP")
     if app.isdigit():
         with fails_as("Error reading the applications"):

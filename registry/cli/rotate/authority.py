@@ -70,7 +70,10 @@ def rotate_ca(call: Invocation) -> None:
 
 
 def _wrong_clocks(directory: ClusterDirectory) -> Behind:
-    """Return the servers whose clock differs from ours. They might reject new certificates."""
+    """Return the servers whose clock is far from ours.
+
+    They might reject certificates that we create, which would lock everybody out.
+    """
     behind = {}
     for server in directory.cluster().servers:
         with suppress(AgentUnreachable):  # the next check reports an unreachable server

@@ -124,7 +124,11 @@ class Lane:
         return None
 
     def leave(self, flow: Flow, *, was_refused: bool = False) -> None:
-        """End a request. If it `was_refused` for overload, briefly cap its flow's open requests."""
+        """End a request.
+
+        If it `was_refused` for overload, here or on another agent, briefly cap the number of its
+        flow's open requests.
+        """
         if left := self._open.pop(flow) - 1:
             self._open[flow] = left
         if left and was_refused and self._may_refuse:

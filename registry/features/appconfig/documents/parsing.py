@@ -109,7 +109,10 @@ def reading() -> Iterator[None]:
 
 
 def validate_value(*values: Any) -> None:
-    """Raise if the values are too large or too deeply nested. Call inside `with reading()`."""
+    """Raise if the values are too large, too deeply nested or cannot be encoded.
+
+    Call it inside `with reading()`, which turns these errors into `InvalidInput`.
+    """
     if len(pack(values)) > BYTES_MAX:
         raise InvalidInput(f"its values take more than {BYTES_MAX >> 20} MiB")
     level = list(values)

@@ -30,7 +30,7 @@ class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     role: str  # "values", "schema", "manifest" or "whole"
     name: str = ""  # the name by which clients fetch the file unparsed
     profile: str = ""  # "" for all profiles
-    priority: int = 0  # of unparsed files with the same name, the highest priority is served
+    priority: int = 0  # among unparsed files of one name, the highest wins, regardless of profile
     error: str = ""  # why the file cannot be read, with its path and line
 
 

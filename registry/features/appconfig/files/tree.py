@@ -22,8 +22,8 @@ ANY: Final = "*"
 #: exists because servers select an application's layers on the event loop.
 ENTRIES_PER_APPLICATION_MAX: Final = 2000
 IMPORT_DEPTH_MAX: Final = 16
-#: The rank of `db-prod.yml` if `db.yml` is imported. In Spring, such a variant overrides both the
-#: base files (rank 0) and the profile files (rank 1).
+#: The lowest rank of `db-prod.yml` if a base file imports `db.yml`. In Spring, such a variant
+#: overrides both the base files (rank 0) and the profile files (rank 1).
 _IMPORTED_VARIANT_RANK: Final = 2
 
 _Entry = TypeVar("_Entry")

@@ -77,9 +77,9 @@ class ApplicationObject(ApiObject, frozen=True):
 
 
 class ListApplications(Listing, tag="config-release-applications", frozen=True, kw_only=True):
-    """Lists the known applications (those with a revision of their own), sorted by name.
+    """Lists the known applications (`Current.is_known`), sorted by name.
 
-    With `app`, returns only that application, even if it has no revision of its own.
+    With `app`, returns only that application, even if it is not known.
     """
 
     app: str = ""

@@ -22,9 +22,9 @@ from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 from registry.values.quote import first_few
 
-#: An application that uses only shared files gets its own revision if it is a registered service.
-#: At most this many do, so that registering services cannot make a release too large. The others
-#: are served from the repository's last full release.
+#: An application that uses only shared files gets its own revision if it is a registered service
+#: and an instance has sent a report about it. At most this many do, so that registering services
+#: cannot make a release too large. The others are served from the repository's last full release.
 WITHOUT_FILE_MAX: Final = 100
 _NAMED_MAX: Final = 5
 
@@ -90,7 +90,7 @@ class Ownership(msgspec.Struct, frozen=True):
         )
 
     def known_names(self, old: Tree, new: Tree, reader: Reader) -> list[str]:
-        """Return the repository's applications that have their own revision after this release."""
+        """Return the repository's applications that are *known* (DESIGN.md) after this release."""
         with_file = {*named_in(old), *named_in(new)}
         known = {app for app, row in self.rows.items() if row.is_known}.union(new.applications)
         known.update(app for app in with_file if has_service(reader, app))

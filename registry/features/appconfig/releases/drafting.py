@@ -213,7 +213,8 @@ def _claim(
 ) -> Ownership:
     """Record in the draft that the repository claims these application names and prefixes.
 
-    Raises `PermissionDenied`, or `Conflict` if another repository has one of them.
+    Raises `PermissionDenied`, or `Conflict` if the release would take a claim or an application
+    from another repository without -take-over.
     """
     draft, claims = attempt.draft, tuple(claims)
     old = get_repository(reader, attempt.proposal.repository)

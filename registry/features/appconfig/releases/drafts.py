@@ -94,7 +94,7 @@ class Draft:
     repository: Repository | None = None
     new_repository: Repository | None = None
     old_tree: Tree = field(default_factory=Tree)
-    tree: Tree | None = None  # the repository's new files, if the whole directory is released
+    tree: Tree | None = None  # set if the whole directory is released, and has changed
     held_claims: list[str] = field(default_factory=list)
     #: Claimed name or prefix -> (old, new) repository, for each claim that moves.
     claims: dict[str, tuple[str, str]] = field(default_factory=dict)

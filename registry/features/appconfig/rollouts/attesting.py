@@ -33,7 +33,8 @@ LINGER_S: Final = 0.05
 
 _WATCH_MS: Final = 600_000
 #: The retry pauses while the servers are unavailable, and after other errors. They are long because
-#: every agent retries, but still well below a rollout's timeout.
+#: every agent retries, although a rollout waits for only a few. They stay well below a rollout's
+#: timeout.
 _OUTAGE, _REFUSAL = Backoff(0.1, 5.0), Backoff(5.0, 60.0)
 
 #: A request to confirm an instance's checks: its id, and the Raft index of the request.

@@ -240,7 +240,7 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
     def fits(self, rollout: Rollout) -> bool:
         """Whether the rollout may enter `self.phase`.
 
-        A rollout that has ended begins no new one.
+        A rollout that has ended can only keep or finish its present phase.
         """
         if rollout.state is State.RUNNING:
             return self.phase in (STARTING, BAKING, CONFIRMING)

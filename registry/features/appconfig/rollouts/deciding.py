@@ -208,7 +208,7 @@ def _to_free(rollout: Rollout, trials: Sequence[Trial], groups: Sequence[Group])
 def _unwatched(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> list[Instance]:
-    """Return the instances whose health the rollout should watch but does not watch yet.
+    """Return the instances that the rollout must begin to watch once all readers get the release.
 
     These are the healthy instances, and any that registered after the release was served to all.
     """

@@ -79,7 +79,7 @@ def attesting_nodes(members: Iterable[Member]) -> set[str]:
 
 
 def services_of(rollout: Rollout) -> list[str]:
-    """Return the services in a rollout: the application's namesake, and `terms.services`."""
+    """Return the service with the application's name, and the services in `terms.services`."""
     return sorted(set(map(fold, (rollout.app, *rollout.terms.services))))
 
 

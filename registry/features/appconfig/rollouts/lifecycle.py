@@ -115,7 +115,8 @@ def end_activity(tx: Transaction, app: str) -> None:
 def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: list[Trial]) -> None:
     """Give these instances the rollout's release, or during a rollback the release to return to.
 
-    `trials` are the existing trials to keep.
+    `trials` are the existing trials to keep. An instance that already has a trial gets a new one,
+    with the same `is_starting` and `has_served`.
     """
     number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
     taken = _taken_over(tx, trials, instances, number, rollout.step)

@@ -127,7 +127,7 @@ def may_read_instance(permissions: Permissions, instance: Instance) -> bool:
 
 
 def _shown(permissions: Permissions, trial: Trial) -> Trial:
-    """Mask an instance's error, which may quote any value, unless the token may read them all."""
+    """Hide an instance's error unless the token may read all profiles: it may quote any value."""
     hides_error = trial.error and permissions.hides_some("key", folder_of(trial.instance.app))
     return replace(trial, error=HIDDEN) if hides_error else trial
 

@@ -52,7 +52,10 @@ NAMES_BYTES_MAX: Final = 1024
 
 
 class Selection(NamedTuple):
-    """What a client asks for: an application, its profiles, and the instance that is reading."""
+    """What a client asks for: an application, its profiles, and the instance that is reading.
+
+    Later profiles override earlier ones.
+    """
 
     app: str
     profiles: tuple[str, ...] = ()
@@ -63,7 +66,7 @@ class Selection(NamedTuple):
     def parse(
         cls, app: str, profiles: Iterable[str], instance: str = "", node: str = ""
     ) -> Selection:
-        """Validate the names in a request, or raise `InvalidInput`. "a,b" is two profiles."""
+        """Validate a request's names, and split `profiles` at commas. Raises `InvalidInput`."""
         if not app:
             raise InvalidInput("Missing application name")
         listed = ",".join(profiles)

@@ -50,7 +50,7 @@ KEPT_S: Final = 900.0
 #: The most reports that an agent keeps. Each takes about 1 kB, and at most 8 kB.
 KEPT_MAX: Final = 32_768
 
-#: After the servers refuse a report this many times in a row, the client's request fails.
+#: How many times a refused write of reports is retried before the waiting requests fail.
 _REFUSALS_MAX: Final = 3
 _WATCH_MS: Final = 300_000
 
@@ -324,8 +324,8 @@ class Outbox:
         query = CheckReports(app=app, node=agent.node_name, notices=tuple(it for _, it in batch))
         result, news = await read(agent, query, ReadOptions()), []
         for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
-            # Keep the outcome only if it is for the entry's own node, and not for a node that
-            # `take` filled in from an earlier check.
+            # Do not advance `checked_index` if `take` filled in the node from an earlier check: the
+            # servers have then not searched the other nodes for the instance.
             if notice.node == entry.notice.node:
                 entry.checked_index = result.index
             entry.outcome, entry.found_node = outcome, node

@@ -1,4 +1,4 @@
-"""The config server's permissions: ACL rules for these KV paths, although no such key is stored.
+"""The config server's permissions: ACL rules for these KV paths. The keys need not exist.
 
 config/APP/default/           read: what applies to all profiles
 config/APP/profile/PROFILE/   read: what applies to one profile
