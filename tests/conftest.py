@@ -58,6 +58,7 @@ SLOW = [
 pytest_plugins = [
     "registry.testing.pytest_plugin",
     "support.fixtures.processes",
+    "support.fixtures.simulated",
     "support.runs.file_times",
     "support.plugins.installed_plugins",
     "support.runs.selection",

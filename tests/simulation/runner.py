@@ -58,6 +58,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--fleet", choices=("agents", "state", "discovery", "procedures"), help="see the README")
     add("--steps", nargs="+", choices=STEPS, help="of --fleet procedures")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
+    add("--script", metavar="FILE::FUNCTION", help="run it in place of random faults and load")
     add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")
     return parser

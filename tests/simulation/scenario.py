@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import random
+import runpy
 import sys
 import warnings
 from collections import Counter
@@ -69,6 +70,7 @@ class Options:
     restores: str = ""
     drills: str = ""
     fleet: str = ""
+    script: str = ""
     faults: tuple[str, ...] = ()
     steps: tuple[str, ...] = ()
     without: tuple[str, ...] = ()
@@ -154,6 +156,13 @@ class Scenario:
             await workload.verify()
         if drills := self._drills():
             await self._rng.choice(drills)(cluster)
+        self._scheduler.has_ended = True
+
+    async def play(self, script: Fault) -> None:
+        """Run a test's own steps in place of the random faults and load."""
+        await plain_start(self.cluster)
+        await Recovery(self.cluster).verify()
+        await script(self.cluster)
         self._scheduler.has_ended = True
 
     def _drills(self) -> Sequence[Fault]:
@@ -242,7 +251,7 @@ def simulate(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
             gc.freeze()  # or each further run would scan what this one has left behind
 
 
-def _begin(scheduler: Scheduler, options: Options) -> None:
+def _begin(scheduler: Scheduler, options: Options, script: Fault | None) -> None:
     if options.fleet == "state":
         cluster, limit_s = Cluster(scheduler, 0, {}), 86_400
         scheduler.note("runs")
@@ -250,7 +259,7 @@ def _begin(scheduler: Scheduler, options: Options) -> None:
     else:
         scenario = Scenario(scheduler, options)
         cluster, limit_s = scenario.cluster, options.seconds + _OVERTIME_S
-        cluster.tester.spawn(scenario.run())
+        cluster.tester.spawn(scenario.play(script) if script else scenario.run())
     logging.root.handlers = [_LogReader(cluster)]
     scheduler.at(limit_s, scheduler.fail, "stuck", "the run does not end")
 
@@ -293,6 +302,8 @@ def _discover(scheduler: Scheduler, seeds: Sequence[int], options: Options) -> I
 
 
 def _run(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
+    file, _, function = options.script.partition("::")
+    script = runpy.run_path(file)[function] if file else None  # its imports need the real system
     show = partial(print, file=sys.stdout)  # also while the output of a command is captured
     scheduler = Scheduler(start_of(seeds[0], options), show if options.logs else None)
     is_calm = options.fleet in ("discovery", "procedures")
@@ -312,7 +323,7 @@ def _run(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
             elif options.fleet == "procedures":
                 yield _operate(scheduler, options)
             else:
-                _begin(scheduler, options)
+                _begin(scheduler, options, script)
                 yield _finish(scheduler)
         finally:
             scheduler.show = None

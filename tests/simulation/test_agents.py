@@ -1,14 +1,12 @@
-"""The short forms of the simulation campaign. The simulator needs a process of its own."""
+"""The short forms of the simulation campaign."""
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
+
+from support.fixtures.simulated import Simulator
 
 #: Each of these must happen in the short form. Rarer events depend too much on chance.
 EVENTS = [
@@ -23,35 +21,29 @@ EVENTS = [
 ]
 
 
-def simulate(line: str, *more: str, hash_seed: int = 1, status: int = 0) -> str:
-    variables = {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTHONHASHSEED": str(hash_seed)}
-    command = [sys.executable, "-m", "simulation", "--jobs", "1", *line.split(), *more]
-    ended = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
-    assert (ended.returncode, ended.stderr) == (status, ""), ended.stdout
-    return ended.stdout
-
-
 @pytest.mark.slow
 @pytest.mark.alone
 @pytest.mark.timeout(900)
-def test_agents_survive_80_short_runs() -> None:
-    output = simulate("--seeds 0-79 --seconds 2 --counts --jobs 2")
+def test_agents_survive_80_short_runs(simulated_cluster: Simulator) -> None:
+    output = simulated_cluster.run("--seeds 0-79 --seconds 2 --counts --jobs 2")
     assert "80 seeds, 0 failed" in output
     assert [event for event in EVENTS if f" {event}\n" not in output] == []
 
 
 @pytest.mark.slow
-def test_agents_survive_a_lost_reply_to_an_append() -> None:
+def test_agents_survive_a_lost_reply_to_an_append(simulated_cluster: Simulator) -> None:
     options = "--seeds 0-40 --seconds 10 --servers 3 --engine etcd --faults bad_appends"
-    simulate(options, "--until", "engine append reply lost")
+    simulated_cluster.run(options, "--until", "engine append reply lost")
 
 
 @pytest.mark.slow
-def test_agents_survive_20_short_runs_and_the_last_one_replays() -> None:
-    output = simulate("--seeds 200-219 --seconds 2 --digests")
+def test_agents_survive_20_short_runs_and_the_last_one_replays(
+    simulated_cluster: Simulator,
+) -> None:
+    output = simulated_cluster.run("--seeds 200-219 --seconds 2 --digests")
     assert "20 seeds, 0 failed" in output
     (line,) = re.findall(r"seed 219 digest \w+", output)
-    replay = simulate("--seeds 219 --seconds 2 --digests --logs debug", hash_seed=2)
+    replay = simulated_cluster.run("--seeds 219 --seconds 2 --digests --logs debug", hash_seed=2)
     assert line in replay
     assert "s1 INFO raft role is" in replay
 
@@ -60,9 +52,9 @@ def test_agents_survive_20_short_runs_and_the_last_one_replays() -> None:
     ("rule", "found_as"), [("fencing", "leader completeness"), ("lease-end", "one lease")]
 )
 @pytest.mark.slow
-def test_a_missing_rule_is_noticed(rule: str, found_as: str) -> None:
+def test_a_missing_rule_is_noticed(simulated_cluster: Simulator, rule: str, found_as: str) -> None:
     options = f"--seconds 10 --servers 3 --engine etcd --faults expired_lease --without {rule}"
-    output = simulate(f"--seeds 0-60 {options}", status=1)
+    output = simulated_cluster.run(f"--seeds 0-60 {options}", status=1)
     assert re.search(rf"seed (\d+) FAILED {found_as}: .*\n.* --seeds \1 {options} --logs", output)
 
 
@@ -71,43 +63,49 @@ def test_a_missing_rule_is_noticed(rule: str, found_as: str) -> None:
     [("renewal-lease", "deposed_renewal"), ("pending-expiry", "last_moment_renewal")],
 )
 @pytest.mark.slow
-def test_a_renewal_that_is_not_honoured_is_noticed(rule: str, drill: str) -> None:
+def test_a_renewal_that_is_not_honoured_is_noticed(
+    simulated_cluster: Simulator, rule: str, drill: str
+) -> None:
     options = f"--seeds 0-20 --seconds 1 --servers 3 --faults transfer {drill}"
-    assert "FAILED session" in simulate(options, "--without", rule, status=1)
+    assert "FAILED session" in simulated_cluster.run(options, "--without", rule, status=1)
 
 
 @pytest.mark.slow
-def test_views_pass_a_lagging_server_and_show_no_hidden_row() -> None:
+def test_views_pass_a_lagging_server_and_show_no_hidden_row(simulated_cluster: Simulator) -> None:
     options = "--seeds 0-20 --seconds 20 --servers 3 --faults guarded_start crash lagging_server"
-    simulate(options, "--until", "rows hidden from a view", "lagging server passed")
+    simulated_cluster.run(options, "--until", "rows hidden from a view", "lagging server passed")
 
 
 ROLLOUTS = ("good releases completed", "fatal releases rolled back", "releases withdrawn")
 
 
-def test_fleets_keep_good_releases_and_lose_the_others() -> None:
-    simulate("--fleet state --seeds 0-40", "--until", *ROLLOUTS, "leaders lost", "scaled in")
+def test_fleets_keep_good_releases_and_lose_the_others(simulated_cluster: Simulator) -> None:
+    simulated_cluster.run(
+        "--fleet state --seeds 0-40", "--until", *ROLLOUTS, "leaders lost", "scaled in"
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_rollouts_on_whole_agents_end_while_leaders_change() -> None:
+def test_rollouts_on_whole_agents_end_while_leaders_change(simulated_cluster: Simulator) -> None:
     options = "--fleet agents --seeds 1-40 --seconds 30 --servers 3 --faults transfer crash"
-    simulate(options, "--until", *ROLLOUTS)
+    simulated_cluster.run(options, "--until", *ROLLOUTS)
 
 
-def test_discovery_is_right_while_agents_restart() -> None:
+def test_discovery_is_right_while_agents_restart(simulated_cluster: Simulator) -> None:
     options = "--fleet discovery --seeds 0 --servers 1 --clients 4 --faults graceful_restarts"
-    simulate(options, "--until", "terminated", "programs killed", "answers changed")
+    simulated_cluster.run(options, "--until", "terminated", "programs killed", "answers changed")
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
+def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays(
+    simulated_cluster: Simulator,
+) -> None:
     options = "--fleet discovery --servers 3 --engine raft --faults crash --digests"
-    output = simulate(options, "--seeds", "22-23")
+    output = simulated_cluster.run(options, "--seeds", "22-23")
     (line,) = re.findall(r"seed 23 digest \w+", output)
-    assert line in simulate(options, "--seeds", "23", "--logs")
+    assert line in simulated_cluster.run(options, "--seeds", "23", "--logs")
 
 
 @pytest.mark.slow
@@ -125,40 +123,44 @@ def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
         ("redeployed", 3, 0),
     ],
 )
-def test_discovery_is_right_during_a_fault(fault: str, servers: int, seed: int) -> None:
+def test_discovery_is_right_during_a_fault(
+    simulated_cluster: Simulator, fault: str, servers: int, seed: int
+) -> None:
     options = f"--fleet discovery --clients 8 --servers {servers} --engine raft"
-    simulate(f"{options} --faults {fault} --seeds {seed}", "--until", f"fault {fault}")
+    simulated_cluster.run(f"{options} --faults {fault} --seeds {seed}", "--until", f"fault {fault}")
 
 
 @pytest.mark.slow
-def test_a_planted_difference_is_found_in_the_background() -> None:
+def test_a_planted_difference_is_found_in_the_background(simulated_cluster: Simulator) -> None:
     options = "--seeds 0-5 --seconds 1 --servers 3 --faults transfer planted_difference"
-    simulate(options, "--until", "planted difference found")
+    simulated_cluster.run(options, "--until", "planted difference found")
 
 
 @pytest.mark.slow
-def test_a_deadlock_after_a_missed_seal_is_noticed() -> None:
-    options = "--seeds 0-20 --seconds 1 --servers 3 --faults transfer missed_seal"
-    simulate(options, "--until", "seal missed")
-    assert "FAILED recovery" in simulate(options, "--without", "seal-snapshot", status=1)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_the_service_goes_on_during_a_flood() -> None:
-    options = "--seeds 0 --seconds 1 --servers 3 --engine raft"
-    simulate(f"{options} --faults transfer guarded_start flood", "--until", "flood checked")
+@pytest.mark.simulated_cluster(seeds="0-20", seconds=1, servers=3, faults="transfer missed_seal")
+def test_a_deadlock_after_a_missed_seal_is_noticed(simulated_cluster: Simulator) -> None:
+    simulated_cluster.run("--until", "seal missed")
+    assert "FAILED recovery" in simulated_cluster.run("--without", "seal-snapshot", status=1)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_procedures_combine() -> None:
+@pytest.mark.simulated_cluster(seeds=0, seconds=1, servers=3, engine="raft")
+def test_the_service_goes_on_during_a_flood(simulated_cluster: Simulator) -> None:
+    simulated_cluster.run("--faults transfer guarded_start flood", "--until", "flood checked")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_procedures_combine(simulated_cluster: Simulator) -> None:
     steps = "rotate_secrets stale_key_file replace_server rotate_ca rotate_gossip lose_all_servers"
-    simulate(f"--fleet procedures --seeds 0 --steps {steps}", "--until", "failures named")
+    simulated_cluster.run(
+        f"--fleet procedures --seeds 0 --steps {steps}", "--until", "failures named"
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_status_of_a_broken_cluster_is_not_green() -> None:
+def test_the_status_of_a_broken_cluster_is_not_green(simulated_cluster: Simulator) -> None:
     options = "--fleet procedures --seeds 0 --steps lost_token back_up other_acl_policy"
-    simulate(options, "--until", "failures named")
+    simulated_cluster.run(options, "--until", "failures named")
