@@ -9,7 +9,8 @@ RUN_ARGS ?=
 # Tests with real agents mostly wait, so there are more workers than the two cores that we assume.
 JOBS ?= 4
 # With a word here, `make test` runs only the tests that have it in their name or path.
-FOR ?=
+# Only the command line sets it: an exported variable of this name must not leave out tests.
+FOR =
 PYTEST_ARGS ?= $(if $(FOR),--for '$(FOR)',-n $(JOBS) --dist loadfile --no-loadscope-reorder)
 SCALE ?= 1
 DOCS_PORT ?= 8000
@@ -95,9 +96,14 @@ docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl
 test: $(VENV)/.test  ## all tests that need only Python; with FOR=drain, the tests of one feature
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
 
-test-all: test  ## also browsers, other languages' clients, engines and long cluster tests
+test-all: $(VENV)/.test-all  ## also browsers, other languages' clients, engines and long cluster tests
+ifdef FOR
+	$(BIN)/python -m pytest --for '$(FOR)'
+else
+	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-slow
 	@$(MAKE) --no-print-directory --jobs 2 test-alone test-simulated
+endif
 
 test-slow: $(VENV)/.test-all
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone" --ignore tests/simulation

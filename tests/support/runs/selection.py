@@ -62,6 +62,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     is_slow = path.startswith(SLOW_FOLDERS) or _SLOW_FILE.search(text)
     if is_slow and config.getoption("markexpr") == "not slow":
         return True
+    if re.search(r"class Test\w+\(", text):  # it may inherit tests from another file
+        return None
     if not _has_word(config, path, *re.findall(r"(?:def test_|class Test)\w+", text)):
         return True
     return None  # False would overrule `--ignore`

@@ -37,7 +37,7 @@ def test_campaign(): assert False
 def make(
     target: str, tests: str, folder: Path, file: str = "test_planted.py", **variables: str
 ) -> tuple[bool, str]:
-    return run(["make", target, "JOBS=0"], tests, folder, file, **variables)
+    return run(["make", *target.split(), "JOBS=0"], tests, folder, file, **variables)
 
 
 def ci(phases: str, tests: str, folder: Path) -> tuple[bool, str]:
@@ -65,7 +65,7 @@ def run(
     (folder / "plugins").mkdir()
     (folder / "tests" / "conftest.py").write_text(CONFTEST)
     (folder / "tests" / file).write_text(tests)
-    inherited = ("MAKE", "FOR", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
+    inherited = ("MAKE", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
     environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
     environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
     environment["PYTEST_ADDOPTS"] = "-p no:hypothesispytest"  # a slow import
@@ -75,7 +75,7 @@ def run(
 
 
 def test_a_test_that_fails_only_after_another_one_fails_the_run(tmp_path: Path) -> None:
-    passed, output = make("test", FAILS_AFTER_ANOTHER, tmp_path)
+    passed, output = make("test", FAILS_AFTER_ANOTHER, tmp_path, FOR="first")  # ignored if exported
     assert "1 failed, 1 passed" in output
     assert not passed
 
@@ -84,9 +84,17 @@ def test_a_word_selects_tests_and_other_files_are_not_imported(tmp_path: Path) -
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests" / "test_seconds.py").write_text("def test_it(): pass")
     (tmp_path / "tests" / "test_other.py").write_text("raise ImportError")
-    passed, output = make("test", FAILS_AFTER_ANOTHER, tmp_path, FOR="second")
-    assert "2 passed, 1 deselected" in output
+    (tmp_path / "tests" / "base.py").write_text("class Base:\n def test_second(self): pass")
+    (tmp_path / "tests" / "test_heir.py").write_text("import base\nclass TestIt(base.Base): pass")
+    passed, output = make("test FOR=second", FAILS_AFTER_ANOTHER, tmp_path)
+    assert "3 passed, 1 deselected" in output
     assert passed
+
+
+@pytest.mark.slow
+def test_a_word_also_selects_among_the_slow_simulations(tmp_path: Path) -> None:
+    _, output = make("test-all FOR=slow", MARKED, tmp_path, "simulation/test_planted.py")
+    assert "1 failed, 2 deselected" in output
 
 
 @pytest.mark.slow
