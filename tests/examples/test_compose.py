@@ -1,4 +1,4 @@
-"""The commands of the compose example, with a network namespace in place of each container."""
+"""The commands of `docker-compose.md`, with a network namespace in place of each container."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -15,51 +15,96 @@ import yaml
 from registry.cli.container import command_line
 from registry.testing.process import wait_until
 from support.network.netns import NamespaceNetwork, unavailable_reason
+from support.project.manual import DOCS
+from support.project.requirements import REPOSITORY
+from support.project.terminal import steps, terminal
 
-COMPOSE = Path(__file__).resolve().parents[2] / "examples" / "docker-compose" / "docker-compose.yml"
-SERVICES = yaml.safe_load(COMPOSE.read_text())["services"]
+EXAMPLE = "examples/docker-compose"
+SERVICES = yaml.safe_load((REPOSITORY / EXAMPLE / "docker-compose.yml").read_text())["services"]
 PROGRAM = (sys.executable, "-m", "registry")
 
 pytestmark = pytest.mark.slow
 
-Prefixes = dict[str, tuple[str, ...]]
+
+class Containers:
+    """The services of the compose file. `root / NAME` stands in for a container's `/consul`."""
+
+    def __init__(self, network: NamespaceNetwork, root: Path) -> None:
+        self.hosts = dict(zip(SERVICES, network.hosts, strict=True))
+        self._root = root
+        self._agents: dict[str, subprocess.Popen[bytes]] = {}
+        lines = (f"{host.address} {name}\n" for name, host in self.hosts.items())
+        (root / "hosts").write_text("".join(lines))
+
+    def up(self) -> None:
+        for name in SERVICES:
+            (self._root / name / "config").mkdir(parents=True)
+            self.start(name)
+        wait_until(lambda: all(map(self._is_healthy, SERVICES)), "healthy containers", seconds=120)
+
+    def start(self, name: str) -> None:
+        # `ip netns exec` has a mount namespace of its own.
+        resolving = ("sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', f"{self._root}/hosts")
+        _, *words = command_line(shlex.split(SERVICES[name]["command"]), {})
+        words = [word.replace("/consul", str(self._root / name)) for word in words]
+        command = [*self.hosts[name].prefix, *resolving, *PROGRAM, *words]
+        self._agents[name] = subprocess.Popen(command)
+
+    def stop(self, name: str) -> None:
+        with self._agents[name] as agent:
+            agent.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                agent.wait(10)  # as long as Docker waits
+            agent.kill()
+
+    def down(self) -> None:
+        for agent in self._agents.values():
+            agent.kill()
+            agent.wait()
+
+    def run(self, name: str, *words: str) -> subprocess.CompletedProcess[str]:
+        command = [*self.hosts[name].prefix, *words]
+        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+    def _is_healthy(self, name: str) -> bool:
+        return self.run(name, *PROGRAM, *SERVICES[name]["healthcheck"]["test"][2:]).returncode == 0
 
 
 @pytest.fixture
-def containers(tmp_path: Path) -> Iterator[Prefixes]:
-    """Start the services, and return the words that run a command in each."""
+def containers(tmp_path: Path) -> Iterator[Containers]:
     if reason := unavailable_reason():
         pytest.skip(reason)
-    with NamespaceNetwork(len(SERVICES), seed=0) as network, ExitStack() as stack:
-        nodes = dict(zip(SERVICES, network.hosts, strict=True))
-        hosts = tmp_path / "hosts"
-        hosts.write_text("".join(f"{host.address} {name}\n" for name, host in nodes.items()))
-        # `ip netns exec` has a mount namespace of its own.
-        resolving = ("sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts))
-        for name, host in nodes.items():
-            (tmp_path / name / "config").mkdir(parents=True)
-            _, *words = command_line(shlex.split(SERVICES[name]["command"]), {})
-            words = [word.replace("/consul", str(tmp_path / name)) for word in words]
-            agent = subprocess.Popen([*host.prefix, *resolving, *PROGRAM, *words])
-            stack.enter_context(agent)
-            stack.callback(agent.kill)
-        yield {name: tuple(host.prefix) for name, host in nodes.items()}
+    with NamespaceNetwork(len(SERVICES), seed=0) as network:
+        made = Containers(network, tmp_path)
+        yield made
+        made.down()
 
 
-def test_three_servers_and_a_client_form_a_cluster(containers: Prefixes) -> None:
-    def run(name: str, *words: str) -> subprocess.CompletedProcess[str]:
-        command = [*containers[name], *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-
-    def is_healthy(name: str) -> bool:
-        return run(name, *PROGRAM, *SERVICES[name]["healthcheck"]["test"][2:]).returncode == 0
-
-    def servers_by_dns() -> list[str]:
+def test_a_reader_can_follow_the_page(containers: Containers, tmp_path: Path) -> None:
+    def dns_lists_the_servers() -> bool:
         question = "dig +short @10.83.0.4 -p 8600 consul.service.consul"
-        return sorted(run("node1", *question.split()).stdout.split())
+        addresses = containers.run("node1", *question.split()).stdout.split()
+        return sorted(addresses) == ["10.83.0.1", "10.83.0.2", "10.83.0.3"]
 
-    wait_until(lambda: all(map(is_healthy, SERVICES)), "healthy containers", seconds=120)
-    wait_until(lambda: run("node1", *PROGRAM, "members").stdout.count("alive") == 4, "members")
-    assert run("node4", *PROGRAM, "kv", "put", "foo", "Hello foo").returncode == 0
-    assert run("node2", *PROGRAM, "kv", "get", "foo").stdout == "Hello foo\n"
-    wait_until(lambda: servers_by_dns() == ["10.83.0.1", "10.83.0.2", "10.83.0.3"], "DNS")
+    (tmp_path / EXAMPLE).mkdir(parents=True)
+    with terminal(tmp_path, {}) as reader:
+        for step in steps((DOCS / "docker-compose.md").read_text()):
+            match shlex.split(step.command):
+                case ["docker", "compose", "up", "-d", "--wait"]:
+                    containers.up()
+                    wait_until(dns_lists_the_servers, "the servers in DNS", seconds=90)
+                case ["docker", "compose", "stop", name]:
+                    containers.stop(name)
+                case ["docker", "compose", "start", name]:
+                    containers.start(name)
+                case ["docker", "compose", "down", "--volumes"]:
+                    containers.down()
+                case ["docker", "exec", name, *words]:
+                    command = shlex.join([*containers.hosts[name].prefix, *words])
+                    reader.run(*step._replace(command=command))
+                case ["docker", "cp", file, target]:
+                    reader.run(f"cp {file} {tmp_path}/{target.replace(':/consul', '')}", [])
+                case ["docker", *_]:
+                    pytest.fail(f"this test cannot imitate `{step.command}`")
+                case _:
+                    reader.run(*step)

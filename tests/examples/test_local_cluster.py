@@ -18,6 +18,10 @@ import pytest
 
 from registry.client import Client, Settings
 from registry.testing.process import wait_until
+from support.agents.services import register
+from support.platforms.client_packages import need
+from support.project.manual import DOCS
+from support.project.terminal import steps, terminal
 
 ROOT = Path(__file__).resolve().parents[2]
 CLUSTER = ROOT / "examples" / "local_cluster" / "cluster.py"
@@ -126,6 +130,21 @@ def test_servers_agree_on_a_leader(cluster_dir: Path) -> None:
     status, peers, _ = consul(4, "operator raft list-peers")
     states = sorted(line.split()[3] for line in peers.splitlines()[1:])
     assert (status, states) == (0, ["follower", "follower", "leader"])
+
+
+def test_the_commands_on_the_page_of_concepts(cluster_dir: Path, tmp_path: Path) -> None:
+    """The page starts no agent and writes no data, so node4 stands in for the reader's machine."""
+    need("curl")
+    need("dig")
+    node4 = Client(Settings(address="127.0.0.5:8500"))
+    register(node4, "web", Port=8080)
+    assert node4.kv_put("flags/new-cart", b"off")
+    text = (DOCS / "concepts.md").read_text()
+    text = text.replace("127.0.0.1", "127.0.0.5").replace("localhost", "127.0.0.5")
+    text = text.replace("laptop", "node4").replace("Index: 42", "Index: …")
+    with terminal(tmp_path, {"REGISTRY_HTTP_ADDR": "127.0.0.5:8500"}) as reader:
+        for step in steps(text):
+            reader.run(step.command, step.shown, repeats=True)
 
 
 def test_the_user_of_the_image_has_the_ids_of_the_official_one() -> None:

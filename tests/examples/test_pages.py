@@ -63,7 +63,7 @@ def test_a_reader_can_follow_the_tutorial_and_causes_each_warning(tmp_path: Path
     }
 
 
-@pytest.mark.parametrize("page", ["tutorial.md", *PAGES])
+@pytest.mark.parametrize("page", ["tutorial.md", "concepts.md", "docker-compose.md", *PAGES])
 def test_each_block_is_run_or_says_why_not(page: str) -> None:
     assert steps((DOCS / page).read_text())
 
