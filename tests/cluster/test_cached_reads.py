@@ -23,8 +23,6 @@ from registry.testing.process import AgentProcess, wait_until
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
 
-pytestmark = pytest.mark.slow
-
 ROUNDS = size(8, 400)
 
 ROOT = "secret-of-the-master"
@@ -43,6 +41,8 @@ CONFIG = {
     "dns_config": {"use_cache": True},
     "performance": {"raft_multiplier": 5},
 }
+
+pytestmark = [pytest.mark.slow, pytest.mark.cluster(clients=1, config=CONFIG)]
 
 #: The reads, each with the parameters that make the client agent answer it from its cache.
 READS = [
@@ -231,11 +231,10 @@ def _accessor(token: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def scene(cluster: AgentCluster) -> Scene:
     seed = seed_from("REGISTRY_CACHE_SEED")
     print(f"REGISTRY_CACHE_SEED={seed}")
-    with AgentCluster(tmp_path_factory.mktemp("cluster"), clients=1, config=CONFIG) as cluster:
-        yield Scene(cluster, random.Random(seed))
+    return Scene(cluster, random.Random(seed))
 
 
 def test_cached_answers_converge_and_show_nothing_hidden(scene: Scene) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -16,16 +15,15 @@ from registry.state.catalog.commands import Deregister, Register
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.timing.waiting import until
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.agent(node_name="server")]
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def server() -> AsyncIterator[Guarded]:
-    async with guarded_agent(node_name="server") as server:
-        await server.register("external", "db")
-        yield server
+async def server(shared_agent: Guarded) -> Guarded:
+    await shared_agent.register("external", "db")
+    return shared_agent
 
 
 async def test_a_write_that_needed_no_permission_is_checked_again(server: Guarded) -> None:

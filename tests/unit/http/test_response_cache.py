@@ -29,12 +29,14 @@ from registry.state.machine import encode_command
 from registry.testing.in_process import agent_in_process
 from registry.testing.serving import make_facade, serving
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
-from support.agents.servers import cluster_of
+from support.agents.servers import LocalCluster, cluster_of
 from support.agents.state import START_MS
 from support.http_api.wire import Wire, WireResponse, connect
 from support.inputs.random_commands import RandomCommands
 from support.runs.seeds import seed_from
 from support.timing.waiting import until
+
+pytestmark = pytest.mark.cluster(servers=1)
 
 SEED = seed_from("REGISTRY_CACHE_SEED")
 
@@ -72,11 +74,10 @@ async def api_of(server: Server, cache_mb: int = 1) -> AsyncIterator[tuple[HttpS
 
 
 @pytest.fixture
-async def single() -> AsyncIterator[Server]:
-    async with cluster_of(1) as cluster:
-        server = (await cluster.leader()).server
-        await server.write(KvSet(key=b"a", value=b"1"))
-        yield server
+async def single(cluster: LocalCluster) -> Server:
+    server = (await cluster.leader()).server
+    await server.write(KvSet(key=b"a", value=b"1"))
+    return server
 
 
 def counted_reads() -> Any:

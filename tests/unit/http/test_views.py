@@ -32,7 +32,7 @@ from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
-from support.access.guarded import ROOT, guarded_agent, rules
+from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
 from support.timing.waiting import until
 
@@ -164,24 +164,23 @@ async def test_a_cached_read_that_waits_is_a_miss(scene: Scene) -> None:
     assert scene.calls == []
 
 
-async def test_on_a_server_a_hit_has_each_write_and_follows_the_token() -> None:
-    async with guarded_agent() as agent:
-        token = await agent.issue(rules(service=":read", node=":read"))
-        await agent.register("n1", "web")
-        await agent.ok("POST query", body={"Name": "q", "Service": {"Service": "web"}})
+async def test_on_a_server_a_hit_has_each_write_and_follows_the_token(agent: Guarded) -> None:
+    token = await agent.issue(rules(service=":read", node=":read"))
+    await agent.register("n1", "web")
+    await agent.ok("POST query", body={"Name": "q", "Service": {"Service": "web"}})
 
-        async def read(path: str) -> tuple[int, str | None, bool]:
-            response = await agent.send(f"GET {path}?cached", token.secret)
-            return response.status_code, response.headers.get("X-Cache"), '"n2"' in response.text
+    async def read(path: str) -> tuple[int, str | None, bool]:
+        response = await agent.send(f"GET {path}?cached", token.secret)
+        return response.status_code, response.headers.get("X-Cache"), '"n2"' in response.text
 
-        paths = "health/service/web", "query/q/execute"
-        for said in ("MISS", "HIT", "HIT"):
-            assert [await read(path) for path in paths] == [(200, said, False)] * 2
-        await agent.register("n2", "web")
-        assert [await read(path) for path in paths] == [(200, "HIT", True)] * 2
-        assert (await agent.send("GET query/q/execute?cached")).headers["X-Cache"] == "MISS"
-        await agent.ok(f"DELETE acl/token/{token.accessor}")
-        assert [await read(path) for path in paths] == [(403, None, False)] * 2
+    paths = "health/service/web", "query/q/execute"
+    for said in ("MISS", "HIT", "HIT"):
+        assert [await read(path) for path in paths] == [(200, said, False)] * 2
+    await agent.register("n2", "web")
+    assert [await read(path) for path in paths] == [(200, "HIT", True)] * 2
+    assert (await agent.send("GET query/q/execute?cached")).headers["X-Cache"] == "MISS"
+    await agent.ok(f"DELETE acl/token/{token.accessor}")
+    assert [await read(path) for path in paths] == [(403, None, False)] * 2
 
 
 async def test_on_a_server_a_cached_read_ends_if_only_the_index_has_risen(

@@ -216,11 +216,10 @@ async def test_servers_are_equal_under_continuous_writes(
     assert reports[-1].last.index - reports[0].last.index > len(reports)
 
 
-async def test_requests_share_one_comparison() -> None:
-    async with cluster_of(3) as cluster:
-        leader = await cluster.leader()
-        reports = await asyncio.gather(*(compare(leader) for _ in range(20)))
-        assert len({each.last for each in reports}) == 1
+async def test_requests_share_one_comparison(cluster: LocalCluster) -> None:
+    leader = await cluster.leader()
+    reports = await asyncio.gather(*(compare(leader) for _ in range(20)))
+    assert len({each.last for each in reports}) == 1
 
 
 async def test_a_server_that_does_not_reach_the_mark_is_not_compared(
@@ -255,30 +254,28 @@ async def test_a_difference_outlasts_its_leader_restarts_and_silence() -> None:
         assert [each.reason for each in report.servers if each.reason] == ["does not answer"]
 
 
-async def test_a_server_with_damaged_findings_learns_them_again() -> None:
-    async with cluster_of(3) as cluster:
-        await plant(cluster, victim := await cluster.follower())
-        await compare(await cluster.leader())
-        (batch := Batch()).put(comparer._FINDINGS_KEY, b"\x81")
-        victim.store.write(batch)
-        await cluster.kill(victim)
-        cluster.restart(victim)
-        await cluster.contact(victim)
-        assert different(await victim.server.ask(ReportCall())) == {victim.id: ("kv",)}
+async def test_a_server_with_damaged_findings_learns_them_again(cluster: LocalCluster) -> None:
+    await plant(cluster, victim := await cluster.follower())
+    await compare(await cluster.leader())
+    (batch := Batch()).put(comparer._FINDINGS_KEY, b"\x81")
+    victim.store.write(batch)
+    await cluster.kill(victim)
+    cluster.restart(victim)
+    await cluster.contact(victim)
+    assert different(await victim.server.ask(ReportCall())) == {victim.id: ("kv",)}
 
 
-async def test_a_caller_cannot_erase_a_difference() -> None:
+async def test_a_caller_cannot_erase_a_difference(cluster: LocalCluster) -> None:
     """Without access control, each client agent can send the calls of servers."""
-    async with cluster_of(3) as cluster:
-        leader = await cluster.leader()
-        await plant(cluster, victim := await cluster.follower())
-        await compare(leader)
-        answers: dict[str, dict[str, bytes] | str] = {each.id: {} for each in cluster.members}
-        forged = judge(Findings(), Comparison(2**63, "forged"), answers)
-        for content in (forged, "stranger", leader.id, victim.id):
-            with suppress(RemoteProtocolError):
-                await leader.server.ask(FindingsCall.from_body(encode([content])))
-        assert different(await leader.server.ask(ReportCall())) == {victim.id: ("kv",)}
+    leader = await cluster.leader()
+    await plant(cluster, victim := await cluster.follower())
+    await compare(leader)
+    answers: dict[str, dict[str, bytes] | str] = {each.id: {} for each in cluster.members}
+    forged = judge(Findings(), Comparison(2**63, "forged"), answers)
+    for content in (forged, "stranger", leader.id, victim.id):
+        with suppress(RemoteProtocolError):
+            await leader.server.ask(FindingsCall.from_body(encode([content])))
+    assert different(await leader.server.ask(ReportCall())) == {victim.id: ("kv",)}
 
 
 async def test_a_comparison_that_cannot_start_says_why(monkeypatch: pytest.MonkeyPatch) -> None:

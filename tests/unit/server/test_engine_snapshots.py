@@ -44,11 +44,7 @@ SHORT_LOG = RaftSettings(
 BY_SIZE = RaftSettings(election_timeout_ms=300, compaction_threshold_bytes=4096, trailing_entries=2)
 
 
-@pytest.fixture
-async def single() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(1, engine="one", raft=BY_SIZE) as cluster:
-        await cluster.leader()
-        yield cluster
+pytestmark = pytest.mark.cluster(servers=1, engine="one", raft=BY_SIZE, prepare=LocalCluster.leader)
 
 
 def log_of(cluster: LocalCluster) -> LogInMemory:
@@ -119,27 +115,27 @@ async def blank_server(cluster: LocalCluster) -> AsyncIterator[Blank]:
         running.cancel()
 
 
-async def test_a_blank_server_loads_pieces_and_then_the_log(single: LocalCluster) -> None:
-    log = log_of(single)
-    values = {key: await write(single, key, 400_000) for key in (b"1", b"2", b"3")}
+async def test_a_blank_server_loads_pieces_and_then_the_log(cluster: LocalCluster) -> None:
+    log = log_of(cluster)
+    values = {key: await write(cluster, key, 400_000) for key in (b"1", b"2", b"3")}
     await until(lambda: manifest_of(log).pieces > 1 and log.trimmed > 0)
-    values[b"last"] = await write(single, b"last", 1)
-    await single.kill(single.members[0])
-    async with blank_server(single) as blank:
+    values[b"last"] = await write(cluster, b"last", 1)
+    await cluster.kill(cluster.members[0])
+    async with blank_server(cluster) as blank:
         await blank.load()
         await until(lambda: value_of(blank.store, b"last") is not None)
         assert {key: value_of(blank.store, key) for key in values} == values
-        assert blank.driver.configuration == single.members[0].driver.configuration
+        assert blank.driver.configuration == cluster.members[0].driver.configuration
 
 
-async def test_a_restore_reaches_a_blank_server(single: LocalCluster) -> None:
-    server, value = single.members[0].server, await write(single, b"saved", 400_000)
-    with closing(single.members[0].store.snapshot()) as view:
+async def test_a_restore_reaches_a_blank_server(cluster: LocalCluster) -> None:
+    server, value = cluster.members[0].server, await write(cluster, b"saved", 400_000)
+    with closing(cluster.members[0].store.snapshot()) as view:
         saved = io.BytesIO(b"".join(server.machine.dump(view)))
-    await write(single, b"dropped", 1)
+    await write(cluster, b"dropped", 1)
     assert await replace_state(server.write, saved) is None
-    await single.kill(single.members[0])
-    async with blank_server(single) as blank:
+    await cluster.kill(cluster.members[0])
+    async with blank_server(cluster) as blank:
         await blank.load()
         await until(lambda: blank.driver.applied_index >= server.driver.applied_index)
         assert [value_of(blank.store, key) for key in (b"saved", b"dropped")] == [value, None]
@@ -172,9 +168,9 @@ async def test_a_dead_voter_does_not_hold_the_log_and_loads_from_the_engine() ->
 
 
 async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
-    single: LocalCluster,
+    cluster: LocalCluster,
 ) -> None:
-    log, rng, completeness, counts = log_of(single), random.Random(1), set(), []
+    log, rng, completeness, counts = log_of(cluster), random.Random(1), set(), []
 
     def flaky(method: Any) -> Any:
         async def call(*arguments: Any, **conditions: Any) -> Any:
@@ -191,12 +187,12 @@ async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
 
     methods = {name: flaky(getattr(log, name)) for name in ("put", "delete", "trim")}
     with patch.multiple(log, **methods), patch.object(trimming, "_RETRY_S", 0):
-        await write_until(single, lambda: len(counts) > 60 and log.trimmed > 10)
+        await write_until(cluster, lambda: len(counts) > 60 and log.trimmed > 10)
     assert (completeness, max(counts)) == ({True}, 2)
 
 
-async def test_a_manifest_that_arrives_late_finds_its_pieces(single: LocalCluster) -> None:
-    log, late, completeness = log_of(single), [], []
+async def test_a_manifest_that_arrives_late_finds_its_pieces(cluster: LocalCluster) -> None:
+    log, late, completeness = log_of(cluster), [], []
     put, delete = log.put, log.delete
 
     async def delayed_put(key: str, value: bytes, **conditions: Any) -> int:
@@ -212,13 +208,13 @@ async def test_a_manifest_that_arrives_late_finds_its_pieces(single: LocalCluste
             completeness.append(is_complete(log))
 
     with patch.multiple(log, put=delayed_put, delete=delete_and_deliver):
-        await write_until(single, lambda: bool(completeness))
+        await write_until(cluster, lambda: bool(completeness))
     assert all(completeness)
 
 
-async def test_attempts_at_a_snapshot_become_rarer(single: LocalCluster) -> None:
+async def test_attempts_at_a_snapshot_become_rarer(cluster: LocalCluster) -> None:
     """Each one may write the whole state, into an engine that is nearly full."""
-    log, pauses_s = log_of(single), []
+    log, pauses_s = log_of(cluster), []
     put = log.put
 
     async def limited_put(key: str, value: bytes, **conditions: Any) -> int:
@@ -234,42 +230,42 @@ async def test_attempts_at_a_snapshot_become_rarer(single: LocalCluster) -> None
         patch.object(log, "put", limited_put),
         patch.object(trimming, "asyncio", Mock(wraps=asyncio, sleep=sleep)),
     ):
-        await write_until(single, lambda: len(pauses_s) > 10)
+        await write_until(cluster, lambda: len(pauses_s) > 10)
     assert pauses_s[0] < pauses_s[1] < pauses_s[10] == BY_SIZE.compaction_interval_ms / 1000
 
 
-async def test_a_large_state_is_not_stored_again_for_a_few_writes(single: LocalCluster) -> None:
-    log = log_of(single)
-    await write(single, b"large", 400_000)
+async def test_a_large_state_is_not_stored_again_for_a_few_writes(cluster: LocalCluster) -> None:
+    log = log_of(cluster)
+    await write(cluster, b"large", 400_000)
     await until(lambda: manifest_of(log).meta.size > 400_000)
     first = manifest_of(log)
-    await write_until(single, lambda: manifest_of(log) != first)
+    await write_until(cluster, lambda: manifest_of(log) != first)
     assert (manifest_of(log).meta.index - first.meta.index) * 5000 > 400_000 / 3
 
 
-async def test_the_pieces_of_a_later_leader_are_spared(single: LocalCluster) -> None:
-    log = log_of(single)
+async def test_the_pieces_of_a_later_leader_are_spared(cluster: LocalCluster) -> None:
+    log = log_of(cluster)
     earlier, later = (f"{PIECES}{epoch}/x/0" for epoch in (log.epoch - 1, log.epoch + 1000))
     log.items |= dict.fromkeys((earlier, later), Item(b"", 1))
-    await write_until(single, lambda: earlier not in log.items and log.trimmed > 0)
+    await write_until(cluster, lambda: earlier not in log.items and log.trimmed > 0)
     assert later in log.items
 
 
 @pytest.mark.parametrize("loss", ["manifest", "piece", "entries"])
-async def test_a_new_leader_replaces_an_unusable_snapshot(single: LocalCluster, loss: str) -> None:
+async def test_a_new_leader_replaces_an_unusable_snapshot(cluster: LocalCluster, loss: str) -> None:
     """A failover may lose a part of the snapshot, or the entries that follow it."""
-    await single.kill(server := single.members[0])
-    log = log_of(single)
+    await cluster.kill(server := cluster.members[0])
+    log = log_of(cluster)
     former = manifest_of(log)
     if loss == "entries":
         await log.trim(former.position)
     else:
         del log.items[MANIFEST_KEY if loss == "manifest" else former.keys[0]]
-    async with blank_server(single) as blank:
+    async with blank_server(cluster) as blank:
         with pytest.raises(EngineUnavailable, match="no complete snapshot"):
             await blank.load()
         log.expires_s = 0
-        single.restart(server)
+        cluster.restart(server)
         await until(lambda: MANIFEST_KEY in log.items and is_complete(log))
         await blank.load()
         assert not blank.driver.is_blank
@@ -287,11 +283,11 @@ async def test_the_leader_replaces_a_damaged_snapshot(piece: bytes) -> None:
             await until(lambda: manifest_of(log) != former)
 
 
-async def test_a_damaged_snapshot_is_not_installed(single: LocalCluster) -> None:
-    await single.kill(single.members[0])
-    log = log_of(single)
+async def test_a_damaged_snapshot_is_not_installed(cluster: LocalCluster) -> None:
+    await cluster.kill(cluster.members[0])
+    log = log_of(cluster)
     await log.put(manifest_of(log).keys[0], b"damaged")
-    async with blank_server(single) as blank:
+    async with blank_server(cluster) as blank:
         with pytest.raises(EngineUnavailable, match="is damaged"):
             await blank.load()
         assert blank.driver.is_blank

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator
 
 import pytest
 
@@ -20,18 +19,19 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
-from support.agents.servers import cluster_of
+from support.agents.servers import LocalCluster
 from support.timing.waiting import until
+
+pytestmark = pytest.mark.cluster(servers=1)
 
 KEY = KvGet(key=b"a")
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[Server]:
-    async with cluster_of(1) as cluster:
-        server = (await cluster.leader()).server
-        await server.write(KvSet(key=b"a", value=b"1"))
-        yield server
+async def server(cluster: LocalCluster) -> Server:
+    server = (await cluster.leader()).server
+    await server.write(KvSet(key=b"a", value=b"1"))
+    return server
 
 
 def views_of(server: Server, bytes_max: int = 1 << 20) -> LocalViews:

@@ -72,7 +72,7 @@ from registry.state.sessions import SessionList
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
 from registry.values.recorder import NullRecorder
 from support.access.guarded import Guarded, guarded_agent, rules
-from support.agents.servers import LocalServer, cluster_of
+from support.agents.servers import LocalCluster, LocalServer, cluster_of
 from support.timing.waiting import until
 
 KEY, KEYS = KvGet(key=b"a"), KvList(prefix=b"")
@@ -106,11 +106,10 @@ def keys_of(view: View) -> list[bytes]:
 
 
 @pytest.fixture
-async def member() -> AsyncIterator[LocalServer]:
-    async with cluster_of(1) as cluster:
-        leader = await cluster.leader()
-        await leader.server.write(KvSet(key=b"a", value=b"1"))
-        yield leader
+async def member(cluster: LocalCluster) -> LocalServer:
+    leader = await cluster.leader()
+    await leader.server.write(KvSet(key=b"a", value=b"1"))
+    return leader
 
 
 @pytest.fixture
@@ -458,7 +457,7 @@ async def write_two_keys(agent: Guarded) -> None:
         await agent.ok(f"PUT kv/{key}", body=1)
 
 
-pytestmark = pytest.mark.agent(prepare=write_two_keys)
+pytestmark = [pytest.mark.agent(prepare=write_two_keys), pytest.mark.cluster(servers=1)]
 
 
 def views_of(agent: Guarded, acl: Acl | None = None) -> Any:

@@ -9,7 +9,6 @@ import random
 import time
 import weakref
 from collections import Counter
-from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import Mock
 
@@ -33,7 +32,9 @@ from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service, Weights
 from registry.values.durations import SECOND
 from registry.values.recorder import NullRecorder
-from support.agents.servers import cluster_of
+from support.agents.servers import LocalCluster
+
+pytestmark = pytest.mark.cluster(servers=1)
 
 WEB = "web.service.consul."
 COUNT = 12
@@ -52,12 +53,11 @@ async def write_instance(
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[Server]:
-    async with cluster_of(1) as cluster:
-        server = (await cluster.leader()).server
-        for number in range(COUNT):
-            await write_instance(server, number, address="" if number % 3 else f"10.1.0.{number}")
-        yield server
+async def server(cluster: LocalCluster) -> Server:
+    server = (await cluster.leader()).server
+    for number in range(COUNT):
+        await write_instance(server, number, address="" if number % 3 else f"10.1.0.{number}")
+    return server
 
 
 class Client:

@@ -250,42 +250,39 @@ async def test_the_nodes_of_consul_esm_are_left_to_it_while_it_passes() -> None:
         await agent.until(f"{LIST}?service=nas", lambda found: "sends pings" in str(found))
 
 
-async def test_consul_esm_has_only_assigned_checks_that_it_understands() -> None:
-    async with guarded_agent() as agent:
-        await register(agent, "passing", "consul-esm", ttl={})
-        plain = {"HTTP": "http://db/"}
-        assert await register(agent, "passing", body=plain)
-        await agent.ok(ASSIGN, body={"Nodes": ["db"], "Probes": None})
-        for name, more, status in (
-            ("body", {"Body": "a"}, "critical"),
-            ("text", {"ExpectText": "up"}, "passing"),
-            ("code", {"ExpectStatus": [401]}, "passing"),
-        ):
-            warnings = await register(agent, "passing", **{name: plain | more})
-            assert bool(warnings) == (name != "body")
-            (read,) = await agent.ok(path := f"GET health/node/db?filter=Name=={name}")
-            back = read | {"Definition": plain, "Status": "critical"}
-            await agent.ok("PUT txn", body=[{"Check": {"Verb": "cas", "Check": back}}])
-            (after,) = await agent.ok(path)
-            assert (after["Definition"], after["Status"]) == (read["Definition"], status)
-        await agent.ok("DELETE kv/consul-esm?recurse")
-        assert await register(agent, "passing", body=plain)
+async def test_consul_esm_has_only_assigned_checks_that_it_understands(agent: Guarded) -> None:
+    await register(agent, "passing", "consul-esm", ttl={})
+    plain = {"HTTP": "http://db/"}
+    assert await register(agent, "passing", body=plain)
+    await agent.ok(ASSIGN, body={"Nodes": ["db"], "Probes": None})
+    for name, more, status in (
+        ("body", {"Body": "a"}, "critical"),
+        ("text", {"ExpectText": "up"}, "passing"),
+        ("code", {"ExpectStatus": [401]}, "passing"),
+    ):
+        warnings = await register(agent, "passing", **{name: plain | more})
+        assert bool(warnings) == (name != "body")
+        (read,) = await agent.ok(path := f"GET health/node/db?filter=Name=={name}")
+        back = read | {"Definition": plain, "Status": "critical"}
+        await agent.ok("PUT txn", body=[{"Check": {"Verb": "cas", "Check": back}}])
+        (after,) = await agent.ok(path)
+        assert (after["Definition"], after["Status"]) == (read["Definition"], status)
+    await agent.ok("DELETE kv/consul-esm?recurse")
+    assert await register(agent, "passing", body=plain)
 
 
-async def test_only_a_token_for_consul_esm_reads_credentials() -> None:
-    async with guarded_agent() as agent:
+async def test_only_a_token_for_consul_esm_reads_credentials(agent: Guarded) -> None:
+    async def shown(token: str) -> int:
+        return str(await agent.ok("GET health/state/any", token)).count("of-the-database")
 
-        async def shown(token: str) -> int:
-            return str(await agent.ok("GET health/state/any", token)).count("of-the-database")
-
-        secret = {"HTTP": "http://a:of-the-database@db/", "Header": {"Authorization": [PASSWORD]}}
-        await register(agent, "passing", http=secret)
-        wide = await agent.token(node=":write", service=":write")
-        assert await shown(wide) == 0
-        await register(agent, "passing", "consul-esm", ttl={})
-        assert await shown(wide) == await shown(ROOT) == 2
-        for node, service in ((":read", ":write"), (":write", ":read"), (":write", "=db:write")):
-            assert await shown(await agent.token(node=node, service=service)) == 0
+    secret = {"HTTP": "http://a:of-the-database@db/", "Header": {"Authorization": [PASSWORD]}}
+    await register(agent, "passing", http=secret)
+    wide = await agent.token(node=":write", service=":write")
+    assert await shown(wide) == 0
+    await register(agent, "passing", "consul-esm", ttl={})
+    assert await shown(wide) == await shown(ROOT) == 2
+    for node, service in ((":read", ":write"), (":write", ":read"), (":write", "=db:write")):
+        assert await shown(await agent.token(node=node, service=service)) == 0
 
 
 @pytest.mark.slow

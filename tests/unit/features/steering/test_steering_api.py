@@ -9,7 +9,7 @@ import pytest
 from registry.errors import CommandRefused, PermissionDenied
 from registry.plugin_api import Rule
 from registry.values.steering import Drain, Target
-from support.access.guarded import guarded_agent
+from support.access.guarded import Guarded, guarded_agent
 from support.plugins.acting_plugin import ActingPlugin
 from support.timing.waiting import until
 
@@ -29,45 +29,43 @@ INVALID: tuple[dict[str, Any], ...] = (
 )
 
 
-async def test_a_drain_outlives_its_program_until_it_expires() -> None:
-    async with guarded_agent() as agent:
-        await agent.ok("PUT agent/service/register", body={"Name": "web"})
-        for wrong in INVALID:
-            assert await agent.status("PUT drains", body=DRAIN | wrong) == 400, wrong
-        refused = await agent.send("PUT drains", body=DRAIN)
-        assert (refused.status_code, "instance of: web;" in refused.text) == (409, True)
-        done = await agent.ok("PUT drains?force&reason=slow", body=DRAIN | {"TTL": "1h"})
-        assert done == {"Instances": 1}
-        for wrong_name in ("id", "ServiceID"):
-            assert await agent.status(f"DELETE drains?service=web&{wrong_name}=a") == 400
-        assert await agent.status("DELETE drains?service=web&service-id=") == 400
-        assert await agent.status("DELETE drains?service=web", body={"ServiceID": "a"}) == 400
+async def test_a_drain_outlives_its_program_until_it_expires(agent: Guarded) -> None:
+    await agent.ok("PUT agent/service/register", body={"Name": "web"})
+    for wrong in INVALID:
+        assert await agent.status("PUT drains", body=DRAIN | wrong) == 400, wrong
+    refused = await agent.send("PUT drains", body=DRAIN)
+    assert (refused.status_code, "instance of: web;" in refused.text) == (409, True)
+    done = await agent.ok("PUT drains?force&reason=slow", body=DRAIN | {"TTL": "1h"})
+    assert done == {"Instances": 1}
+    for wrong_name in ("id", "ServiceID"):
+        assert await agent.status(f"DELETE drains?service=web&{wrong_name}=a") == 400
+    assert await agent.status("DELETE drains?service=web&service-id=") == 400
+    assert await agent.status("DELETE drains?service=web", body={"ServiceID": "a"}) == 400
 
-        await agent.ok("PUT agent/service/deregister/web")
-        await agent.ok("PUT agent/service/register", body={"Name": "web"})
-        assert not await agent.ok(f"GET {PASSING}")
-        (check,) = await agent.ok("GET health/checks/web")
-        assert check["Notes"] == "drained (service web): slow"
+    await agent.ok("PUT agent/service/deregister/web")
+    await agent.ok("PUT agent/service/register", body={"Name": "web"})
+    assert not await agent.ok(f"GET {PASSING}")
+    (check,) = await agent.ok("GET health/checks/web")
+    assert check["Notes"] == "drained (service web): slow"
 
-        (shown,) = await agent.ok("GET drains")
-        assert shown["Author"]["Address"] == "127.0.0.1"
-        await agent.ok("DELETE drains?service=web&label=job")
-        assert await agent.ok("GET drains") == [shown]
-        await agent.ok("PUT drains", body=DRAIN | {"TTL": "1s"})
-        await agent.until(PASSING)
-        assert not await agent.ok("GET drains")
+    (shown,) = await agent.ok("GET drains")
+    assert shown["Author"]["Address"] == "127.0.0.1"
+    await agent.ok("DELETE drains?service=web&label=job")
+    assert await agent.ok("GET drains") == [shown]
+    await agent.ok("PUT drains", body=DRAIN | {"TTL": "1s"})
+    await agent.until(PASSING)
+    assert not await agent.ok("GET drains")
 
 
-async def test_a_weight_lasts_until_it_is_reset() -> None:
-    async with guarded_agent() as agent:
-        await agent.register("host", "web")
-        for wrong in (0, -1, 65536, None, "heavy"):
-            assert await agent.status("PUT weights", body=DRAIN | {"Weight": wrong}) == 400, wrong
-        await agent.ok("PUT weights", body=DRAIN | {"Weight": 5})
-        await agent.register("host", "web")
-        assert (await agent.ok(f"GET {PASSING}"))[0]["Service"]["Weights"]["Passing"] == 5
-        assert (await agent.ok("DELETE weights?service=web"))["HadWeight"]
-        assert (await agent.ok(f"GET {PASSING}"))[0]["Service"]["Weights"]["Passing"] == 1
+async def test_a_weight_lasts_until_it_is_reset(agent: Guarded) -> None:
+    await agent.register("host", "web")
+    for wrong in (0, -1, 65536, None, "heavy"):
+        assert await agent.status("PUT weights", body=DRAIN | {"Weight": wrong}) == 400, wrong
+    await agent.ok("PUT weights", body=DRAIN | {"Weight": 5})
+    await agent.register("host", "web")
+    assert (await agent.ok(f"GET {PASSING}"))[0]["Service"]["Weights"]["Passing"] == 5
+    assert (await agent.ok("DELETE weights?service=web"))["HadWeight"]
+    assert (await agent.ok(f"GET {PASSING}"))[0]["Service"]["Weights"]["Passing"] == 1
 
 
 @pytest.mark.parametrize(("kind", "more"), [("drain", {}), ("weight", {"Weight": 2})])
@@ -86,16 +84,15 @@ async def test_a_team_steers_and_sees_only_its_own(kind: str, more: dict[str, An
         assert [each["Author"] for each in await agent.ok(f"GET {kind}s", host)] == [None]
 
 
-async def test_an_outcome_names_nothing_that_the_token_may_not_read() -> None:
-    async with guarded_agent() as agent:
-        await agent.register("host", "web")
-        host = await agent.token(node="=host:write")
-        refused = await agent.send("PUT drains", host, {"Node": "host"})
-        assert (refused.status_code, "web" in refused.text) == (409, False)
-        await agent.ok("PUT drains?force", body=DRAIN)
-        outcome = await agent.ok("DELETE drains?node=host", host)
-        assert (outcome["StillOut"], outcome["Obstacles"]) == (1, [])
-        assert (await agent.ok("DELETE drains?node=host"))["Obstacles"][0]["Service"] == "web"
+async def test_an_outcome_names_nothing_that_the_token_may_not_read(agent: Guarded) -> None:
+    await agent.register("host", "web")
+    host = await agent.token(node="=host:write")
+    refused = await agent.send("PUT drains", host, {"Node": "host"})
+    assert (refused.status_code, "web" in refused.text) == (409, False)
+    await agent.ok("PUT drains?force", body=DRAIN)
+    outcome = await agent.ok("DELETE drains?node=host", host)
+    assert (outcome["StillOut"], outcome["Obstacles"]) == (1, [])
+    assert (await agent.ok("DELETE drains?node=host"))["Obstacles"][0]["Service"] == "web"
 
 
 async def test_a_plugin_drains_what_it_has_declared() -> None:
@@ -118,14 +115,12 @@ async def test_a_plugin_drains_what_it_has_declared() -> None:
         assert await agent.ok(f"GET {PASSING}")
 
 
-async def test_an_agent_reports_the_drain_of_its_instance_as_maintenance() -> None:
-    async with guarded_agent() as agent:
+async def test_an_agent_reports_the_drain_of_its_instance_as_maintenance(agent: Guarded) -> None:
+    async def has_status(status: int) -> bool:
+        return await agent.status("GET agent/health/service/id/web") == status
 
-        async def has_status(status: int) -> bool:
-            return await agent.status("GET agent/health/service/id/web") == status
-
-        await agent.ok("PUT agent/service/register", body={"Name": "web"})
-        await agent.ok("PUT drains?force", body=DRAIN)
-        await until(lambda: has_status(503))
-        await agent.ok("DELETE drains?service=web")
-        await until(lambda: has_status(200))
+    await agent.ok("PUT agent/service/register", body={"Name": "web"})
+    await agent.ok("PUT drains?force", body=DRAIN)
+    await until(lambda: has_status(503))
+    await agent.ok("DELETE drains?service=web")
+    await until(lambda: has_status(200))
