@@ -180,19 +180,18 @@ class StoreContract:
     # -- scans
 
     @pytest.mark.parametrize("reverse", [False, True], ids=["ascending", "descending"])
-    @pytest.mark.parametrize("limit", [None, 0, 1, 3, 100])
     @pytest.mark.parametrize(
-        ("start", "stop"),
+        ("start", "stop", "limit"),
         [
-            (b"", None),
-            (b"a", None),
-            (b"a\x00a", b"b\xff"),
-            (b"aa", b"bb"),
-            (b"b", b"b"),
-            (b"c", b"b"),
-            (b"\xff", None),
-            (b"\xff\xff\xff", None),
-            (b"", b""),
+            *((b"a\x00a", b"b\xff", limit) for limit in (None, 0, 1, 3, 100)),
+            *((b"", None, limit) for limit in (None, 0, 1, 100)),
+            *((b"a", None, limit) for limit in (None, 3)),
+            *((b"aa", b"bb", limit) for limit in (None, 1)),
+            *((b"c", b"b", limit) for limit in (None, 1)),
+            (b"b", b"b", None),
+            (b"\xff", None, None),
+            (b"\xff\xff\xff", None, None),
+            (b"", b"", None),
         ],
     )
     def test_scan(

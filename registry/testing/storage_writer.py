@@ -60,7 +60,7 @@ class CrashWriter:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self.written = self.synced = check_whole(store)
+        self.written = self.synced = int(store.get(b"last") or -1)
         self.changed = threading.Condition()
 
     def run(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import shutil
 import subprocess
@@ -513,17 +514,16 @@ def killed(directory: Path, statements: str) -> Path:
     script = f"""
 import os, signal, sys
 from pathlib import Path
+from registry.storage import Batch, Store
 from registry.storage.rocks import RocksStore
-from registry.testing.storage import put
-sys.path.insert(0, {str(Path(__file__).parent)!r})
-from test_rocks import STAGED, without_old
+{inspect.getsource(put)}
+{inspect.getsource(without_old)}
+STAGED = {STAGED}
 store = RocksStore.open(Path(sys.argv[1]))
 {statements}
 os.kill(os.getpid(), signal.SIGKILL)
 """
-    run = subprocess.run(
-        [sys.executable, "-c", script, str(directory)], capture_output=True, text=True, check=False
-    )
+    run = subprocess.run([sys.executable, "-c", script, directory], capture_output=True, text=True)
     assert run.returncode == -9, run.stderr
     return directory
 
