@@ -66,12 +66,13 @@ def scan_model(
 
 @example({b"a": b"1"}, [(b"c", Until(b"d"))], [(b"", b"b", False, None)])  # a range behind the scan
 @given(PAIRS, CHANGES, st.lists(BOUNDS, min_size=1, max_size=4))
-def test_reads_see_the_changes_over_the_store(
+def test_reads_and_the_batch_have_the_changes_over_the_store(
     pairs: dict[bytes, bytes],
     changes: list[Change],
     bounds: list[tuple[bytes, bytes | None, bool, int | None]],
 ) -> None:
-    overlay, model = Overlay(store_of(pairs)), dict(pairs)
+    store, model = store_of(pairs), dict(pairs)
+    overlay = Overlay(store)
     for number, (key, value) in enumerate(changes):
         change(overlay, model, key, value)
         start, stop, reverse, limit = bounds[number % len(bounds)]
@@ -83,6 +84,8 @@ def test_reads_see_the_changes_over_the_store(
         assert found == scan_model(model, start, stop, reverse, limit)
     for key in {key for key, _ in changes} | set(pairs):
         assert overlay.get(key) == model.get(key)
+    store.write(overlay.batch())
+    assert list(store.scan(b"")) == sorted(model.items())
 
 
 @given(PAIRS, CHANGES, CHANGES, st.booleans())
@@ -104,18 +107,6 @@ def test_a_rollback_restores_the_earlier_changes(
     overlay.rollback()
     assert list(overlay.scan(b"")) == list(expected.scan(b""))
     assert overlay.batch().operations == expected.batch().operations
-
-
-@given(PAIRS, CHANGES)
-def test_writing_the_batch_gives_the_store_the_content_of_the_overlay(
-    pairs: dict[bytes, bytes], changes: list[Change]
-) -> None:
-    store, model = store_of(pairs), dict(pairs)
-    overlay = Overlay(store)
-    for key, value in changes:
-        change(overlay, model, key, value)
-    store.write(overlay.batch())
-    assert list(store.scan(b"")) == sorted(model.items())
 
 
 def test_a_scan_does_not_see_later_changes() -> None:

@@ -64,7 +64,8 @@ from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, 
 from registry.state.sinks import AdvanceSink
 from registry.state.tables import INDEX_MAX, Table
 from registry.storage.keys import STATE, encode_parts, encode_u64
-from registry.storage.store import Batch
+from registry.storage.memory import MemoryStore
+from registry.testing.storage import put
 from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, CheckSpec, Service
 from registry.values.coordinates import Coordinate
@@ -79,8 +80,9 @@ NODE_ID = "11111111-2222-3333-4444-555555555555"
 ADDRESS = "10.0.0.1"
 
 
+@pytest.fixture(scope="module")
 def full() -> Replica:
-    """A replica with rows in every table."""
+    """A replica with rows in every table. Tests must not change it."""
     replica = Replica()
     service = Service(id="web-1", name="web", connect={"Native": True})
     checks = (
@@ -172,12 +174,11 @@ def table_of(key: bytes) -> bytes:
     return key[: key.index(b"\x00\x00") + 2]
 
 
-def test_rows_of_all_tables_are_valid() -> None:
-    replica = full()
+def test_rows_of_all_tables_are_valid(full: Replica) -> None:
     reader = RowReader(SCHEMA.modules)
-    pairs = rows(replica)
+    pairs = rows(full)
     assert list(reader.validate_rows(pairs)) == pairs
-    assert reader.highest_index == replica.index
+    assert reader.highest_index == full.index
     held = {table_of(key) for key, _ in pairs}
     missing = {key for key in reader._tables if key not in held and b"restore" not in key}
     assert not missing, "the replica has no rows in these tables"
@@ -198,9 +199,9 @@ _NOT_READ = ("applied", "kv-locks", "session-nodes", "session-checks", "kv-expir
 _NOT_READ += ("versions-live",)
 
 
-def test_a_damaged_row_is_rejected_with_its_name() -> None:
+def test_a_damaged_row_is_rejected_with_its_name(full: Replica) -> None:
     reader = RowReader(SCHEMA.modules)
-    for key, _ in rows(full()):
+    for key, _ in rows(full):
         name = table_of(key)[1:-2].decode()
         if name in _NOT_READ:
             continue
@@ -285,18 +286,15 @@ COMMANDS: list[Command] = [
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_missing_rows_break_no_query_or_command(seed: int) -> None:
+def test_missing_rows_break_no_query_or_command(full: Replica, seed: int) -> None:
     """A third of the rows is missing: there are instances without a node, locks without a session.
 
     All queries and commands must still run without an exception.
     """
     rng = random.Random(seed)
-    replica = full()
-    batch = Batch()
-    for key, _ in rows(replica):
-        if rng.random() < 1 / 3 and b"applied" not in key:
-            batch.delete(key)
-    replica.machine._store.write(batch)
+    store = MemoryStore()
+    put(store, *(row for row in rows(full) if rng.random() >= 1 / 3 or b"applied" in row[0]))
+    replica = Replica(store)
     for command in rng.sample(COMMANDS, len(COMMANDS)):
         for query in QUERIES:
             answer: Any = replica.ask(query)
