@@ -17,7 +17,6 @@ import pytest
 from openapi_spec_validator import validate
 
 import registry.http
-from registry import builtins
 from registry.http import openapi
 from registry.http.app import build_routes
 from registry.http.dispatch import pipeline
@@ -26,7 +25,6 @@ from registry.http.extensions import http_hook
 from registry.http.operations import ErrorResponse, Operation, Parameter, QueryFlag, matches
 from registry.http.requests.query_string import Parameters
 from registry.http.server import HttpServer
-from registry.plugins import Plugins
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
@@ -48,7 +46,8 @@ def core() -> Router:
     return router
 
 
-ENDPOINTS = core().endpoints()
+ROUTER = core()
+ENDPOINTS = ROUTER.endpoints()
 DOCUMENT = openapi.document(ENDPOINTS)
 
 
@@ -234,19 +233,13 @@ class Recording(Parameters):
         return super().get_all(name)
 
 
-@pytest.fixture(scope="module")
-def plugins() -> Plugins:
-    return Plugins.load(builtins=builtins.load())
-
-
 @pytest.fixture
-async def handlers(plugins: Plugins) -> Handlers:
+async def handlers() -> Handlers:
     clock, backend = ManualClock(), InstantBackend()
     local = make_local(clock, backend=backend)
     sync = make_sync(local, backend)
-    facade = make_facade(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
-    router = core()
-    return Handlers(facade, *TABLES, openapi.routes_of(router))
+    facade = make_facade(local=local, sync_local=sync.flush, backend=backend)
+    return Handlers(facade, *TABLES, openapi.routes_of(ROUTER))
 
 
 async def nothing() -> AsyncIterator[bytes]:

@@ -108,6 +108,7 @@ async def test_a_plugin_may_add_routes_but_not_replace_any(serve: Serve, plugins
     assert errors(plugins) == ["GET /v1/kv/{key:path} is served twice", "/v1/kv/a is served twice"]
 
 
+@pytest.mark.parametrize("protocol", ["registry"])
 async def test_the_document_has_plugin_routes(serve: Serve) -> None:
     described = Operation(summary="Undo a change", parameters=(Parameter("at", "Which one."),))
     client = await serve(
@@ -406,7 +407,7 @@ async def gives_a_wrong_body() -> Any:
     ("act", "reason"),
     [
         (raises, "LookupError: nobody"),
-        (hangs, "TimeoutError: took longer than 1 s"),
+        (hangs, "TimeoutError: took longer than 0.1 s"),
         (gives_text, "TypeError: 'str' object is not callable"),
         (
             gives_a_wrong_status,
@@ -424,7 +425,7 @@ async def test_the_error_of_a_failing_route_names_its_plugin(
 
     mount = Mount("/v1/mine", Starlette(routes=[Route("/a", endpoint)]))
     route = mount if is_mounted else Route("/v1/mine/a", endpoint)
-    client = await serve(HttpRoute(route, limit_s=1))
+    client = await serve(HttpRoute(route, limit_s=0.1 if act is hangs else 30))
     response = await client.get("/v1/mine/a")
     assert response.status_code == 500
     assert (

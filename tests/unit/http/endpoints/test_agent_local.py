@@ -9,7 +9,6 @@ from typing import Any
 import httpx
 import pytest
 
-from registry import builtins
 from registry.agent.local.state import LocalState
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
@@ -40,9 +39,8 @@ async def local(clock: ManualClock, backend: InstantBackend) -> LocalState:
 async def api(
     serve: Serve, local: LocalState, backend: InstantBackend
 ) -> AsyncIterator[httpx.AsyncClient]:
-    plugins = Plugins.load(builtins=builtins.load())
     sync = make_sync(local, backend)
-    server = await serve(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
+    server = await serve(local=local, sync_local=sync.flush, backend=backend)
     async with plain_client(f"http://127.0.0.1:{server.port}/v1") as client:
         yield client
 

@@ -19,6 +19,7 @@ from registry.http.dispatch.routing import Router
 from registry.http.requests.params import INDEX
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command
+from registry.state.indexes import APPLIED
 from registry.state.machine import encode_command
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers, header
@@ -191,13 +192,17 @@ async def first_errors(commands: list[Command]) -> list[str]:
     backend = InstantBackend()
     backend.machine.apply([Entry(10, 1, EntryKind.NOOP)])
     api = Handlers(make_facade(backend=backend), *TABLES)
+    errors = []
     async with asyncio.TaskGroup() as group:
         clients = [Client(api, group, url) for urls in URLS.values() for url in urls]
         for client in clients:
             await client.begin()
         for index, command in enumerate(commands, 11):
             await settle()
+            before = set(backend.machine.reader.scan(b""))
             backend.machine.apply([Entry(index, 1, EntryKind.COMMAND, encode_command(command))])
+            if {key for key, _ in before ^ set(backend.machine.reader.scan(b""))} == {APPLIED}:
+                continue  # about half of the commands are refused or change nothing
             await settle()
             if errors := [error for client in clients if (error := await client.next_error())]:
                 errors.append(f"after command {index - 10}: {command}")

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from typing import Any, TypeVar
 from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 
 from registry.client.event_stream import StreamEvent, read_events
@@ -113,7 +114,8 @@ class Client:
         response = await self.api.request("GET", url)
         if response.status == 404:
             return {}
-        found = await self.api.json("GET", url)
+        assert response.status == 200, response
+        found = msgspec.json.decode(b"".join(response.pieces or [response.body]))
         if not member:
             return {topic.partition(":")[2]: found} if found else {}
         if topic == "locks":
