@@ -31,6 +31,7 @@ def name_of(path: Path) -> str:
     return str(path.relative_to(REPOSITORY))
 
 
+@cache
 def sources() -> list[Path]:
     """All files that can cite a document."""
     found = (
@@ -92,12 +93,14 @@ def test_cited_sections_exist() -> None:
     missing = {
         f"{name_of(path)}: {document}.md, section {number}"
         for path in sources()
+        if "section" in path.read_text().lower()
         for document, number in cited_sections(path)
         if number not in known.get(document, ())
     }
     assert not missing
 
 
+@cache
 def names_in(path: Path) -> set[str]:
     """Names that a module defines, and `Class.name` for the members of its classes."""
 

@@ -295,7 +295,7 @@ async def test_without_a_quorum_requests_fail_after_the_hold_time(
 async def test_without_servers_requests_fail_after_the_hold_time(known: int) -> None:
     loop = asyncio.get_running_loop()
     addresses = [f"127.0.0.1:{port}" for port in free_ports(known)]
-    async with client_of(addresses, hold_timeout_s=HOLD_S) as client:
+    async with client_of(addresses, hold_timeout_s=0.5) as client:
         began = loop.time()
         results = await asyncio.gather(
             outcome(client.write(KvSet(key=b"a", value=b""))),
@@ -303,8 +303,8 @@ async def test_without_servers_requests_fail_after_the_hold_time(known: int) -> 
             outcome(client.ask(FactsCall())),
         )
         assert [type(result) for result in results] == [NoLeader] * 3
-        assert loop.time() - began >= HOLD_S * 0.9
-        assert_in_time(loop.time() - began, HOLD_S + 1, "the hold time")
+        assert loop.time() - began >= 0.45
+        assert_in_time(loop.time() - began, 1.5, "the hold time")
 
 
 async def test_a_held_request_sleeps_until_a_server_may_be_dialled() -> None:

@@ -375,12 +375,16 @@ def setting(key: Key, value: Any) -> dict[str, Any]:
 
 
 SHOWN = {key for keys in SHOWN_BY.values() for key in keys.split()}
+#: test_key_verdicts.py covers the ignored keys.
+OTHER_KEYS = [
+    key
+    for key in keys_to_test()
+    if key.use != "ignored" and SHOWN.isdisjoint({key.path, OLD_NAMES.get(key.path)})
+]
 
 
-@pytest.mark.parametrize("key", keys_to_test(), ids=lambda key: key.path)
+@pytest.mark.parametrize("key", OTHER_KEYS, ids=lambda key: key.path)
 def test_a_key_has_an_effect_or_a_message(key: Key) -> None:
-    if SHOWN & {key.path, OLD_NAMES.get(key.path)} or key.use == "ignored":
-        return  # `test_the_tests_of_effects_exist` and test_key_verdicts.py cover these
     loaded = load(setting(key, SAMPLES.get(key.path, BY_KIND.get(key.kind, True))))
     if not any(key.path in line for line in loaded.warnings):
         assert parts(loaded) != parts(load({})), f"{key.path} changes nothing, without a warning"

@@ -355,7 +355,7 @@ async def test_requests_at_a_vanished_leader_end_when_another_leads(
         assert isinstance(await writing, OutcomeUnknown)
 
 
-@short_hold
+@pytest.mark.cluster(hold_timeout_s=0.5)
 async def test_without_a_leader_requests_are_held_then_refused(cluster: LocalCluster) -> None:
     leader, survivor = await cluster.leader(), await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, survivor))
@@ -374,8 +374,8 @@ async def test_without_a_leader_requests_are_held_then_refused(cluster: LocalClu
     took = loop.time() - began
     assert [type(result) for result in results] == [NoLeader] * 5
     assert str(results[0]) == "No cluster leader"
-    assert took >= HOLD_S * 0.9
-    assert_in_time(took, HOLD_S + 1, "the hold time")
+    assert took >= 0.45
+    assert_in_time(took, 1.5, "the hold time")
 
 
 async def test_requests_are_held_until_there_is_a_leader() -> None:
