@@ -82,10 +82,10 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
-    """The servers, sorted by id, and the index of their log entry (0: not in the log).
+    """The cluster's servers, sorted by id.
 
-    `segment` says where the following entries are kept. An entry that changes the segment is a
-    *seal*.
+    `index` is the index of the log entry with this configuration (0: not in the log). `segment`
+    says where later log entries are stored. An entry that changes the segment is a *seal*.
     """
 
     servers: tuple[Peer, ...] = ()

@@ -18,8 +18,9 @@ WAITING_MAX = 256
 
 
 class BurstQueue:
-    """Spreads a burst over loop iterations, such as 10,000 watchers that come or go.
+    """Spreads a burst of callbacks ("steps") over several iterations of the event loop.
 
+    A burst occurs, for example, when 10,000 watchers connect or disconnect at once.
     `after_iteration` receives the number of steps since its last call.
     """
 

@@ -78,8 +78,9 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
     def critical_shares(self, now_ms: int) -> list[tuple[int, float]]:
         """Return (start time, fraction spent critical) for each period before the current status.
 
-        Past statuses are not stored, so they are inferred from each hour's downtime. If that is
-        ambiguous, the downtime is spread over the periods that may have been critical.
+        A period ends at a status change or a full hour. Past statuses are not stored, so they are
+        inferred from each hour's downtime. If several inferences fit, the downtime is spread over
+        the periods that may have been critical.
         """
         shares: list[tuple[int, float]] = []
         known_ms = self.changes_ms[0] if len(self.changes_ms) == CHANGES_MAX else 0

@@ -126,7 +126,7 @@ class _Imports:
         #: profiles, and ignores a second import from a profile's document.
         self._early: set[str] = set()
         #: (importing file, imported path without suffix) -> the rank of the imported file's profile
-        #: variants, such as `db-prod.yml`.
+        #: variants, such as `db-prod.yml`. A higher rank overrides a lower rank.
         self._ranks: dict[tuple[str, str], int] = {}
 
     def steps(self, places: Sequence[Place]) -> list[tuple[Place, Part | None]]:

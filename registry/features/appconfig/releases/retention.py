@@ -40,8 +40,8 @@ from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
-#: The space for all stored releases. Each counts as its compressed size plus an overhead, so at
-#: most 1,024 fit. The overhead grows with the number of applications, since each has a rollout.
+#: The space for all stored releases. Each counts as its compressed size plus an overhead: 1 KiB
+#: for the rollout of each application, but at least 64 KiB. So about 1,000 small releases fit.
 STORED_BYTES_MAX: Final = 64 << 20
 _OVERHEAD_BYTES: Final = 64 << 10
 _APPLICATION_BYTES: Final = 1 << 10

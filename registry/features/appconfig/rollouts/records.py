@@ -135,7 +135,7 @@ class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A warning that a rollout cannot fully test the release on `count` instances."""
 
     count: int
-    reason: str  # completes "2 instances ...", or "APP ..." if the count is 0
+    reason: str  # shown as in "not fully tested for 2 instances: REASON"
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -292,10 +292,9 @@ class EngineCalls:
                 await asyncio.sleep(self._lease_s / _ATTEMPTS)
 
     async def _exchange(self, holder: LeaseHolder, epoch: int) -> None:
-        """Append the next batch, or read if there is none.
+        """Append the next batch to the engine's log. Without a batch, fetch new entries instead.
 
-        Both calls show whether the engine has entries that we lack. If it has none, the waiting
-        reads are confirmed.
+        Either call shows whether our log is up to date. If it is, confirm the waiting client reads.
         """
         if self.history.is_in_doubt:
             await self._compare_as_leader()

@@ -38,7 +38,7 @@ _PAUSE_MAX_S = 60.0
 
 
 async def abandon(parts: ShellParts, core: RaftCore, left: LeftLog) -> None:
-    """Mark the log as abandoned, as soon as its engine answers."""
+    """Mark the log as abandoned once its engine answers, unless other servers may use it."""
     lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
     owner = Owner(core.config.cluster_id, FINAL_TERM, is_abandoned=True)
     for retries in itertools.count():
