@@ -55,12 +55,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Leave out a file if its text shows that none of its tests would be selected."""
+    path = os.path.relpath(collection_path, config.rootpath)
+    skips_slow = config.getoption("markexpr") == "not slow"
+    if skips_slow and f"{path}/".startswith(SLOW_FOLDERS):
+        return True
     if not collection_path.match("test_*.py"):
         return None
-    path = os.path.relpath(collection_path, config.rootpath)
     text = collection_path.read_text("utf-8")
-    is_slow = path.startswith(SLOW_FOLDERS) or _SLOW_FILE.search(text)
-    if is_slow and config.getoption("markexpr") == "not slow":
+    if skips_slow and _SLOW_FILE.search(text):
         return True
     if re.search(r"class Test\w+\(", text):  # it may inherit tests from another file
         return None

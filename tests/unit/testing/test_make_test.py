@@ -108,7 +108,8 @@ def test_test_all_adds_the_slow_tests_but_no_campaign(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_simulation_that_fails_in_the_background_fails_the_run(tmp_path: Path) -> None:
-    passed, output = make("test-simulated", MARKED, tmp_path, "simulation/test_planted.py")
+    target = "test-simulated WHEN_IDLE="  # beside other tests, no core may ever be idle
+    passed, output = make(target, MARKED, tmp_path, "simulation/test_planted.py")
     assert "FAILED tests/simulation/test_planted.py::test_slow" in output
     assert not passed
 
