@@ -18,13 +18,13 @@ import gzip
 import http.client
 import http.server
 import json
+import multiprocessing
 import os
 import queue
 import random
 import re
 import shlex
 import signal
-import subprocess
 import sys
 import tempfile
 import threading
@@ -37,7 +37,7 @@ from typing import ClassVar
 
 import yaml
 
-from conformance import departures
+from conformance import departures, forked
 from registry.testing.ports import free_ports
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -824,6 +824,11 @@ class CaseRun:
 # The server under test
 
 PORT_NAMES = ["http_port", "dns_port", "serf_port", "serf_wan_port", "server_port", "grpc_port"]
+# Together they import most of what a server needs.
+AGENT_MODULES = [
+    *("registry.cli.commands.agent", "registry.agent.process.main"),
+    *("registry.agent.roles.server", "registry.http.front_ends"),
+]
 
 
 def pick_ports():
@@ -871,37 +876,25 @@ class Agent:
 
     def start(self, name, may_read, wait):
         self.again = lambda: self.start(name, may_read, wait)
-        headers = {"X-Consul-Token": self.token} if self.token else {}
-        self.log = open(self.log_path, "ab")
-        self.process = subprocess.Popen(
-            shlex.split(self.command),
-            stdout=self.log,
-            stderr=subprocess.STDOUT,
-            stdin=subprocess.DEVNULL,
-            cwd=self.root.name,
-        )
+        files = [os.devnull, self.log_path, self.log_path]
+        self.process = forked.Process(shlex.split(self.command), self.root.name, os.environ, files)
         limit = time.monotonic() + wait
-        while True:
-            if self.process.poll() is not None:
-                self.fail("the agent stopped while starting")
-            try:
-                if request(self.url, "GET", "/v1/status/leader", timeout=5).plain not in (
-                    b'""',
-                    b"",
-                    b'""\n',
-                ) and (
-                    not may_read
-                    or b"serfHealth"
-                    in request(
-                        self.url, "GET", f"/v1/health/node/{name}", headers=headers, timeout=5
-                    ).plain
-                ):
-                    break
-            except OSError:
-                pass
+        while self.process.wait(0.2) is None:
+            with contextlib.suppress(OSError):
+                if self.is_ready(name, may_read):
+                    return
             if time.monotonic() > limit:
                 self.fail(f"the agent was not ready within {wait} s")
-            time.sleep(0.2)
+        self.fail("the agent stopped while starting")
+
+    def get(self, path):
+        headers = {"X-Consul-Token": self.token} if self.token else {}
+        return request(self.url, "GET", path, headers=headers, timeout=5)
+
+    def is_ready(self, name, may_read):
+        if request(self.url, "GET", "/v1/status/leader", timeout=5).plain.strip() in (b'""', b""):
+            return False
+        return not may_read or b"serfHealth" in self.get(f"/v1/health/node/{name}").plain
 
     def fail(self, why):
         self.stop()
@@ -910,14 +903,9 @@ class Agent:
         raise SystemExit(f"{why}\n{tail}")
 
     def stop(self):
-        if self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
-            try:
-                self.process.wait(10)
-            except subprocess.TimeoutExpired:
-                self.process.kill()
-                self.process.wait(10)
-        self.log.close()
+        self.process.send_signal(signal.SIGTERM)
+        if self.process.wait(10) is None:
+            self.process.kill()
 
 
 def master_token(config):
@@ -1056,6 +1044,7 @@ def main():
         print("0 passed, 0 failed")
         return 1
 
+    multiprocessing.set_forkserver_preload(["conformance.departures", *AGENT_MODULES])
     extra = load_set(args.cases)
     agent = Agent(args.agent, extra=extra) if args.agent else None
     began = time.monotonic()

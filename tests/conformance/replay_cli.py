@@ -11,19 +11,20 @@ import argparse
 import copy
 import difflib
 import json
+import multiprocessing
 import os
 import random
 import re
 import shlex
 import signal
-import subprocess
 import sys
 import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from conformance import replay
+from conformance import forked, replay
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 
@@ -31,58 +32,11 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 class Client(replay.Agent):
     """A second agent, not a server, for join, leave and force-leave."""
 
-    def __init__(self, template, name, wait=30):
-        self.root = tempfile.TemporaryDirectory(prefix="conformance-")
-        self.ports = replay.pick_ports()
-        places = {n: os.path.join(self.root.name, n) for n in ("data_dir", "config_dir")}
-        for p in places.values():
-            os.makedirs(p)
-        config = {
-            "node_name": name,
-            "datacenter": "dc1",
-            "bind_addr": "127.0.0.1",
-            "client_addr": "127.0.0.1",
-            "ports": {
-                "http": self.ports["http_port"],
-                "dns": self.ports["dns_port"],
-                "serf_lan": self.ports["serf_port"],
-                "serf_wan": self.ports["serf_wan_port"],
-                "server": self.ports["server_port"],
-            },
-            "disable_update_check": True,
-            "log_level": "INFO",
-            "leave_on_terminate": False,
-        }
-        with open(os.path.join(places["config_dir"], "conformance.json"), "w") as f:
-            json.dump(config, f, indent=2)
-        command = template.format(node_name=name, **self.ports, **places)
-        self.log_path = os.path.join(self.root.name, "agent.log")
-        self.log = open(self.log_path, "wb")
-        self.process = subprocess.Popen(
-            shlex.split(command),
-            stdout=self.log,
-            stderr=subprocess.STDOUT,
-            stdin=subprocess.DEVNULL,
-            cwd=self.root.name,
-        )
-        self.url = f"http://127.0.0.1:{self.ports['http_port']}"
-        limit = time.monotonic() + wait
-        while True:
-            if self.process.poll() is not None:
-                self.fail("the second agent stopped while starting")
-            try:
-                if replay.request(self.url, "GET", "/v1/agent/self", timeout=5).status == 200:
-                    break
-            except OSError:
-                pass
-            if time.monotonic() > limit:
-                self.fail("the second agent was not ready")
-            time.sleep(0.2)
+    def __init__(self, template, name):
+        super().__init__(template, node_name=name, extra={"leave_on_terminate": False})
 
-    def kill(self):
-        if self.process.poll() is None:
-            self.process.kill()
-            self.process.wait(10)
+    def is_ready(self, name, may_read):
+        return self.get("/v1/agent/self").status == 200
 
 
 class Result:
@@ -144,34 +98,25 @@ class CliRun:
                     if isinstance(text, str)
                     else json.dumps(replay.fill_deep(text, self.ctx))
                 )
-        return subprocess.Popen(
-            self.argv(step),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=self.environment(step),
-            cwd=self.dir.name,
-            start_new_session=True,
-        )
+        folder = tempfile.mkdtemp(dir=self.runner.scratch.name)
+        files = [os.path.join(folder, name) for name in ("stdin", "stdout", "stderr")]
+        Path(files[0]).write_bytes(replay.fill(str(step.get("stdin", "")), self.ctx).encode())
+        return forked.Process(self.argv(step), self.dir.name, self.environment(step), files)
 
-    def communicate(self, process, step, timeout):
+    def result(self, step, background=None):
+        """Wait for the end of a background process, or else run the step's command."""
         started = time.monotonic()
-        data = replay.fill(str(step["stdin"]), self.ctx).encode() if "stdin" in step else None
-        try:
-            out, err = process.communicate(data, timeout=timeout)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            out, err = process.communicate()
+        process = background or self.spawn(step)
+        timeout = step.get("timeout", 15 if background else 30)
+        code = process.wait(timeout)
+        process.kill()
+        out, err = (Path(x).read_bytes().decode("utf-8", "replace") for x in process.files[1:])
+        if code is None:
             raise replay.Failure(
                 f"the command did not end within {timeout} s; "
-                f"output so far {replay.brief((out + err).decode('utf-8', 'replace'))!r}"
-            ) from None
-        return Result(
-            process.returncode,
-            out.decode("utf-8", "replace"),
-            err.decode("utf-8", "replace"),
-            time.monotonic() - started,
-        )
+                f"output so far {replay.brief(out + err)!r}"
+            )
+        return Result(code, out, err, time.monotonic() - started)
 
     # -- making output comparable
 
@@ -248,10 +193,8 @@ class CliRun:
                     problems = [f"step {number + 1} ({what})"] + ["    " + x for x in found]
                     break
         finally:
-            for process, _ in self.background.values():
-                if process.poll() is None:
-                    process.kill()
-                    process.communicate()
+            for process in self.background.values():
+                process.kill()
             for step in self.case.get("cleanup") or []:
                 try:
                     if isinstance(step, str):
@@ -292,31 +235,26 @@ class CliRun:
             self.ctx[name + "_http"] = f"127.0.0.1:{client.ports['http_port']}"
             return []
         if "kill" in step:
-            self.clients[step["kill"]].kill()
+            self.clients[step["kill"]].process.kill()
             return []
         if "ended" in step:
-            limit = time.monotonic() + 15
-            while self.clients[step["ended"]].process.poll() is None:
-                if time.monotonic() > limit:
-                    return ["the second agent did not end"]
-                time.sleep(0.1)
-            return []
+            code = self.clients[step["ended"]].process.wait(15)
+            return ["the second agent did not end"] if code is None else []
         if "start" in step:
-            self.background[step["start"]] = (self.spawn(step), step)
+            self.background[step["start"]] = self.spawn(step)
             return []
         if "stop" in step or "finish" in step:
-            process, began = self.background[step.get("stop") or step["finish"]]
-            if "stop" in step and process.poll() is None:
+            process = self.background[step.get("stop") or step["finish"]]
+            if "stop" in step:
                 process.send_signal(getattr(signal, step.get("signal", "SIGINT")))
-            result = self.communicate(process, began, step.get("timeout", 15))
-            return self.judge(step, result)
+            return self.judge(step, self.result(step, process))
         if "running" in step:
-            process, _ = self.background[step["running"]]
-            return [] if process.poll() is None else ["the command ended before it should have"]
+            code = self.background[step["running"]].wait(0)
+            return [] if code is None else ["the command ended before it should have"]
         if "eventually" in step:
             limit = time.monotonic() + step["eventually"]
             while True:
-                result = self.communicate(self.spawn(step), step, step.get("timeout", 30))
+                result = self.result(step)
                 if re.search(replay.fill_re(step["until"], self.ctx), result.out + result.err):
                     return self.judge(step, result)
                 if time.monotonic() > limit:
@@ -324,8 +262,7 @@ class CliRun:
                         f"did not settle within {step['eventually']} s: {replay.brief(result.out + result.err)}"
                     ]
                 time.sleep(0.3)
-        result = self.communicate(self.spawn(step), step, step.get("timeout", 30))
-        return self.judge(step, result)
+        return self.judge(step, self.result(step))
 
     def judge(self, step, result):
         took = step.get("took") or {}
@@ -389,6 +326,10 @@ def main():
         for a, c in jobs:
             print(f"{a['area']:12} {c['name']:36} {c.get('doc', '')}")
         return 0
+    # Only what all commands share, so that a command still fails if it forgets an import.
+    multiprocessing.set_forkserver_preload(
+        ["conformance.replay", "registry.cli.main", "registry.client"]
+    )
     extra = replay.load_set(args.cases)
     agent = replay.Agent(args.agent, extra=extra) if args.agent else None
     began, passed, failed, left_out = time.monotonic(), {}, {}, []

@@ -42,7 +42,8 @@ from support.runs.campaign import IS_LONG, size
 KIT = Path(__file__).resolve().parent
 ROUNDS = size(1, 3)
 
-PROGRAM = f"{sys.executable} -m registry"
+# The campaign starts a new interpreter for each command; the tests only fork one (`forked.py`).
+PROGRAM = f"env {sys.executable} -m registry" if IS_LONG else f"{sys.executable} -m registry"
 MODES = {
     "dev": "agent -dev -config-dir {config_dir}",
     "server": "agent -server -bootstrap -data-dir {data_dir} -config-dir {config_dir}",
@@ -113,7 +114,7 @@ def comparing(folder: Path) -> Iterator[str]:
 def test_http(mode: str, number: int, tmp_path: Path) -> None:
     folder = tmp_path / "cases"
     write(recordings_of(KIT / "cases") + engine_case(), folder)
-    count = case_count(folder, dev=mode == "dev")
+    count = case_count(KIT / "cases", dev=mode == "dev") + len(engine_case())
     with comparing(tmp_path) if mode == "server" else nullcontext(PROGRAM) as program:
         agent = agent_command(program, mode)
         output = replay("replay", "--cases", str(folder), "--agent", agent, "--shuffle")
