@@ -54,7 +54,7 @@ def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> R
 @pytest.fixture
 def registry(cli: RunCommand, agent: AgentProcess, monkeypatch: pytest.MonkeyPatch) -> RunCommand:
     """Like `cli`, with a real agent."""
-    monkeypatch.setenv("REGISTRY_HTTP_ADDR", f"127.0.0.1:{agent.ports['http']}")
+    monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.http_address)
     return cli
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from registry.testing.agent_cluster import AgentCluster
+from registry.testing.agent_thread import agent_thread
 from registry.testing.command_line import RunCommand
-from registry.testing.process import AgentProcess
 
 OLD = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 NEW = "AAECAwQFBgcICQoLDA0ODw=="
@@ -20,10 +20,9 @@ def listed(*keys: str) -> str:
     return f"{heading}\nWAN:\n{lines}\ndc1 (LAN):\n{lines}"
 
 
-def test_a_key_is_changed(cli: RunCommand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    config: dict[str, object] = {"encrypt": OLD, "data_dir": ""}
-    with AgentProcess(tmp_path / "a", arguments=("-dev",), config=config) as agent:
-        monkeypatch.setenv("REGISTRY_HTTP_ADDR", f"127.0.0.1:{agent.ports['http']}")
+def test_a_key_is_changed(cli: RunCommand, monkeypatch: pytest.MonkeyPatch) -> None:
+    with agent_thread(config={"encrypt": OLD}) as agent:
+        monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.http_address)
         assert cli("keyring", "-list") == (0, listed(OLD), "")
         assert cli("keyring", f"-install={NEW}").status == 0
         assert cli("keyring", "-list") == (0, listed(OLD, NEW), "")

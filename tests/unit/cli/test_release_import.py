@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
+from registry.testing.agent_thread import AgentThread
 from registry.testing.command_line import RunCommand
-from registry.testing.process import AgentProcess, wait_until
+from registry.testing.process import wait_until
+from registry.testing.pytest_plugin import StartAgent
 
 #: Each could change on its way through YAML.
 TEXTS = [
@@ -22,12 +22,11 @@ TEXTS = [
 
 
 @pytest.fixture
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent(registry_agent: StartAgent) -> AgentThread:
     """An agent for each test, since shared values would reach the applications of other tests."""
-    root = tmp_path_factory.mktemp("agent")
-    with AgentProcess(root, arguments=("-dev",), config={"data_dir": ""}) as started:
-        wait_until(lambda: bool(started.client.get("/v1/status/leader").json()), "a leader")
-        yield started
+    started = registry_agent()
+    wait_until(lambda: bool(started.client.get("/v1/status/leader").json()), "a leader")
+    return started
 
 
 def store(registry: RunCommand, prefix: str, keys: dict[str, bytes]) -> None:
@@ -48,13 +47,11 @@ def release(registry: RunCommand, prefix: str, *flags: str) -> str:
     return imported.out
 
 
-def served(agent: AgentProcess, path: str) -> Any:
-    reply = httpx.get(f"http://127.0.0.1:{agent.ports['http']}/v1/appconfig/{path}")
-    assert reply.status_code == 200, reply.text
-    return reply.json()
+def served(agent: AgentThread, path: str) -> Any:
+    return agent.client.get(f"/v1/appconfig/{path}").json()
 
 
-def test_a_plain_tree_keeps_its_values(registry: RunCommand, agent: AgentProcess) -> None:
+def test_a_plain_tree_keeps_its_values(registry: RunCommand, agent: AgentThread) -> None:
     texts = {f"t{number}": text for number, text in enumerate(TEXTS)}
     texts |= {"1e3": "a", "<<": "b", "on": "c", "data": "/var/lib", "db": "main", "x.y": "first"}
     keys = {f"plain/{name}": text.encode() for name, text in texts.items()}
@@ -73,7 +70,7 @@ def test_a_plain_tree_keeps_its_values(registry: RunCommand, agent: AgentProcess
     assert "Wrote out/plain/default.yaml" in lines
 
 
-def test_springs_contexts_keep_their_order(registry: RunCommand, agent: AgentProcess) -> None:
+def test_springs_contexts_keep_their_order(registry: RunCommand, agent: AgentThread) -> None:
     keys = {
         "application/a": b"shared",
         "application,prod/data": b"b: shared-prod\nc: shared-prod",
@@ -89,7 +86,7 @@ def test_springs_contexts_keep_their_order(registry: RunCommand, agent: AgentPro
     assert Path("out/order-api/default.yaml").read_bytes() == keys["order-api/data"]
 
 
-def test_springs_files_are_copied(registry: RunCommand, agent: AgentProcess) -> None:
+def test_springs_files_are_copied(registry: RunCommand, agent: AgentThread) -> None:
     keys = {"shop.properties": b"a=1\nb=1", "shop-prod.yml": b"b: 2", "other/a": b"3"}
     store(registry, "files", keys)
     assert "'files/other/a' is left out" in release(registry, "files", "-files")
@@ -107,7 +104,7 @@ def test_it_overwrites_nothing_and_needs_keys(registry: RunCommand) -> None:
     assert not Path("new").exists()
 
 
-def test_springs_contexts_keep_their_meaning(registry: RunCommand, agent: AgentProcess) -> None:
+def test_springs_contexts_keep_their_meaning(registry: RunCommand, agent: AgentThread) -> None:
     keys = {
         "application/data": b"max-size: 1",
         "web/data": b"cache: on\nmode: 010\nmaxSize: 2",
