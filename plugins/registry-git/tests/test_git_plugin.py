@@ -53,6 +53,14 @@ async def agent_for(host: GitHost, **more: object) -> AsyncIterator[Guarded]:
         yield agent
 
 
+@asynccontextmanager
+async def agent_with_release(host: GitHost, **more: object) -> AsyncIterator[Guarded]:
+    first = host.push({WEB: "pool: 1"})
+    async with agent_for(host, **more) as agent:
+        await agent.until("release/list", lambda it: it and it[0]["Commit"] == first)
+        yield agent
+
+
 async def announce(agent: Guarded, headers: dict[str, Any] | None = None) -> int:
     headers = {"X-Gitlab-Token": "hook"} if headers is None else headers
     answer = await agent.agent.http.post("/v1/git/webhook", content=b"{}", headers=headers)
@@ -109,9 +117,9 @@ async def test_a_commit_is_the_same_release_as_apply_of_its_checkout(host: GitHo
     (host.clone / "config/web/nginx.conf").unlink()
     host.git("checkout", ".")
     async with agent_for(host, path="config/") as agent:
-        release = await released(agent, commit)
+        (release,) = await agent.until("release/list")
         assert release["Repository"] == "127.0.0.1/shop/config"
-        assert release["Message"] == "First release"
+        assert (release["Commit"], release["Message"]) == (commit, "First release")
         assert release["CommitAuthor"] == "Ada <ada@example.com>"
         stored = (await agent.ok("GET release/info/1"))["Files"]
         assert stored["web/nginx.conf"] == "listen 80;\r\n"
@@ -122,9 +130,7 @@ async def test_a_commit_is_the_same_release_as_apply_of_its_checkout(host: GitHo
 async def test_a_broken_commit_is_shown_until_it_is_corrected(
     host: GitHost, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    first = host.push({WEB: "pool: 1"})
-    async with agent_for(host) as agent:
-        await released(agent, first)
+    async with agent_with_release(host) as agent:
         host.push({WEB: "pool: 2\nhosts: @"})
         assert "line 2" in await problem(agent, "is stopped for web: web/default.yaml")
         await complete_a_look(agent, host)
@@ -140,9 +146,7 @@ async def test_a_broken_commit_is_shown_until_it_is_corrected(
 
 
 async def test_a_rolled_back_change_needs_a_retry_by_hand(host: GitHost) -> None:
-    first = host.push({WEB: "pool: 1"})
-    async with agent_for(host) as agent:
-        await released(agent, first)
+    async with agent_with_release(host) as agent:
         await released(agent, host.push({WEB: "pool: 2"}))
         await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         host.push({"jobs/default.yaml": "workers: 1"})
@@ -158,9 +162,7 @@ async def test_a_rolled_back_change_needs_a_retry_by_hand(host: GitHost) -> None
 async def test_a_commit_that_an_override_makes_valid_is_shown_until_it_is_served(
     host: GitHost,
 ) -> None:
-    first = host.push({WEB: "pool: 1"})
-    async with agent_for(host) as agent:
-        await released(agent, first)
+    async with agent_with_release(host) as agent:
         host.push({WEB: "pool: 2", "web/schema.json": '{"required": ["size"]}'})
         await problem(agent, "is stopped for web")
         assert await agent.run_command(ROOT, "release set", "web", "size=5", "-m=x") == 0
@@ -171,9 +173,7 @@ async def test_a_commit_that_an_override_makes_valid_is_shown_until_it_is_served
 
 
 async def test_a_head_is_applied_once(host: GitHost) -> None:
-    first = host.push({WEB: "pool: 1"})
-    async with agent_for(host, name="shop") as agent:
-        await released(agent, first)
+    async with agent_with_release(host, name="shop") as agent:
         await agent.ok("PUT release/apply", body={"Repository": "shop", "Files": {WEB: "pool: 9"}})
         await complete_a_look(agent, host)
         assert await agent.ok("GET appconfig/web") == {"pool": 9}
@@ -182,9 +182,8 @@ async def test_a_head_is_applied_once(host: GitHost) -> None:
 async def test_an_outage_and_a_force_push_lose_nothing_and_show_no_password(
     host: GitHost, caplog: pytest.LogCaptureFixture
 ) -> None:
-    first = host.push({WEB: "pool: 1"})
-    async with agent_for(host) as agent:
-        await released(agent, first)
+    async with agent_with_release(host) as agent:
+        first = host.git("rev-parse", "HEAD")
         host.is_down = True
         second = host.push({WEB: "pool: 2"})
         text = await problem(agent, "Cannot read the branch main of 127.0.0.1/shop")
@@ -200,9 +199,7 @@ async def test_an_outage_and_a_force_push_lose_nothing_and_show_no_password(
 async def test_only_a_signed_webhook_makes_the_leader_look(host: GitHost) -> None:
     signature = "sha256=" + hmac.new(b"hook", b"{}", "sha256").hexdigest()
     of_other_body = "sha256=" + hmac.new(b"hook", b"[]", "sha256").hexdigest()
-    first = host.push({WEB: "pool: 1"})
-    async with agent_for(host) as agent:
-        await agent.until("release/list", lambda it: it and it[0]["Commit"] == first)
+    async with agent_with_release(host) as agent:
         for headers in ({}, {"X-Hub-Signature-256": of_other_body}, {"X-Gitlab-Token": b"\xff"}):
             assert await announce(agent, headers) == 403
         for number, name in enumerate(("X-Hub-Signature-256", "X-Hub-Signature"), 2):
@@ -242,7 +239,7 @@ async def test_a_needed_file_that_cannot_be_read_refuses_the_commit(
 ) -> None:
     host.push({WEB: "pool: 1", "web/prod.yaml": content})
     async with agent_for(host) as agent:
-        await problem(agent, f"is refused: {expected}")
+        await agent.until("operator/findings", lambda it: f"is refused: {expected}" in str(it))
         assert await agent.ok("GET release/list") == []
 
 

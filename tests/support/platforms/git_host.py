@@ -1,4 +1,4 @@
-"""A git host on loopback: git's own `http-backend`, behind a password, and a clone that pushes."""
+"""A git host on loopback: git's own `http-backend`, behind a password."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _PLAIN: Final = {"GIT_CONFIG_GLOBAL": os.devnull, "GIT_CONFIG_NOSYSTEM": "1"}
 
 
 class GitHost:
-    """Serves the repository `bare` at `url`. Commits are made in `clone`."""
+    """Serves the repository in `clone` at `url`. `bare` is a link to its folder `.git`."""
 
     def __init__(self, root: Path, address: str) -> None:
         self.bare, self.clone = root / "shop.git", root / "clone"
@@ -29,14 +29,14 @@ class GitHost:
         #: How often a client with the password has asked for the branches.
         self.listings = 0
         self.clone.mkdir(parents=True)
-        self.git("init", "--bare", "--initial-branch=main", str(self.bare))
-        self.git("init", "--initial-branch=main")
+        self.git("init", "--initial-branch=main", "--template=")
+        self.bare.symlink_to(self.clone / ".git")
         self.git("remote", "add", "origin", self.url)
 
     def git(self, *arguments: str, stdin: str = "") -> str:
         author = ["-c", "user.name=Ada", "-c", "user.email=ada@example.com"]
         return subprocess.run(
-            ["git", *author, *arguments],
+            ["git", "-c", "maintenance.auto=false", *author, *arguments],
             cwd=self.clone,
             env=os.environ | _PLAIN,
             input=stdin,
@@ -54,13 +54,13 @@ class GitHost:
                 file.symlink_to(content)
             else:
                 file.write_text(content)
-            self.git("add", "--force", path)
+        self.git("add", "--force", *files)
         self.git("commit", "--allow-empty", "-m", message)
-        return self.force_push("HEAD")
+        return self.git("rev-parse", "HEAD")
 
-    def force_push(self, revision: str) -> str:
-        self.git("push", "--force", str(self.bare), f"{revision}:refs/heads/main")
-        return self.git("rev-parse", revision)
+    def force_push(self, commit: str) -> str:
+        self.git("update-ref", "refs/heads/main", commit)
+        return commit
 
     def settings(self, **more: object) -> dict[str, Any]:
         """The settings of `registry-git` for this repository."""
