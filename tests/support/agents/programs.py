@@ -7,7 +7,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
+from unittest.mock import patch
 
+from registry.features.appconfig.rollouts import attesting, leader
+from registry.features.appconfig.serving import reporting
 from support.access.guarded import ROOT, Guarded
 from support.timing.waiting import until
 
@@ -127,10 +130,15 @@ class Fleet:
 
 @asynccontextmanager
 async def fleet_of(agent: Guarded, files: dict[str, str]) -> AsyncIterator[Fleet]:
-    """The files are release 1."""
-    async with asyncio.TaskGroup() as group:
-        fleet = Fleet(agent, group)
-        await fleet.apply(files)
-        yield fleet
-        for task in [task for own in fleet.tasks.values() for task in own]:
-            task.cancel()
+    """The files are release 1. The pauses that limit the load on a large cluster are shortened."""
+    with (
+        patch.object(reporting, "LINGER_S", 0.005),
+        patch.object(attesting, "LINGER_S", 0.005),
+        patch.object(leader, "_REST_FACTOR", 0),
+    ):
+        async with asyncio.TaskGroup() as group:
+            fleet = Fleet(agent, group)
+            await fleet.apply(files)
+            yield fleet
+            for task in [task for own in fleet.tasks.values() for task in own]:
+                task.cancel()

@@ -143,12 +143,13 @@ async def test_a_later_release_begins_on_one_instance_and_leaves_the_others(agen
     async with fleet_of(agent, FILES) as fleet:
         programs = await fleet.start(4)
         await fleet.baking(await fleet.apply(NEW, LASTING | {"Steps": ["3"]}))
-        await fleet.baking(await fleet.apply(adding("more: 1", files=NEW), LASTING))
+        await fleet.baking(last := await fleet.apply(adding("more: 1", files=NEW), LASTING))
         assert (have(programs, "more"), have(programs, "new")) == (1, 3)
         histories = [["new" in values for values in each.seen] for each in programs]
         assert all(each == sorted(each) for each in histories), "none has lost it in between"
         await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         await until(lambda: not have(programs, "new"))
+        assert ((await fleet.result(last))["State"], have_seen(programs, "more")) == ("aborted", 1)
 
 
 async def test_a_secret_is_rolled_out_and_outlasts_an_apply(agent: Guarded) -> None:
@@ -197,12 +198,3 @@ async def test_an_instance_that_has_never_passed_does_not_count(agent: Guarded) 
         await agent.until("health/state/critical", lambda it: it[0]["Output"])
         ended = await fleet.result(await fleet.apply(NEW, GOOD))
         assert (ended["State"], ended["Taken"], len(ended["Gaps"])) == ("promoted", 1, 1)
-
-
-async def test_a_rollback_ends_the_rollout(agent: Guarded) -> None:
-    async with fleet_of(agent, FILES) as fleet:
-        programs = await fleet.start(2)
-        await fleet.baking(number := await fleet.apply(NEW, LASTING))
-        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
-        await until(lambda: not have(programs, "new"))
-        assert ((await fleet.result(number))["State"], have_seen(programs, "new")) == ("aborted", 1)
