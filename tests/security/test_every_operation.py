@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from functools import cache
+from functools import cache, partial
 from itertools import product
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
+from registry.agent.gossip import pool_settings
+from registry.membership.serf.config import SerfConfig
 from registry.testing.process import wait_until
 from support.access.guarded import GuardedThread
 from support.leaks.canaries import Site, fill, new_site, plant
@@ -24,8 +27,9 @@ from support.leaks.oracle import NAMED, UNNAMED, OracleRule, parse_needs
 LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/acl/logout"
 
 
+@patch.object(pool_settings, "SerfConfig", partial(SerfConfig, leave_propagate_delay_ms=1))
 def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None:
-    with guarded_cluster(tmp_path) as (_, follower, _):
+    with guarded_cluster(tmp_path, stabilization="1ms") as (_, follower, _):
         errors = [f"no row for {each}" for each in operations_without_row(follower)]
         random, token_with = Random(1), cache(lambda text: follower.issue(text).secret)
         site = planted(follower, random)

@@ -7,6 +7,7 @@ import logging
 from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -24,7 +25,8 @@ CLOSED = f"http://me:{SECRET}@127.0.0.1:1/?token={SECRET}"
 @pytest.fixture(scope="module")
 def agent() -> Iterator[AgentThread]:
     headers = {"response_headers": {"Report-To": CLOSED}}
-    with agent_thread(config={"ui": True, "http_config": headers}) as started:
+    no_delay = patch("registry.agent.checks.scheduler.FIRST_RUN_S", (0, 0))
+    with no_delay, agent_thread(config={"ui": True, "http_config": headers}) as started:
         yield started
 
 

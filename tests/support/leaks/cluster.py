@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from base64 import b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from importlib.util import find_spec, module_from_spec
@@ -41,10 +41,8 @@ def _plugins_with_routes() -> dict[str, object]:
 
 
 @contextmanager
-def guarded_cluster(
-    root: Path, plugins: Mapping[str, object] | None = None
-) -> Iterator[list[GuardedThread]]:
-    """Run a leader, a follower and a client agent."""
+def guarded_cluster(root: Path, stabilization: str = "10s") -> Iterator[list[GuardedThread]]:
+    """Run a leader, a follower and a client agent. The follower votes after `stabilization`."""
     secrets = {"key_file": write_keys(root / "keys", new_key())}
     with ExitStack() as stack:
 
@@ -53,7 +51,8 @@ def guarded_cluster(
             keys["acl"] = {**ACL, "record_usage": True}
             keys["kv_versions"] = {"prefixes": [""]}
             keys["autopilot"] = {"last_contact_threshold": "1h"}  # healthy also after a stall
-            keys["plugins"] = {**_plugins_with_routes(), **(plugins or {})}
+            keys["autopilot"]["server_stabilization_time"] = stabilization
+            keys["plugins"] = _plugins_with_routes()
             return stack.enter_context(guarded_thread(root, name, *arguments, **keys))
 
         leader = start("agent-leader", "-server", "-bootstrap", secrets=secrets)

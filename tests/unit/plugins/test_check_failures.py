@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -56,6 +57,7 @@ class Wrong:
     ],
     ids=["refused", "error of a library", "no answer", "lost stream", "wrong result"],
 )
+@patch("registry.agent.checks.scheduler.FIRST_RUN_S", (0, 0))
 def test_only_a_wrong_result_is_a_failure_of_the_plugin(
     registry_agent: StartAgent,
     caplog: pytest.LogCaptureFixture,
