@@ -125,6 +125,7 @@ async def test_a_generated_incident_is_one_alarm_and_one_recovery(chat: Chat, se
         async with asyncio.timeout(30):
             while not chat.messages:
                 await stir()
+                await asyncio.sleep(0.1)
         for _ in range(rng.randint(10, 20)):
             await stir()
         for node in nodes:

@@ -71,10 +71,10 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
 
 
 def errors_of(plugin: object) -> list[str]:
-    plugins = Plugins.load([], PluginSelection(disable=("mine",)), builtins=builtins.load())
+    plugins = Plugins()
     plugins.add("mine", plugin)
     try_out(plugins)
-    (report,) = [each for each in plugins.report() if each["Name"] == "mine"]
+    (report,) = plugins.report()
     plugins.close()
     found: list[str] = report["Errors"]
     return found

@@ -135,7 +135,6 @@ ESCAPED = "%01" * 1000
 LONG_HEADERS = {"User-Agent": '"' * 5000}
 
 
-@pytest.mark.parametrize("token", [{}, AS_ROOT], ids=["anonymous", "root"])
 @pytest.mark.parametrize(
     ("method", "url", "body"),
     [
@@ -150,12 +149,13 @@ LONG_HEADERS = {"User-Agent": '"' * 5000}
     ids=["topics", "tags", "escapes", "bytes", "unknown", "transaction", "reasons"],
 )
 async def test_no_request_makes_a_long_line(
-    tmp_path: Path, method: str, url: str, body: Any, token: dict[str, str]
+    tmp_path: Path, method: str, url: str, body: Any
 ) -> None:
     async with guarded_agent(audit=section(tmp_path / "log")) as agent:
-        await agent.http.request(method, url, json=body, headers=LONG_HEADERS | token)
+        for token in {}, AS_ROOT:
+            await agent.http.request(method, url, json=body, headers=LONG_HEADERS | token)
     lines = [each for each in (tmp_path / "log").read_bytes().splitlines() if b'\\"\\"' in each]
-    assert len(lines) == 2
+    assert len(lines) == 4
     assert max(map(len, lines)) <= 8000
 
 
