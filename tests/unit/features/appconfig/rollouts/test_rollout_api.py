@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
+from contextlib import AbstractContextManager
+from unittest.mock import patch
+
 import pytest
 
+from registry.features.appconfig.rollouts import leader
 from support.access.guarded import Guarded
 from support.agents.programs import BAD, GOOD, LASTING, Program, fleet_of
 from support.timing.waiting import until
@@ -34,6 +39,17 @@ def have_seen(programs: list[Program], name: str) -> int:
     return sum(each.has_seen(name) for each in programs)
 
 
+def slow_clock() -> AbstractContextManager[object]:
+    """The leader's clock gains 1 ms per reading, so that a stall cannot use up `SHORT`."""
+    return patch.object(leader, "_monotonic_ms", itertools.count(leader._monotonic_ms()).__next__)
+
+
+async def reported(agent: Guarded, number: int) -> None:
+    await agent.until(
+        "release/status/web", lambda it: number in (row.get("Release") for row in it["Instances"])
+    )
+
+
 async def test_a_fatal_value_of_one_profile_is_tried_there(agent: Guarded) -> None:
     async with fleet_of(agent, FILES) as fleet:
         us, eu = await fleet.start(3, profile="us"), await fleet.start(2, profile="eu")
@@ -51,10 +67,9 @@ async def test_an_instance_that_dies_after_its_report_is_no_evidence(
         programs = await fleet.start(
             2, check=lambda it: None if "new" in it.values and not heartbeats else True
         )
-        number = await fleet.apply(NEW, SHORT | {"Bake": "1s" if heartbeats else "1ms"})
-        await agent.until(
-            f"release/rollout/web?release={number}", lambda it: it["Phase"] != "starting"
-        )
+        with slow_clock():
+            number = await fleet.apply(NEW, SHORT | {"Bake": "1s" if heartbeats else "1ms"})
+            await (fleet.baking(number) if heartbeats else reported(agent, number))
         heartbeats = 0
         ended = await fleet.result(number)
         assert (ended["State"], "no new check" in ended["Reason"]) == ("unconfirmed", True)
@@ -72,7 +87,10 @@ async def test_only_a_renewal_is_evidence_of_a_leased_instance(agent: Guarded) -
         await fleet.start(1, check=lambda _: True)
         lease = {"Service": {"Service": "web", "Address": "10.0.0.7"}, "TTL": "1h"}
         await agent.ok("PUT lease/register", body=lease)
-        ended = await fleet.result(await fleet.apply(FATAL, SHORT))
+        with slow_clock():
+            await reported(agent, number := await fleet.apply(FATAL, SHORT))
+            await agent.until("release/rollout/web", lambda it: it["Taken"] == 2)
+        ended = await fleet.result(number)
         assert (ended["State"], "no new check" in ended["Reason"]) == ("unconfirmed", True)
         number = await fleet.apply(NEW, GOOD)
         await until(is_promoted)
@@ -110,12 +128,13 @@ async def test_programs_that_restart_do_so_one_at_a_time(agent: Guarded) -> None
 async def test_a_removed_instance_is_replaced_but_not_each_one(agent: Guarded) -> None:
     async with fleet_of(agent, FILES) as fleet:
         programs = await fleet.start(3)
-        number = await fleet.apply(NEW, SHORT | LASTING)
-        for _ in range(2):
-            await until(lambda: have(programs, "new"))
-            await fleet.baking(number)
-            programs.remove(chosen := next(each for each in programs if "new" in each.values))
-            await fleet.remove(chosen)
+        with slow_clock():
+            number = await fleet.apply(NEW, SHORT | LASTING)
+            for _ in range(2):
+                await until(lambda: have(programs, "new"))
+                await fleet.baking(number)
+                programs.remove(chosen := next(each for each in programs if "new" in each.values))
+                await fleet.remove(chosen)
         ended = await fleet.result(number)
         assert (ended["State"], have_seen(programs, "new")) == ("unconfirmed", 0)
 
