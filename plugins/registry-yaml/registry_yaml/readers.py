@@ -27,7 +27,7 @@ class _Loader(yaml.SafeLoader):
         node = super().compose_mapping_node(anchor)
         seen: set[str] = set()
         for key, _ in node.value:
-            if isinstance(key, yaml.ScalarNode) and key.value != "<<":
+            if isinstance(key, yaml.ScalarNode):
                 if key.value in seen:
                     problem = f"duplicate key {key.value!r}"
                     raise yaml.MarkedYAMLError(problem=problem, problem_mark=key.start_mark)
@@ -49,7 +49,10 @@ _Loader.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile("^(?:true|fal
 
 def _construct_mapping(loader: _Loader, node: yaml.MappingNode) -> dict[str, Any]:
     loader.flatten_mapping(node)
-    return {str(key): value for key, value in loader.construct_pairs(node, deep=True)}
+    return {
+        loader.construct_scalar(key): loader.construct_object(value, deep=True)
+        for key, value in node.value
+    }
 
 
 _Loader.add_constructor("tag:yaml.org,2002:map", _construct_mapping)

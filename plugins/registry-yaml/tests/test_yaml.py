@@ -69,6 +69,10 @@ def test_yaml_keeps_surprising_values_as_text(text: str, expected: Mapping[str, 
     assert load_yaml(Path("a.yaml"), text) == expected
 
 
+def test_keys_stay_as_they_are_written() -> None:
+    assert load_yaml(Path("a.yaml"), "1.1: a\n1.10: b\n") == {"1.1": "a", "1.10": "b"}
+
+
 def test_a_key_overrides_a_merged_key() -> None:
     loaded = load_yaml(Path("a.yaml"), "a: &a {name: web, port: 1}\nb: {port: 2, <<: *a}\n")
     assert loaded["b"] == {"name": "web", "port": 2}
