@@ -1100,6 +1100,8 @@ def main():
             list(pool.map(one, together))
         for job in alone:
             one(job)
+        if agent and (status := agent.process.wait(0)) is not None:
+            agent.fail(f"the agent ended during the replay, with the status {status}")
     finally:
         if agent:
             agent.stop()
