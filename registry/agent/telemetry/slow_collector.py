@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 
 from registry.runtime.tasks import is_set_within
+
+logger = logging.getLogger("registry.agent")
 
 #: A reader of metrics waits at most this long for a measurement, and then gets the previous values.
 WAIT_S = 1.0
@@ -27,7 +30,10 @@ class SlowCollector:
         while True:
             await self._wanted.wait()
             began_s = now_s()
-            await self._measure()
+            try:
+                await self._measure()
+            except Exception:  # reading metrics must not stop the agent
+                logger.exception("a measurement failed, so some gauges keep their old values")
             self._wanted.clear()
             self._fresh.set()
             await asyncio.sleep((now_s() - began_s) * PAUSE_FACTOR)

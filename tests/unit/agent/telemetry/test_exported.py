@@ -248,3 +248,17 @@ async def test_readers_share_one_slow_measurement() -> None:
         await asyncio.gather(collector.refresh(), collector.refresh())
         running.cancel()
     assert len(calls) == 1
+
+
+async def test_a_failed_measurement_is_logged_and_ends_no_task(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def measure() -> None:
+        raise LookupError("planted")
+
+    collector = SlowCollector(measure)
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(collector.run())
+        await collector.refresh()
+        assert running.cancel(), "it was still running"
+    assert "LookupError: planted" in caplog.text
