@@ -1,6 +1,6 @@
 """Starts the processes of a replay as forks of a process that has done their imports.
 
-A replay starts hundreds of commands and agents, and a new interpreter would spend most of its time
+A replay starts hundreds of commands, and a new interpreter would spend most of its time
 on imports. The runners name the modules with `multiprocessing.set_forkserver_preload`.
 """
 
@@ -57,7 +57,5 @@ def _run(argv: list[str], cwd: str, env: dict[str, str], files: list[str]) -> No
     match argv:
         case [sys.executable, "-m", module, *_]:
             runpy.run_module(module, run_name="__main__")
-        case [sys.executable, "-P", script, *_]:
-            runpy.run_path(script, run_name="__main__")
         case _:
             os.execvp(argv[0], argv)

@@ -824,11 +824,6 @@ class CaseRun:
 # The server under test
 
 PORT_NAMES = ["http_port", "dns_port", "serf_port", "serf_wan_port", "server_port", "grpc_port"]
-# Together they import most of what a server needs.
-AGENT_MODULES = [
-    *("registry.cli.commands.agent", "registry.agent.process.main"),
-    *("registry.agent.roles.server", "registry.http.front_ends"),
-]
 
 
 def pick_ports():
@@ -877,7 +872,8 @@ class Agent:
     def start(self, name, may_read, wait):
         self.again = lambda: self.start(name, may_read, wait)
         files = [os.devnull, self.log_path, self.log_path]
-        self.process = forked.Process(shlex.split(self.command), self.root.name, os.environ, files)
+        argv = ["env", *shlex.split(self.command)]  # a new interpreter, as in production
+        self.process = forked.Process(argv, self.root.name, os.environ, files)
         limit = time.monotonic() + wait
         while self.process.wait(0.2) is None:
             with contextlib.suppress(OSError):
@@ -1044,7 +1040,7 @@ def main():
         print("0 passed, 0 failed")
         return 1
 
-    multiprocessing.set_forkserver_preload(["conformance.departures", *AGENT_MODULES])
+    multiprocessing.set_forkserver_preload(["conformance.departures"])
     extra = load_set(args.cases)
     agent = Agent(args.agent, extra=extra) if args.agent else None
     began = time.monotonic()
