@@ -81,6 +81,30 @@ async def test_only_a_token_that_may_read_secrets_gets_the_plain_text(
     assert KEY not in caplog.text
 
 
+async def test_no_profile_reads_the_file_of_a_listed_application(agent: Guarded) -> None:
+    files = {
+        "registry.yaml": "applications: [shop, shop-admin]",
+        "shop.yml": "a: 1",
+        "shop-admin.yml": FILES["application.yml"],
+        "shop-admin.txt": VALUE,
+        "log.xml": FILES["log.xml"],
+    }
+    await agent.ok("PUT release/apply", body={"Files": files, "Repository": "shop"})
+    shop = await agent.issue(secrets_rule("shop/"))
+    admin = await agent.issue(secrets_rule("shop-admin/"))
+    for path in (
+        *(f"/spring-config/APP{each}".replace("prod", "admin") for each in PATHS),
+        "/spring-config/APP/admin/main",
+        "/spring-config/APP/admin/main/APP.txt",
+        "/spring-config/APP/admin/main/shop-admin.yml",
+        "appconfig/APP?profile=admin",
+        "kv/_appconfig/APP/admin/-/keys/db/password?raw",
+    ):
+        for app, token in ("shop", shop), ("shop-admin", admin):
+            text = (await agent.send(f"GET {path.replace('APP', app)}", token.secret)).text
+            assert (PLAIN in text or ENCRYPTED in text) == (token is admin), (app, path, text)
+
+
 async def test_each_repository_has_its_own_key(
     agent: Guarded, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -85,7 +85,7 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
     found.validate_layout(files)
-    parser = Parser({path: files[path] for path in found.paths}, manifest.encoding)
+    parser = Parser({path: files[path] for path in found.paths}, manifest)
     for place in found.places:
         if place.role == "values":
             parser.read(place)

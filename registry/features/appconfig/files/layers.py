@@ -25,7 +25,9 @@ from registry.features.appconfig.files.content import (
     is_name,
     validate_name,
 )
-from registry.features.appconfig.files.paths import Place
+from registry.features.appconfig.files.listed import Listed
+from registry.features.appconfig.files.manifest import Manifest
+from registry.features.appconfig.files.paths import Place, stem_of
 from registry.features.appconfig.files.spring import SUFFIXES, format_of
 from registry.features.appconfig.files.tree import Part
 from registry.values.quote import first_few
@@ -43,8 +45,10 @@ _NAMES_SHOWN_MAX: Final = 10
 class Parser:
     """Parses each file once, and collects the encoded documents and the warnings."""
 
-    def __init__(self, files: Mapping[str, bytes], encoding: str = "") -> None:
-        self._files, self._encoding = files, encoding
+    def __init__(self, files: Mapping[str, bytes], manifest: Manifest) -> None:
+        self._files = files
+        self._encoding = manifest.encoding
+        self._listed = Listed(manifest)
         self.parsed: dict[str, tuple[Part, ...]] = {}  # path -> the file's documents or sections
         self.errors: dict[str, str] = {}  # path -> why the file cannot be parsed
         self.documents: dict[str, bytes] = {}
@@ -103,7 +107,7 @@ class Parser:
         for text in dict.fromkeys(filter(None, map(str.strip, re.split("[,;]", texts)))):
             location = text.removeprefix("optional:")
             path = posixpath.normpath(posixpath.join(posixpath.dirname(importer), location))
-            stem, suffix = posixpath.splitext(path)
+            suffix = posixpath.splitext(path)[1]
             if suffix in SUFFIXES and path in self._files:
                 found.append((path, ""))
             elif suffix in SUFFIXES or location.endswith("/"):
@@ -112,12 +116,18 @@ class Parser:
                     "Name a file of this directory by its path relative to the importing file"
                 )
             if suffix in SUFFIXES:
-                others = (it for it in self._files if it.startswith(f"{stem}-"))
-                named = (
-                    (it, it[len(stem) + 1 : -len(suffix)]) for it in others if it.endswith(suffix)
-                )
-                found += sorted(each for each in named if is_name(each[1]))
+                found += sorted(self._variants(path))
         return tuple(found)
+
+    def _variants(self, path: str) -> Iterator[tuple[str, str]]:
+        """Yield (path, profile) for each variant of an imported file."""
+        stem, suffix = posixpath.splitext(path)
+        name = stem_of(path)
+        for other in self._files:
+            if other.startswith(f"{stem}-") and other.endswith(suffix):
+                profile = other[len(stem) + 1 : -len(suffix)]
+                if is_name(profile) and not self._listed.is_for_another(stem_of(other), name):
+                    yield other, profile
 
     def _as_utf8(self, place: Place) -> bytes:
         data, encoding = self._files[place.path], self._encoding

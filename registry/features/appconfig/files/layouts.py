@@ -13,6 +13,7 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of
 from registry.features.appconfig.files import folders, patterns, spring
 from registry.features.appconfig.files.content import MANIFEST
+from registry.features.appconfig.files.listed import Listed
 from registry.features.appconfig.files.manifest import Manifest
 from registry.features.appconfig.files.paths import (
     Place,
@@ -24,7 +25,7 @@ from registry.features.appconfig.files.paths import (
     validate_path,
     validate_tree,
 )
-from registry.features.appconfig.files.tree import ANY, Tree
+from registry.features.appconfig.files.tree import ANY
 
 ADVICE: Final = f"run `registry release init`, which writes a {MANIFEST}"
 
@@ -91,10 +92,8 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
 
 def _claimed(places: list[Place], manifest: Manifest) -> list[Place]:
     """Keep only the files that are shared, or belong to an application that the manifest claims."""
-    ruled = (name for rule in manifest.files for name in rule.apps)
-    claims = Tree(claims=(*(manifest.applications or [ANY]), *ruled))
     names = {name for each in places for name in each.owners}
-    claimed = {ANY, *filter(claims.is_claimed, names)}
+    claimed = {ANY, *filter(Listed(manifest).is_claimed, names)}
     return [each for each in places if not each.owners or claimed.intersection(each.owners)]
 
 

@@ -138,6 +138,14 @@ def _chosen(readings: list[Place], listed: set[str]) -> Iterable[Place]:
     valid = [it for it in readings if all(map(is_name, (*it.owners, it.profile or DEFAULT)))]
     chosen = [each for each in valid if listed.intersection(each.owners)] or valid or readings
     first: dict[tuple[str, ...], Place] = {}
+    named = {name for it in chosen for name in it.owners if name in listed and name in it.path}
     for place in chosen:
-        first.setdefault(place.owners, place)
+        if not any(_splits_name(place, name) for name in named):
+            first.setdefault(place.owners, place)
     return first.values()
+
+
+def _splits_name(place: Place, name: str) -> bool:
+    """Whether a match reads an application's name as a shorter application and a profile."""
+    is_shorter = name not in place.owners and any(each in name for each in place.owners)
+    return bool(place.profile) and is_shorter

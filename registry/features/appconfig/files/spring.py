@@ -5,7 +5,8 @@ files of each profile. Within a profile, the root comes before each search path.
 `application` comes before `APP`.
 
 The name `a-b.yml` is ambiguous, and both meanings are kept. It has a place as the base of the
-application `a-b`, and another as the profile `b` of `a`.
+application `a-b`, and another as the profile `b` of `a`. If the manifest lists `a-b`, the file has
+only the first meaning.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from registry.features.appconfig.files.content import is_name
+from registry.features.appconfig.files.listed import Listed
 from registry.features.appconfig.files.manifest import Manifest
 from registry.features.appconfig.files.paths import (
     Place,
@@ -63,12 +65,13 @@ def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
     Source code, documentation and unsafe paths are skipped.
     """
     paths = list(filter(is_valid_path, paths))
-    locations = _locations(paths, manifest)
+    listed = Listed(manifest)
+    locations = _locations(paths, manifest, listed)
     ordered = []
     for path in paths:
         folder, suffix = posixpath.dirname(path), posixpath.splitext(path)[1]
         if suffix in SUFFIXES and (location := locations.get(folder)):
-            for name, place in _readings(path, location):
+            for name, place in _readings(path, location, listed):
                 order = location.rank, folder, name != COMMON, SUFFIXES.index(suffix)
                 ordered.append((order, place))
     found = [place for _, place in sorted(ordered, key=lambda each: each[0])]
@@ -77,7 +80,7 @@ def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
     others = [it for it in paths if it not in values and not _is_code(it, locations)]
     others.sort(key=lambda each: each.count("/"))
     for path in others[:WHOLE_FILES_MAX]:
-        found += _whole(path, locations, own_folders)
+        found += _whole(path, locations, own_folders, listed)
     return found + [Place(path=it, owners=(ANY,), role="whole", name=it) for it in sorted(values)]
 
 
@@ -86,7 +89,7 @@ def _folders_above(path: str) -> Iterator[str]:
         yield (path := posixpath.dirname(path))
 
 
-def _locations(paths: Sequence[str], manifest: Manifest) -> dict[str, _Location]:
+def _locations(paths: Sequence[str], manifest: Manifest, listed: Listed) -> dict[str, _Location]:
     """Return the folders in which Spring would look for files: the root and the search paths.
 
     The default search path is `{app}`.
@@ -101,7 +104,10 @@ def _locations(paths: Sequence[str], manifest: Manifest) -> dict[str, _Location]
         for rank, pattern in ranked:
             match = pattern.fullmatch(folder)
             if match and all(map(is_name, match.groups())):
-                found.setdefault(folder, _Location(rank, **match.groupdict()))
+                location = _Location(rank, **match.groupdict())
+                first = found.setdefault(folder, location)
+                if first.profile and not first.app and location.app in listed.names:
+                    found[folder] = location  # a listed application's folder is no profile's
     return found
 
 
@@ -110,10 +116,12 @@ def _is_code(path: str, locations: dict[str, _Location]) -> bool:
     return is_project_file(path) or (not is_searched and _SOURCE_TREE.search(path) is not None)
 
 
-def _readings(path: str, location: _Location) -> Iterator[tuple[str, Place]]:
+def _readings(path: str, location: _Location, listed: Listed) -> Iterator[tuple[str, Place]]:
     """Yield a `Place` for each application and profile that this file's name can stand for."""
     stem = stem_of(path)
     for name, profile in [(stem, ""), *hyphen_splits(stem)]:
+        if not location.app and listed.is_for_another(stem, name):
+            break  # the remaining names are shorter still
         app = location.app if name == COMMON else name
         if is_name(name) and is_name(profile or name) and location.app in ("", app):
             place = Place(
@@ -132,7 +140,9 @@ def format_of(path: str) -> str:
     return "properties" if path.endswith(".properties") else "yaml"
 
 
-def _whole(path: str, locations: dict[str, _Location], own_folders: set[str]) -> Iterator[Place]:
+def _whole(
+    path: str, locations: dict[str, _Location], own_folders: set[str], listed: Listed
+) -> Iterator[Place]:
     """Yield a `Place` for each name by which an unparsed file can be fetched.
 
     The names are its paths relative to the root and to each search folder above it. If two files
@@ -141,7 +151,8 @@ def _whole(path: str, locations: dict[str, _Location], own_folders: set[str]) ->
     folders = [each for each in _folders_above(path) if each in locations]
     # A file in an application's own folder belongs to that application. Otherwise a change of the
     # file would affect all applications.
-    only_for = next(((locations[it].app, ANY) for it in folders if it in own_folders), ())
+    by_folder = next(((locations[it].app, ANY) for it in folders if it in own_folders), ())
+    only_for = by_folder or _owners_by_name(stem_of(path), listed)
     for folder in folders:
         location = locations[folder]
         yield Place(
@@ -153,3 +164,14 @@ def _whole(path: str, locations: dict[str, _Location], own_folders: set[str]) ->
             dialect="spring",
             priority=-location.rank,
         )
+
+
+def _owners_by_name(stem: str, listed: Listed) -> tuple[str, ...]:
+    """Return the applications that may fetch an unparsed file, or () for all.
+
+    If `shop-admin.json` were for all, `shop` would get it as `shop.json` for the profile `admin`.
+    """
+    names = [stem, *(name for name, _ in hyphen_splits(stem))]
+    claimed = [each for each in names if is_name(each) and listed.is_claimed(each)]
+    owners = [each for each in claimed if not listed.is_for_another(stem, each)]
+    return () if owners == claimed else (*owners, ANY)

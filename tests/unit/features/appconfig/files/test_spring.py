@@ -225,3 +225,57 @@ def test_whole_files_in_folders():
 )
 def test_surprises_get_a_warning(files, warning):
     assert warning in str(read(empty("application.yml a.yml") | files).warnings)
+
+
+def paths_of(found, app):
+    """Every file that the application can get, with any profile, whole or in an export."""
+    return {each.path for each in found.tree.content_of(app).files}
+
+
+@pytest.mark.parametrize(
+    "manifest",
+    [
+        "applications: [shop, shop-admin]",
+        "applications: ['*', shop-admin]",
+        "applications: [shop, 'shop-admin*']",
+        "rollout: {applications: {shop-admin: {bake: 1m}}}",
+    ],
+)
+def test_the_file_of_a_listed_application_is_no_profile_of_another(manifest):
+    shared = empty("application.yml application-admin.yml logback.xml shop-public.pem")
+    own = empty("shop.yml shop-prod.yml shop-adm.yml shop/shop-admin.yml")
+    other = empty("shop-admin.yml shop-admin-prod.properties shop-admin.json old/shop-admin.yml")
+    found = read(shared | own | other, manifest)
+    assert paths_of(found, "shop") == {*shared, *own}
+    assert paths_of(found, "shop-admin") == {*shared, *other}
+
+
+@pytest.mark.parametrize(
+    ("app", "path", "manifest"),
+    [
+        ("application-api", "application-api.yml", ""),
+        ("shop-admin", "conf/shop-admin.yml", "search_paths: [conf]"),
+        ("shop-admin", "prod/shop-admin.yml", "search_paths: ['{profile}']"),
+        ("mail", "mail/application.yml", "search_paths: ['{profile}', '{application}']"),
+        ("shop-admin", "shop-admin-prod.yml", "files: [{path: '{app}-{profile}.yml'}]"),
+        ("shop_ui", "shop_ui.yml", "files: [{path: '{app}.yml'}, {path: '{app}_{profile}.yml'}]"),
+    ],
+)
+def test_no_pattern_makes_a_listed_application_a_profile(app, path, manifest):
+    found = read(empty(f"shop.yml {path}"), f"applications: [shop, {app}]\n{manifest}")
+    assert path in paths_of(found, app) - paths_of(found, "shop")
+
+
+def test_an_import_brings_the_file_of_a_listed_application_only_by_its_name():
+    files = empty("shop.yml shop-prod.yml shop-admin.yml shop-admin-prod.yml") | {
+        "mail.yml": "spring.config.import: shop.yml",
+        "audit.yml": "spring.config.import: shop-admin.yml",
+    }
+    found = read(files, "applications: [shop, shop-admin, mail, audit]")
+    assert paths_of(found, "mail") == {"mail.yml", "shop.yml", "shop-prod.yml"}
+    assert paths_of(found, "audit") == {"audit.yml", "shop-admin.yml", "shop-admin-prod.yml"}
+
+
+def test_a_pattern_takes_no_profile_from_the_application_that_it_starts_with():
+    found = read(empty("shop.yml shop-prod.yml"), "applications: [shop, 'shop-*']")
+    assert order(found, "shop", "prod") == ["shop.yml", "shop-prod.yml"]
