@@ -29,7 +29,8 @@ INSTANCES_MAX = 64
 _PASSING_CODES = (*range(200, 209), *range(300, 309))
 
 _LABEL = re.compile(r"SERVICE_(?:([0-9]{1,5})_)?(.+)")
-_NO_METADATA = re.compile(r"^(id|name|tags|ignore)$|^check_|token|secret|passw|credential|key")
+#: The names that describe an instance or its check. They never become metadata.
+_OPTION = re.compile(r"id|name|tags|ignore|check_.*")
 
 Status = Literal["passing", "warning", "critical"]
 
@@ -56,7 +57,7 @@ def instances_of(container: Container, settings: Settings, node: str) -> list[So
 
     Raises `ValueError` if a labelled container cannot be registered, for example without a port.
     """
-    by_port = _options(container)
+    by_port = _options(container, settings)
     common = by_port.pop(None, {})
     is_named = any(each.get("name") for each in (common, *by_port.values()))
     if container.state.status not in ("running", "paused") or not is_named or common.get("ignore"):
@@ -78,17 +79,24 @@ def instances_of(container: Container, settings: Settings, node: str) -> list[So
     return instances
 
 
-def _options(container: Container) -> dict[int | None, Options]:
+def _options(container: Container, settings: Settings) -> dict[int | None, Options]:
     """Return the `SERVICE_*` options by port. The key None has the options for all ports.
 
-    Labels override environment variables.
+    Labels override environment variables. Variables also hold the program's own passwords, so a
+    variable counts only if it is an option, or if the operator has listed it.
     """
     variables = (each.partition("=")[::2] for each in container.config.env or ())
+    meant = [it for it in variables if _is_option(it[0]) or it[0] in settings.meta_variables]
     found: dict[int | None, Options] = {}
-    for name, value in (*variables, *(container.config.labels or {}).items()):
+    for name, value in (*meant, *(container.config.labels or {}).items()):
         if match := _LABEL.fullmatch(name):
             found.setdefault(int(match[1]) if match[1] else None, {})[match[2].lower()] = value
     return found
+
+
+def _is_option(variable: str) -> bool:
+    match = _LABEL.fullmatch(variable)
+    return bool(match and _OPTION.fullmatch(match[2].lower()))
 
 
 def _endpoints(container: Container, settings: Settings, labelled: set[int]) -> list[Endpoint]:
@@ -147,7 +155,7 @@ def _instance(
         address=endpoint.address,
         port=endpoint.port,
         tags=tuple(tag.strip().replace("\\,", ",") for tag in tags if tag.strip()),
-        meta={name: value for name, value in options.items() if not _NO_METADATA.search(name)},
+        meta={name: value for name, value in options.items() if not _OPTION.fullmatch(name)},
         status=status,
         output=output,
         check=check,

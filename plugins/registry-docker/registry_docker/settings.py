@@ -10,6 +10,7 @@ import msgspec
 from registry.values.catalog import PORT_MAX
 
 _HOST = re.compile(r"unix:///.+|tcp://(?:[\w.-]+|\[[0-9a-fA-F:]+\]):([0-9]{1,5})")
+_VARIABLE = re.compile(r"SERVICE_[\w-]+")
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -23,6 +24,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     #: The host's address. It is registered for ports that are published on all interfaces, and for
     #: containers in the host's network. By default, the address of the node.
     address: str = ""
+    #: The environment variables that become metadata, such as `SERVICE_REGION`.
+    meta_variables: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if not (match := _HOST.fullmatch(self.host)) or int(match[1] or 0) > PORT_MAX:
@@ -31,3 +34,5 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             raise ValueError("network needs internal = true")
         if self.address and ipaddress.ip_address(self.address).is_unspecified:
             raise ValueError("address must be one address of the host")
+        if not all(map(_VARIABLE.fullmatch, self.meta_variables)):
+            raise ValueError("meta_variables must have full names, such as SERVICE_REGION")

@@ -62,9 +62,25 @@ def instances(answer: Json, **settings: Any) -> list[SourcedService]:
 def test_labels_and_variables() -> None:
     answer = container(NAME="web", TAGS="a, b\\,c", CHECK_DEREGISTER_AFTER="1m")
     answer["Config"]["Env"] = ["SERVICE_NAME=old", "SERVICE_REGION=a=b", "SERVICE_TOKEN=x", "BARE"]
-    (found,) = instances(answer)
+    (found,) = instances(answer, meta_variables=("SERVICE_REGION",))
     assert (found.name, found.id, found.address, found.port) == ("web", "n1:shop:80", "", 8080)
     assert (found.tags, found.meta, found.check) == (("a", "b,c"), {"region": "a=b"}, None)
+
+
+@pytest.mark.parametrize("name", ["DB_URL", "DB_PASS", "80_DSN", "80_REGION", "region", "CHECK_X"])
+def test_a_variable_that_is_not_listed_gives_no_metadata(name: str) -> None:
+    answer = container(ROUTING_KEY="a")
+    answer["Config"]["Env"] = ["SERVICE_NAME=web", "SERVICE_80_CHECK_TCP=1", f"SERVICE_{name}=s3"]
+    (found,) = instances(answer, meta_variables=("SERVICE_REGION",))
+    assert (found.name, found.meta) == ("web", {"routing_key": "a"})
+    assert found.check == SourcedCheck(tcp="127.0.0.1:8080")
+    assert "s3" not in repr(found)
+
+
+@pytest.mark.parametrize("name", ["region", "SERVICE_*"])
+def test_a_variable_is_listed_by_its_full_name(name: str) -> None:
+    with pytest.raises(ValueError, match="such as SERVICE_REGION"):
+        instances(container(), meta_variables=(name,))
 
 
 @pytest.mark.parametrize(
