@@ -62,8 +62,10 @@ class HttpRunner(BoundRunner):
         if (scheme := scheme_of(definition.http)) not in ("http", "https"):
             return self._failure(f"unsupported protocol scheme {quote(scheme)}")
         body = definition.body.encode()
+        headers = [(name, each) for name, values in definition.header.items() for each in values]
+        defaults = [("User-Agent", USER_AGENT), ("Accept", ACCEPT)]
         try:
-            return make_request(self._method, definition.http, self._headers(), body)
+            return make_request(self._method, definition.http, headers, body, defaults=defaults)
         except RequestFailed as error:
             return self._failure(str(error))
 
@@ -121,12 +123,6 @@ class HttpRunner(BoundRunner):
             return self._result(self._response)
         reason = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
         return self._failure(reason)
-
-    def _headers(self) -> list[tuple[str, str]]:
-        given = [(name, each) for name, values in self.definition.header.items() for each in values]
-        names = {name.lower() for name, _ in given}
-        defaults = (("User-Agent", USER_AGENT), ("Accept", ACCEPT))
-        return given + [(name, value) for name, value in defaults if name.lower() not in names]
 
     def _failure(self, reason: str) -> CheckResult:
         request = f"{self._method.capitalize()} {quote(self._redacted_url)}"

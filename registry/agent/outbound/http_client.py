@@ -13,7 +13,7 @@ import socket
 import ssl
 import zlib
 from base64 import b64encode
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
@@ -81,13 +81,15 @@ class Request:
 
     method: str
     url: Url
-    headers: Headers
+    headers: Headers  # from a user's definition: only for the server that the user has named
     body: bytes
+    defaults: Headers  # our own headers, for any server; `headers` override them
 
     @cached_property
     def encoded(self) -> bytes:
-        headers = self.headers
-        if all(name.lower() != "host" for name, _ in headers):
+        given = {name.lower() for name, _ in self.headers}
+        headers = self.headers + _without(self.defaults, given)
+        if "host" not in given:
             headers = [("Host", self.url.authority), *headers]
         if self.body or self.method.upper() in ("POST", "PUT", "PATCH"):
             headers = [*headers, ("Content-Length", str(len(self.body)))]
@@ -103,7 +105,14 @@ class Response(msgspec.Struct):
     phrase: str = ""
 
 
-def make_request(method: str, url: str, headers: Headers, body: bytes) -> Request:
+def make_request(
+    method: str,
+    url: str,
+    headers: Headers,
+    body: bytes,
+    *,
+    defaults: Sequence[tuple[str, str]] = (),
+) -> Request:
     """Return a request; a user in the URL becomes basic authentication. Raises `RequestFailed`."""
     parsed, given = _parse_url(url), urlsplit(url)
     headers = _without(headers, _FRAMING)
@@ -114,7 +123,7 @@ def make_request(method: str, url: str, headers: Headers, body: bytes) -> Reques
     if given.username or given.password:
         user = b64encode(unquote_to_bytes(f"{given.username}:{given.password or ''}")).decode()
         headers = [*_without(headers, {"authorization"}), ("Authorization", f"Basic {user}")]
-    return Request(method, parsed, headers, body)
+    return Request(method, parsed, headers, body, list(defaults))
 
 
 async def send(
@@ -180,21 +189,27 @@ def _parse_url(text: str, base: Url | None = None) -> Url:
 def _redirected(request: Request, code: int, location: bytes) -> Request:
     """Return the request that follows a redirect.
 
-    If the scheme, host or port changes, `Authorization` and `Cookie` are dropped, except in an
-    upgrade to HTTPS on the same host's default ports. Credentials in any other header, such as
-    `X-Consul-Token`, are sent to the new server.
+    Another scheme, host or port is another server, except in an upgrade to HTTPS on the same host's
+    default ports. Another server gets none of the user's headers. Raises `RequestFailed` if it
+    would get the body, because a request without its body would mean something else.
     """
     old, method, body = request.url, request.method, request.body
     new = _parse_url(location.decode("utf-8", "replace"), old)
     if (code in (302, 303) and method not in ("GET", "HEAD")) or (code, method) == (301, "POST"):
         method, body = "GET", b""
-    dropped: set[str] = set()
-    if (new.scheme, new.address) != (old.scheme, old.address):
-        dropped.add("host")
-        is_upgrade = (old.scheme, old.port, new.scheme, new.port) == ("http", 80, "https", 443)
-        if new.host != old.host or not is_upgrade:
-            dropped |= {"authorization", "cookie"}
-    return Request(method, new, _without(request.headers, dropped), body)
+    is_upgrade = (old.scheme, old.port, new.scheme, new.port) == ("http", 80, "https", 443)
+    if (new.scheme, new.address) == (old.scheme, old.address):
+        headers = request.headers
+    elif is_upgrade and new.host == old.host:
+        headers = _without(request.headers, {"host"})
+    elif body:
+        raise RequestFailed(
+            f"redirected to {new.scheme}://{new.authority}, but the body is not sent to another "
+            "server: if you trust that server, write its URL into the definition"
+        )
+    else:
+        headers = []
+    return Request(method, new, headers, body, request.defaults)
 
 
 def _without(headers: Headers, names: Container[str]) -> Headers:

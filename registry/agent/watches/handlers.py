@@ -74,10 +74,9 @@ class HttpHandler:
         headers = [
             (name, value) for name, values in definition.http_header.items() for value in values
         ]
-        if all(name.lower() != "content-type" for name, _ in headers):
-            headers.append(("Content-Type", "application/json"))
-        headers.append(("X-Consul-Index", str(index)))
-        request = make_request(definition.http_method.upper(), definition.http_path, headers, data)
+        defaults = [("Content-Type", "application/json"), ("X-Consul-Index", str(index))]
+        method = definition.http_method.upper()
+        request = make_request(method, definition.http_path, headers, data, defaults=defaults)
         response = Response(OutputTail(OUTPUT_BYTES_MAX))
         verify = not definition.http_tls_skip_verify
         await send(self.dialer, request, response, verify=verify)

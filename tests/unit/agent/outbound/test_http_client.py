@@ -193,9 +193,23 @@ async def test_a_cookie_follows_a_redirect_on_the_same_server() -> None:
     assert b"Cookie: s3" in seen[1]
 
 
-async def test_credentials_do_not_follow_a_redirect_to_another_server() -> None:
-    async with serving(EMPTY) as (other, seen):
+async def test_only_our_own_headers_follow_a_redirect_to_another_server() -> None:
+    given = [("Host", "web"), ("X-Api-Key", "s3"), ("Probe", "s3"), ("user-agent", "s3")]
+    async with serving(b"HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", EMPTY) as (other, seen):
         moved = f"HTTP/1.1 302 Found\r\nLocation: http://{other}/\r\n\r\n".encode()
+        async with serving(moved) as (address, first):
+            url = f"http://u:p@{address}"
+            request = make_request("POST", url, given, b"s3", defaults=[("User-Agent", "ours")])
+            await send(Dialer(), request, Response(OutputTail(8)), verify=True)
+    assert b"ours" not in first[0]
+    assert seen == [f"GET / HTTP/1.1\r\nHost: {other}\r\nUser-Agent: ours\r\n\r\n".encode()] * 2
+
+
+@pytest.mark.parametrize(("code", "method"), [(301, "PUT"), (302, "GET"), (307, "POST")])
+async def test_a_body_does_not_follow_a_redirect_to_another_server(code: int, method: str) -> None:
+    async with serving(EMPTY) as (other, seen):
+        moved = f"HTTP/1.1 {code} X\r\nLocation: http://{other}/\r\n\r\n".encode()
         async with serving(moved) as (address, _):
-            await fetch(f"http://u:p@{address}", Host="web", Cookie="s3", Probe="1")
-    assert seen == [f"GET / HTTP/1.1\r\nHost: {other}\r\nProbe: 1\r\n\r\n".encode()]
+            error = await fetch(f"http://{address}", method, b"s3")
+    assert f"redirected to http://{other}" in error
+    assert seen == []
