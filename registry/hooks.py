@@ -633,7 +633,7 @@ class LoginType(msgspec.Struct, frozen=True, kw_only=True):
 
     `value_names(config)` receives the `Config` of an auth method, and returns a list of the names
     that `LoginClaims.values` can have. If the `Config` is invalid, it raises `ValueError` with one
-    sentence.
+    sentence. The values in a `Config` are shown only to tokens with acl write.
 
     `verify(config, bearer_token)` returns `LoginClaims` or raises `LoginRefused`. Both functions
     may be async, or block, for 10 seconds at most. While the plugin fails, logins are refused.
@@ -670,7 +670,8 @@ class DiscoveryProvider(msgspec.Struct, frozen=True, kw_only=True):
     `validate` is called when the configuration is read, and must not use the network. It returns
     warnings, or raises to reject the configuration.
 
-    Arguments with names like "secret", "token" and "password" are hidden in all output.
+    The values of arguments are hidden in all output, except for `path` and the arguments with which
+    `registry-cloud-join` selects machines, such as `region`, `namespace` and `tag_value`.
     """
 
     name: str

@@ -1,5 +1,8 @@
 """The settings of plugins for reports, with secrets hidden.
 
+A value is shown only if the plugin has declared a field for it. So the values of a mapping, such as
+HTTP headers, are hidden unless they are structs.
+
 A field is secret if its type says so (`registry.hooks.Secret`), or if its name sounds like a secret
 and its value is not a number. `registry.redaction` hides the secrets in URLs.
 """
@@ -34,8 +37,20 @@ def redacted_settings(settings: msgspec.Struct) -> dict[str, Any]:
 
 
 def redacted_unread(settings: object) -> Any:
-    """Like `redacted_settings`, for raw settings whose type is unknown."""
-    return _value(settings, 0)
+    """The names in raw settings. Without their type, any text or number may be a secret."""
+    return _undeclared(settings, 0)
+
+
+def _undeclared(value: object, depth: int) -> Any:
+    if depth > _DEPTH_MAX:
+        return "…"
+    if isinstance(value, msgspec.Struct):
+        return _struct(value, depth)
+    if isinstance(value, Mapping):
+        return {str(key): _undeclared(item, depth + 1) for key, item in value.items()}
+    if isinstance(value, (list, tuple)):
+        return [_undeclared(item, depth + 1) for item in value]
+    return value if isinstance(value, bool) or value in (None, "") else MASK
 
 
 def _struct(struct: msgspec.Struct, depth: int) -> dict[str, Any]:
@@ -47,7 +62,7 @@ def _struct(struct: msgspec.Struct, depth: int) -> dict[str, Any]:
     }
 
 
-def _field(names: tuple[str, ...], value: object, depth: int, *, marked: bool = False) -> Any:
+def _field(names: tuple[str, ...], value: object, depth: int, *, marked: bool) -> Any:
     if marked or (any(map(sounds_secret, names)) and not isinstance(value, (bool, int, float))):
         return value if value is None or value == "" else MASK
     return _value(value, depth + 1)
@@ -59,7 +74,7 @@ def _value(value: object, depth: int) -> Any:
     if isinstance(value, msgspec.Struct):
         return _struct(value, depth)
     if isinstance(value, Mapping):
-        return {str(key): _field((str(key),), item, depth) for key, item in value.items()}
+        return _undeclared(value, depth)
     if isinstance(value, (list, tuple, set, frozenset)):
         return [_value(item, depth + 1) for item in value]
     if isinstance(value, enum.Enum):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from registry.redaction import MASK, sounds_secret
+from registry.redaction import MASK
 
 _QUOTED = r'"(?:[^"\\]|\\.)*+"'
 #: One `key=value` pair. In `a= b=1`, `a` is empty, as happens when a template variable is unset.
@@ -18,6 +18,37 @@ _PAIR = (
 )
 _ESCAPE = rb"\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|[0-3][0-7]{2}|.)"
 _LETTERS = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=True))
+
+#: The arguments that say where to look for agents. Any other argument may be a credential.
+_SHOWN_ARGUMENTS = frozenset(
+    {
+        "addr_type",
+        "client_id",
+        "credentials_file",
+        "ecs_cluster",
+        "ecs_family",
+        "endpoint",
+        "field_selector",
+        "host_network",
+        "kubeconfig",
+        "label_key",
+        "label_selector",
+        "label_value",
+        "namespace",
+        "path",
+        "project_name",
+        "region",
+        "resource_group",
+        "service",
+        "subscription_id",
+        "tag_key",
+        "tag_name",
+        "tag_value",
+        "tenant_id",
+        "vm_scale_set",
+        "zone_pattern",
+    }
+)
 
 _HOW = 'write key=value, or key="value" with \\" and \\\\ for quotes and backslashes'
 
@@ -71,7 +102,7 @@ def without_credentials(text: str, arguments: Mapping[str, str]) -> str:
 
 
 def _is_secret(key: str) -> bool:
-    return sounds_secret(key) or "secret" in key.lower()
+    return key not in _SHOWN_ARGUMENTS
 
 
 def _quoted(value: str) -> str:

@@ -30,6 +30,11 @@ logger = logging.getLogger("registry.agent")
 USER_AGENT = "Consul Health Check"
 ACCEPT = "text/plain, text/*, */*"
 
+#: The headers whose values may appear in a check's output. Any other header may hold a key.
+_PUBLIC_HEADERS = re.compile(r"host|user-agent|(accept|content|x-forwarded)(-.+)?", re.IGNORECASE)
+#: Hiding a shorter value, such as "1" or "true", would garble the output.
+_KEY_LENGTH_MIN = 8
+
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 
 
@@ -73,7 +78,7 @@ class HttpRunner(BoundRunner):
     def _secrets(self) -> list[str]:
         """Return the credentials in the headers, to be hidden if the target echoes the request."""
         assert isinstance(self._request, Request)
-        values = (value for name, value in self._request.headers if value and sounds_secret(name))
+        values = (value for name, value in self._request.headers if _may_be_key(name, value))
         return [part for value in values for part in (value, value.partition(" ")[2]) if part]
 
     async def run(self) -> CheckResult:
@@ -127,6 +132,12 @@ class HttpRunner(BoundRunner):
     def _failure(self, reason: str) -> CheckResult:
         request = f"{self._method.capitalize()} {quote(self._redacted_url)}"
         return CheckResult(CRITICAL, f"{request}: {reason}")
+
+
+def _may_be_key(header: str, value: str) -> bool:
+    if len(value) < _KEY_LENGTH_MIN:
+        return sounds_secret(header)
+    return not _PUBLIC_HEADERS.fullmatch(header)
 
 
 def scheme_of(url: str) -> str:

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterator
 
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.operations import ACL_DISABLED, PLAIN_TEXT, ErrorResponse, Requires, argument
+from registry.redaction import MASK
 
 routes = Routes()
 
@@ -18,8 +20,9 @@ UNKNOWN_PROFILE = ErrorResponse(404, "Unknown profile")
 PROFILE = argument("profile", "The name of the profile.")
 _OPERATOR_READ = Requires("operator", "", "read", ErrorResponse(403))
 
-#: The flags whose values can contain a gossip key or tokens.
-_SECRET_FLAGS = re.compile("(\0--?(?:encrypt|hcl)[=\0])[^\0]*")
+#: The flags whose values are shown. Others can have a gossip key, tokens or a cloud's credentials.
+_SHOWN_FLAGS = ("advertise", "bind", "client", "config-dir", "config-file", "data-dir", "node")
+_FLAG = re.compile(r"(--?([a-z-]+))(=.*)?", re.DOTALL)
 
 
 @routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _OPERATOR_READ)
@@ -30,4 +33,15 @@ async def profile(request: ApiRequest) -> ApiResponse:
         raise ACL_DISABLED.error()
     if PROFILE.of(request) != "cmdline":
         raise UNKNOWN_PROFILE.error()
-    return text_response(_SECRET_FLAGS.sub(r"\1hidden", "\0".join(sys.argv)))
+    return text_response("\0".join([sys.argv[0], *_shown_arguments(sys.argv[1:])]))
+
+
+def _shown_arguments(words: list[str]) -> Iterator[str]:
+    """Yield the words of a command line, with values hidden except after `_SHOWN_FLAGS`."""
+    shows_value = True  # the name of the command comes before any flag
+    for word in words:
+        if flag := _FLAG.fullmatch(word):
+            shows_value = flag[2] in _SHOWN_FLAGS
+            yield word if shows_value or not flag[3] else f"{flag[1]}={MASK}"
+        else:
+            yield word if shows_value else MASK

@@ -94,7 +94,7 @@ def test_reports_of_the_configuration_hide_credentials() -> None:
     flags = ("retry-join", "retry-join-wan", "join", "join-wan")
     loaded = load(*(f"-{flag}=provider=cloud then=x api_key=hunter2" for flag in flags))
     shown = debug_config(loaded.config)
-    assert shown["RetryJoinLAN"] == ["provider=cloud then=x api_key=hidden"]
+    assert shown["RetryJoinLAN"] == ["provider=cloud then=hidden api_key=hidden"]
     for_plugins = agent_facts(
         loaded.config, "", None, NullRecorder(), Mock(), Mock(), Mock(), Mock()
     ).config

@@ -43,6 +43,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     )
 
 
+def shown_field(name: str, value: object) -> Any:
+    kind = msgspec.defstruct("One", ["field"], rename={"field": name})
+    return redacted_settings(kind(value))[name]
+
+
 def test_settings_are_shown_without_secrets() -> None:
     assert redacted_settings(Settings()) == {
         "url": "https://hidden@example.com/x?api_key=hidden&page=2",
@@ -58,7 +63,7 @@ def test_settings_are_shown_without_secrets() -> None:
         "keyPrefix": "app/",
         "colour": "red",
         "since": "2026-03-01",
-        "headers": {"Authorization": "hidden", "X-Api-Key": "hidden", "Accept": "*/*"},
+        "headers": {"Authorization": "hidden", "X-Api-Key": "hidden", "Accept": "hidden"},
     }
 
 
@@ -67,18 +72,23 @@ def test_settings_are_shown_without_secrets() -> None:
     ["secret", "client_secret", "clientSecret", "tokens", "db-password", "credentials", "Cookie"],
 )
 def test_values_with_secret_names_are_hidden(name: str) -> None:
-    assert redacted_unread({"inner": [{name: "x"}]}) == {"inner": [{name: "hidden"}]}
+    assert shown_field(name, "x") == "hidden"
 
 
 @pytest.mark.parametrize("name", ["secretary", "token_count", "monkey", "keys", "compass"])
 def test_values_with_other_names_are_shown(name: str) -> None:
-    assert redacted_unread({name: 5}) == {name: 5}
+    assert shown_field(name, 5) == 5
+
+
+def test_settings_that_no_plugin_has_read_show_only_their_names() -> None:
+    given = {"targets": [{"url": "https://chat/s3", "pin": 1234}], "on": True, "spare": ""}
+    assert redacted_unread(given) == given | {"targets": [{"url": "hidden", "pin": "hidden"}]}
 
 
 def test_values_that_json_cannot_represent() -> None:
     loop: list[Any] = []
     loop.append(loop)
-    assert redacted_unread({"a": object()}) == {"a": "a value of type object"}
+    assert shown_field("a", object()) == "a value of type object"
     assert "…" in str(redacted_unread(loop))
 
 

@@ -42,7 +42,7 @@ def test_errors_are_reported_without_values(text: str, reason: str) -> None:
     assert "hunter2" not in f"{caught.value}{redact_join(text)}"
 
 
-def test_only_credentials_are_hidden() -> None:
-    text = 'provider=x tag_key=k s="a=\\"" access_key_id={0} secret_access_key={0} api_token={0}'
+def test_only_arguments_known_to_be_harmless_are_shown() -> None:
+    text = 'provider=x tag_key=k tag_value="a=\\"" secret_access_key={0} pw={0} authkey={0}'
     assert redact_join(text.format('"a \\" b"')) == text.format("hidden")
     assert redact_join("10.0.0.1:8301") == "10.0.0.1:8301"

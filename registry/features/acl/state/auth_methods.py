@@ -7,7 +7,9 @@ import msgspec
 from registry.values.acl import HIDDEN, TemplateVariables
 from registry.values.bounds import Unsigned
 
-#: The secret settings of an auth method, in lower case. Reading their values needs acl write.
+#: The types whose settings are known here. Any setting of a plugin's type may be a secret.
+_BUILT_IN_TYPES = ("jwt", "kubernetes", "oidc")
+#: The secret settings of these types, in lower case. Reading their values needs acl write.
 _SECRET_KEYS = ("oidcclientsecret", "serviceaccountjwt")
 
 
@@ -30,7 +32,9 @@ class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
     def without_secrets(self) -> AclAuthMethod:
         config = msgspec.json.decode(self.config)
-        hidden = {key: HIDDEN for key in config if key.lower() in _SECRET_KEYS and config[key]}
+        is_known = self.type in _BUILT_IN_TYPES
+        secret = (key for key in config if not is_known or key.lower() in _SECRET_KEYS)
+        hidden = {key: HIDDEN for key in secret if config[key]}
         text = msgspec.json.encode(config | hidden).decode() if hidden else self.config
         return msgspec.structs.replace(self, config=text)
 

@@ -162,6 +162,12 @@ async def test_no_output_has_a_credential_from_a_header(
         assert "xe4" not in output
 
 
+async def test_an_echoed_key_is_hidden_whatever_its_header(dialer: Dialer, target: Target) -> None:
+    header = {"X-Tenant-Pin": ("s3-0123456",), "Host": ("web.example",), "X-Probe": ("deep",)}
+    result = await http_runner(dialer, f"http://{target.address}/echo", header=header).run()
+    assert [value in result.output for (value,) in header.values()] == [False, True, True]
+
+
 async def test_http_sends_method_headers_and_body(dialer: Dialer, target: Target) -> None:
     url = f"http://{target.address}/ok"
     runner = http_runner(

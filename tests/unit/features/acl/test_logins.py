@@ -16,6 +16,7 @@ from registry.calls.state import CommandCall
 from registry.errors import Overloaded, PermissionDenied
 from registry.features.acl import logins
 from registry.features.acl.calls import LoginCall
+from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GROUP_MAX, CompleteLogin, Logout
 from registry.hooks import LoginClaims, LoginType, hookimpl
 from registry.values.acl import ServiceIdentity, Token
@@ -189,3 +190,9 @@ async def test_policies_and_templates_are_bound(shared_agent: Guarded) -> None:
     assert (
         "is invalid" in (await login("a_")).text
     )  # a valid name of a policy, but not of a service
+
+
+@pytest.mark.parametrize(("kind", "is_shown"), [("kubernetes", True), ("ldap", False)])
+async def test_readers_see_only_the_settings_of_built_in_types(kind: str, is_shown: bool) -> None:
+    method = AclAuthMethod(type=kind, config='{"Host": "value"}')
+    assert ("value" in method.without_secrets().config) == is_shown

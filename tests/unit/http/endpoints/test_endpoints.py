@@ -181,7 +181,7 @@ async def test_settings_of_plugins_are_shown_without_secrets(serve: Any) -> None
         (report,) = (await session.get("/v1/agent/plugins")).json()
     assert shown["DebugConfig"]["Plugins"]["Settings"] == {
         "mine": {"code": "hidden", "count": 3},
-        "gone": {"token": "hidden", "n": 1},
+        "gone": {"token": "hidden", "n": "hidden"},
     }
     assert report["Settings"] == {"code": "hidden", "count": 3}
 
@@ -730,10 +730,15 @@ def test_an_event_without_filters_shows_empty_ones() -> None:
         pytest.param(False, "", 401, "ACL support disabled", id="off"),
         pytest.param(False, "cmdline", 401, "ACL support disabled", id="off, known"),
         pytest.param(True, "heap", 404, "Unknown profile", id="unknown"),
-        pytest.param(True, "cmdline", 200, "\0".join(sys.argv), id="command line"),
+        pytest.param(
+            True, "cmdline", 200, "registry\0agent\0-node\0a\0-join=hidden", id="command line"
+        ),
     ],
 )
-async def test_profiles(serve: Any, debug: bool, profile: str, status: int, text: str) -> None:
+async def test_profiles(
+    serve: Any, debug: bool, profile: str, status: int, text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["registry", "agent", "-node", "a", "-join=provider=x pw=s3"])
     config = AgentConfig(node_name="node1", enable_debug=debug)
     async with session_of(await serve(config=config)) as session:
         answer = await session.get(f"/debug/pprof/{profile}")
