@@ -367,6 +367,15 @@ def did_you_mean(name: str) -> str:
     return f"; did you mean {name}?" if name else ""
 
 
+#: Python keeps each byte of a file name that is not UTF-8 as one of these surrogates.
+_BYTE_ESCAPES = {0xDC00 + byte: f"\\x{byte:02x}" for byte in range(0x80, 0x100)}
+
+
+def escape_bytes(text: str) -> str:
+    r"""Return `text` with the bytes that are not UTF-8 written out, as in `caf\xe9.json`."""
+    return text if text.isascii() else text.translate(_BYTE_ESCAPES)
+
+
 def _one_line(text: str) -> str:
     """`text` with control characters escaped, so that user input cannot break the line."""
     if len(text) > _LINE_CHARACTERS_MAX:
@@ -382,7 +391,8 @@ class ConfigError(RegistryError):
     """A configuration file, flag or definition is wrong; the message says which, where and why."""
 
     def __init__(self, reason: str, *, file: str | None = None, field: str | None = None) -> None:
-        reason = redact_urls(reason)
+        reason = escape_bytes(redact_urls(reason))
+        file = file and escape_bytes(file)
         self.file, self.field, self.reason = file, field, reason
         where = ": ".join(part for part in (file, field) if part)
         super().__init__(_one_line(f"{where}: {reason}" if where else reason))

@@ -23,7 +23,7 @@ from registry.agent.process.logs import set_level
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.watches.runner import Watches
-from registry.config.files import edits
+from registry.config.edits import edits
 from registry.config.loading import (
     LoadedConfig,
     file_formats,

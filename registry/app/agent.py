@@ -16,11 +16,12 @@ from contextlib import suppress
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
+from registry.agent.process import crash_report
 from registry.agent.process.listening import early_sockets
 from registry.agent.process.signals import EarlySignals, ignore_reloads
 from registry.agent.process.startup import AgentStartup, read_startup
 from registry.config.data_dir import awaits_move
-from registry.config.files import wait_for_watching_threads
+from registry.config.edits import wait_for_watching_threads
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -32,6 +33,8 @@ def run(arguments: Sequence[str]) -> int:
     with EarlySignals() as signals:
         # `atexit` handlers run in reverse order, so this handler runs last.
         atexit.register(_end_quickly, status_of_run)
+        if sys.__stderr__ is not None:
+            crash_report.send_to(sys.__stderr__.fileno())
         startup = read_startup(arguments, builtins.load())
         # Check this before opening the sockets: a running Consul would still hold the ports.
         if not startup.loaded.config.dev_mode:
@@ -60,7 +63,7 @@ def _move_server(startup: AgentStartup) -> None:
     import registry.http.front_ends  # noqa: F401
     from registry.agent.process import logs
 
-    logs.configure(startup.loaded.config, logs.LogTap())
+    logs.configure(startup.loaded.config, logs.LogTap(), reports_crashes=True)
     builtins.register_state()
     consul_import(startup.plugins).move_server(startup.loaded, startup.plugins)
 

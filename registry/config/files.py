@@ -1,12 +1,8 @@
-"""Finds, reads and watches the configuration files. Later files override earlier ones."""
+"""Finds and reads the configuration files. Later files override earlier ones."""
 
 from __future__ import annotations
 
-import asyncio
-import threading
-import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,17 +12,7 @@ from registry.config.decoding import Decoded, decode
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
-from registry.config.watched_paths import FileVersion, WatchedPaths, file_versions, watched_paths
-from registry.errors import ConfigError
-
-#: How often watchfiles polls its list of changes from the operating system, even in an idle agent.
-#: It reports an edit once a whole step has passed without a further change.
-STEP_MS = 150
-
-#: If changes do not stop, watchfiles reports them after this time.
-DEBOUNCE_MS = 200
-
-_THREAD_NAME = "configuration-files"
+from registry.errors import ConfigError, escape_bytes
 
 
 class ConfigSource(msgspec.Struct, frozen=True):
@@ -39,7 +25,7 @@ class ConfigSource(msgspec.Struct, frozen=True):
     def locate(self, path: str) -> str:
         """Return `file:line` of the key at `path`, or only the file if the line is unknown."""
         line = line_of(self.text, path) if self.text else None
-        return f"{self.name}:{line}" if line else self.name
+        return escape_bytes(f"{self.name}:{line}" if line else self.name)
 
     def written(self) -> dict[str, Any]:
         """Return the values of its keys by path, without definitions."""
@@ -146,117 +132,3 @@ def _read_text(path: Path) -> str:
 def _reason(error: OSError) -> str:
     reason = error.strerror or str(error)
     return reason[:1].lower() + reason[1:]
-
-
-async def edits(
-    paths: Sequence[str], suffixes: Callable[[], Collection[str]], any_suffix: Sequence[str] = ()
-) -> AsyncIterator[set[str]]:
-    """Watch files and directories, and yield the names of the changed files after each edit.
-
-    In a directory of `paths`, only files with one of the current `suffixes()` count. In a directory
-    of `any_suffix`, all files count. No edit is missed once iteration has begun.
-    """
-
-    def versions() -> set[FileVersion]:
-        found = [file_versions(path, suffixes()) for path in paths]
-        return set[FileVersion]().union(*found, *map(file_versions, any_suffix))
-
-    def look() -> tuple[set[FileVersion], WatchedPaths]:
-        return versions(), watched_paths(paths, suffixes(), any_suffix)
-
-    def start(before: set[FileVersion], watched: WatchedPaths) -> _Watch:
-        watch = _Watch(watched, suffixes, lambda: {path for path, *_ in before ^ versions()})
-        threading.Thread(target=watch.run, name=_THREAD_NAME, daemon=True).start()
-        return watch
-
-    watch = start(*look())
-    try:
-        while True:
-            changed = await watch.next_edit()
-            before, watched = await asyncio.to_thread(look)
-            # A link may lead elsewhere now, and a directory that was replaced needs a new watch.
-            if watched != watch.watched or not changed.isdisjoint(watched.places):
-                watch.is_stopped = True
-                watch = start(before, watched)
-            yield {path.name for path in changed}
-    finally:
-        watch.is_stopped = True
-
-
-class _Watch:
-    """Passes edits from a thread that runs watchfiles to the event loop.
-
-    We avoid `watchfiles.awatch`, because it loads 1.3 MiB of anyio and delays the process's exit.
-    `missed` returns the files that changed while the thread was starting.
-    """
-
-    def __init__(
-        self,
-        watched: WatchedPaths,
-        suffixes: Callable[[], Collection[str]],
-        missed: Callable[[], set[Path]],
-    ) -> None:
-        self.watched = watched
-        self.is_stopped = False
-        self._suffixes = suffixes
-        self._missed: Callable[[], set[Path]] | None = missed
-        self._loop = asyncio.get_running_loop()
-        self._changed = asyncio.Event()
-        self._paths: set[Path] = set()
-        self._failure: Exception | None = None
-
-    async def next_edit(self) -> set[Path]:
-        await self._changed.wait()
-        self._changed.clear()
-        if self._failure is not None:
-            raise self._failure
-        paths, self._paths = self._paths, set()
-        return paths
-
-    def _add(self, paths: set[Path]) -> None:
-        self._paths |= paths
-        self._changed.set()
-
-    # In the thread
-
-    def run(self) -> None:
-        try:
-            from watchfiles import watch  # imported here, so that the agent opens its ports sooner
-
-            for changes in watch(
-                *self.watched.places,
-                watch_filter=lambda _, name: self.watched.includes(Path(name), self._suffixes()),
-                debounce=DEBOUNCE_MS,
-                step=STEP_MS,
-                stop_event=self,
-                rust_timeout=0,
-                recursive=False,
-            ):
-                self._report({Path(name) for _, name in changes})
-        except FileNotFoundError:  # removed a moment ago; `edits` then starts a new watch
-            time.sleep(STEP_MS / 1000)
-            self._report(set(self.watched.places))
-        except Exception as error:
-            self._failure = error
-            self._report(set())
-
-    def is_set(self) -> bool:
-        """Return whether watchfiles should stop; this object is its `stop_event`.
-
-        The first call proves that watching has begun, so it also reports the edits made until then.
-        """
-        missed, self._missed = self._missed, None
-        if missed is not None and (paths := missed()):
-            self._report(paths)
-        return self.is_stopped
-
-    def _report(self, paths: set[Path]) -> None:
-        with suppress(RuntimeError):  # the event loop is closed
-            self._loop.call_soon_threadsafe(self._add, paths)
-
-
-def wait_for_watching_threads() -> None:
-    """Join the threads of finished `edits` calls, which could crash the interpreter at exit."""
-    for thread in threading.enumerate():
-        if thread.name == _THREAD_NAME:
-            thread.join(1.0)

@@ -8,6 +8,7 @@ So each link and the file itself are watched, through the directories that conta
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +19,7 @@ import msgspec
 _LINKS_MAX = 40
 
 #: The path of a file, and values from `stat` that change whenever its content does.
-FileVersion = tuple[Path, int, int, int]
+FileVersion = tuple[str, *tuple[int, ...]]
 
 
 class WatchedPaths(msgspec.Struct, frozen=True):
@@ -32,6 +33,8 @@ class WatchedPaths(msgspec.Struct, frozen=True):
     any_suffix_directories: frozenset[Path]
     #: The paths that the operating system is asked to watch.
     places: frozenset[Path]
+    #: The versions of `places`. A watch follows the inode, so a replaced directory needs a new one.
+    versions: frozenset[FileVersion]
 
     def includes(self, path: Path, suffixes: Collection[str]) -> bool:
         return (
@@ -49,31 +52,52 @@ def watched_paths(
     given = [*paths, *any_suffix]
     files = [file for path in paths for file in _files(path, suffixes)]
     files += [file for path in any_suffix for file in _files(path)]
-    links = [str(file) for file in files if os.path.islink(file)]
+    links = [file for file in files if os.path.islink(file)]
     targets = frozenset(step for path in (*given, *links) for step in _steps(Path(path)))
     directories = _directories(given)
     places = directories | {_place(path) for path in targets - directories}
     readable = frozenset(place for place in places if os.access(place, os.R_OK))
-    return WatchedPaths(targets, _directories(paths), _directories(any_suffix), readable)
+    return WatchedPaths(
+        targets,
+        _directories(paths),
+        _directories(any_suffix),
+        readable,
+        _versions(map(str, readable)),
+    )
 
 
 def file_versions(path: str, suffixes: Collection[str] | None = None) -> frozenset[FileVersion]:
-    """Return the version of the file at `path`, or of each file in that directory."""
+    """Return the version of `path`, and of each file in it if it is a directory."""
+    return _versions({path, *_files(path, suffixes)})
+
+
+def _versions(files: Iterable[str]) -> frozenset[FileVersion]:
     found = set()
-    for file in _files(path, suffixes):
+    for file in files:
         with suppress(OSError):
-            status = file.stat()
-            found.add((file, status.st_ino, status.st_ctime_ns, status.st_size))
+            found.add(_version(file))
     return frozenset(found)
 
 
-def _files(path: str, suffixes: Collection[str] | None = None) -> list[Path]:
+def _version(path: str) -> FileVersion:
     try:
-        return [
-            file for file in Path(path).iterdir() if suffixes is None or file.suffix in suffixes
-        ]
+        status = os.stat(path)
     except OSError:
-        return [Path(path)]
+        status = os.lstat(path)  # a broken link
+    if not stat.S_ISREG(status.st_mode):
+        # The times of a directory also change with files that do not count.
+        return path, status.st_ino
+    return path, status.st_ino, status.st_ctime_ns, status.st_mtime_ns, status.st_size
+
+
+def _files(path: str, suffixes: Collection[str] | None = None) -> list[str]:
+    """Return the paths as strings, which cost an idle agent much less than `Path` objects."""
+    endings = "" if suffixes is None else tuple(suffixes)
+    try:
+        with os.scandir(path) as entries:
+            return [entry.path for entry in entries if entry.name.endswith(endings)]
+    except OSError:
+        return [path]
 
 
 def _directories(paths: Iterable[str]) -> frozenset[Path]:

@@ -49,6 +49,8 @@ class LogFile:
     #: The permissions of a private file; None leaves them to the umask.
     mode: int | None = None
     is_durable: bool = False
+    #: Receives the descriptor of each file that is opened.
+    on_open: Callable[[int], object] | None = None
 
     def __post_init__(self) -> None:
         self._is_regular = not is_device(self.path)
@@ -72,6 +74,8 @@ class LogFile:
             file.close()
             raise
         self._file = file
+        if self.on_open:
+            self.on_open(file.fileno())
         self._started_at, self._is_torn = time.time(), False
         if self._is_regular:
             with suppress(OSError):  # the file may be writable but not readable
@@ -95,9 +99,7 @@ class LogFile:
         if not self._is_regular:
             self._write(lines)
             return
-        if not self._is_at_path():
-            self.close()
-            self._open()
+        self.reopen_if_moved()
         if self._is_torn:
             self._write(b"\n")
             self._is_torn = False
@@ -111,6 +113,12 @@ class LogFile:
                 if self._size() > size:
                     self._file.truncate(size)
             raise
+
+    def reopen_if_moved(self) -> None:
+        """Open the path again if another program has moved or deleted the file."""
+        if self._is_regular and not self._is_at_path():
+            self.close()
+            self._open()
 
     def _write(self, data: bytes) -> None:
         rest = memoryview(data)

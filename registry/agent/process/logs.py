@@ -17,6 +17,7 @@ import logging
 import os
 import re
 import sys
+import threading
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from datetime import datetime
@@ -24,10 +25,11 @@ from logging.handlers import SysLogHandler
 from pathlib import Path
 from typing import TextIO
 
+from registry.agent.process import crash_report
 from registry.agent.process.log_files import LogFile, is_device
 from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError
+from registry.errors import ConfigError, escape_bytes
 from registry.redaction import redact_urls
 from registry.runtime.journal import with_priority
 from registry.values.limits import MESSAGE, escaped_json, printable, shortened
@@ -57,6 +59,9 @@ SYSLOG = "/dev/log"
 #: counted.
 TAP_LINES_MAX = 512
 
+#: How often a log file that receives crash reports is checked for having been moved or deleted.
+REOPEN_S = 2.0
+
 #: Matches `key=value`. Clients control parts of a message, so the pattern must not backtrack.
 _PAIR = re.compile(r'(?<![^:\s])([\w.-]++)=("(?:[^"\\]|\\.)*+"|\[[^\[\]]*+\]|[^\s"]*+)(?:\s++|\Z)')
 
@@ -83,15 +88,19 @@ class TextFormatter(logging.Formatter):
         level = _LEVEL_NAMES.get(record.levelname, record.levelname)
         stamp = _format_time(record, "milliseconds")
         module = module_of(record.name)
-        message = printable(redact_urls(record.getMessage()), MESSAGE)
+        message = printable(_message(record), MESSAGE)
         line = f"    {stamp} {f'[{level}]':<7} {module}: {message}"
         return f"{line}\n{_traceback(self, record)}" if record.exc_info else line
+
+
+def _message(record: logging.LogRecord) -> str:
+    return escape_bytes(redact_urls(record.getMessage()))
 
 
 def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     """Return the record's traceback, redacted and shortened because it may quote a request."""
     assert record.exc_info, "the caller has checked it"
-    lines = redact_urls(formatter.formatException(record.exc_info)).split("\n")
+    lines = escape_bytes(redact_urls(formatter.formatException(record.exc_info))).split("\n")
     return shortened("\n".join(map(printable, lines)), MESSAGE)
 
 
@@ -99,7 +108,7 @@ class JsonFormatter(logging.Formatter):
     """One JSON object per line: four fixed keys, then the fields of the message."""
 
     def format(self, record: logging.LogRecord) -> str:
-        message, fields = split_fields(shortened(redact_urls(record.getMessage()), MESSAGE))
+        message, fields = split_fields(shortened(_message(record), MESSAGE))
         line = {
             "@level": _LEVEL_NAMES.get(record.levelname, record.levelname).lower(),
             "@message": message,
@@ -153,10 +162,30 @@ class OutputHandler(logging.StreamHandler[TextIO]):
 class RotatingFile(logging.Handler):
     """Logs to a `LogFile`. After a write failure, it notes in the file how much was lost."""
 
-    def __init__(self, path: Path, *, max_bytes: int, max_age_s: float, max_files: int) -> None:
-        self._file = LogFile(path, max_bytes, max_age_s, max_files, self._warn)
+    def __init__(
+        self,
+        path: Path,
+        *,
+        max_bytes: int,
+        max_age_s: float,
+        max_files: int,
+        reports_crashes: bool = False,
+    ) -> None:
+        on_open = crash_report.send_to if reports_crashes else None
+        self._file = LogFile(path, max_bytes, max_age_s, max_files, self._warn, on_open=on_open)
         self._lost = 0
+        self._closing = threading.Event()
         super().__init__()
+        if reports_crashes:
+            threading.Thread(target=self._keep_open, name="log-file", daemon=True).start()
+
+    def _keep_open(self) -> None:
+        """Keep a quiet agent's crash report from going to a file that logrotate has deleted."""
+        assert self.lock is not None, "the constructor has created it"
+        while not self._closing.wait(REOPEN_S):
+            with self.lock, contextlib.suppress(OSError):  # the next log line reports the error
+                if not self._closing.is_set():
+                    self._file.reopen_if_moved()
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -180,7 +209,9 @@ class RotatingFile(logging.Handler):
         write_line(sys.stderr, with_priority(self._line(text), logging.ERROR, sys.stderr))
 
     def close(self) -> None:
-        self._file.close()
+        self._closing.set()
+        with self.lock or contextlib.nullcontext():
+            self._file.close()
         super().close()
 
 
@@ -274,9 +305,10 @@ def _bare(record: logging.LogRecord) -> logging.LogRecord:
     return logging.makeLogRecord({**vars(record), "msg": text, "args": (), "exc_info": None})
 
 
-def configure(config: AgentConfig, tap: LogTap) -> None:
+def configure(config: AgentConfig, tap: LogTap, *, reports_crashes: bool = False) -> None:
     """Set up logging according to the configuration, and replace earlier handlers.
 
+    With `reports_crashes`, a log file also receives the crash report of this process.
     Raises `ConfigError` if a level, file or facility cannot be used.
     """
     try:
@@ -285,7 +317,7 @@ def configure(config: AgentConfig, tap: LogTap) -> None:
         raise ConfigError(str(error), field="log_level") from error
     handlers: list[logging.Handler] = [OutputHandler(sys.stdout)]
     if config.log_file:
-        handlers.append(_file_handler(config))
+        handlers.append(_file_handler(config, reports_crashes))
     if config.enable_syslog:
         handlers.append(syslog_handler(config))
     root = logging.getLogger(ROOT)
@@ -315,7 +347,7 @@ def set_level(level: int, tap: LogTap) -> None:
     tap.update_level()
 
 
-def _file_handler(config: AgentConfig) -> logging.Handler:
+def _file_handler(config: AgentConfig, reports_crashes: bool) -> logging.Handler:
     path = log_path(config.log_file)
     try:
         return RotatingFile(
@@ -323,6 +355,7 @@ def _file_handler(config: AgentConfig) -> logging.Handler:
             max_bytes=config.log_rotate_bytes,
             max_age_s=config.log_rotate_duration_ns / 1e9,
             max_files=config.log_rotate_max_files,
+            reports_crashes=reports_crashes,
         )
     except OSError as error:
         raise ConfigError(f"cannot write {path}: {error.strerror}", field="log_file") from error

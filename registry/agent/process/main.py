@@ -48,7 +48,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     open_files.raise_limit()
     loaded = startup.loaded
     tap = logs.LogTap()
-    logs.configure(loaded.config, tap)
+    logs.configure(loaded.config, tap, reports_crashes=True)
     signals.defers_stop = True
     node = AgentNode(startup, front_ends, tap, Systemd.take_from(os.environ))
     logs.write_line(sys.stdout, start_banner(loaded.config, node.node_id))

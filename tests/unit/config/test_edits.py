@@ -3,13 +3,15 @@
 import asyncio
 import shutil
 from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
 import pytest
 import watchfiles
 
-from registry.config.files import edits
+from registry.config.edits import edits
+from support.timing.waiting import until
 
 
 async def test_an_edit_before_the_thread_watches_is_reported(
@@ -55,7 +57,7 @@ async def test_a_file_is_followed_through_its_links(tmp_path: Path) -> None:
         assert await first == {"file"}
         write_version(tmp_path / "..2")
         point(tmp_path / "..data", "..2")
-        await wait_for(found, "..data")
+        await wait_for(found, "..data", "file")  # by a notification or by a comparison
         (tmp_path / "..2" / "file").write_text("edited")
         await wait_for(found, "file")
 
@@ -75,6 +77,54 @@ async def test_a_directory_of_certificates_is_followed_when_it_is_replaced(tmp_p
         await wait_for(found, "authorities", "file")
         (directory / "second.crt").touch()
         await wait_for(found, "second.crt")
+
+
+@pytest.mark.parametrize("error", [OSError, FileNotFoundError, RuntimeError])
+async def test_edits_are_found_without_notifications(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    error: type[Exception],
+) -> None:
+    def refuse(*paths: Path, **options: Any) -> None:
+        raise error("limit reached")
+
+    monkeypatch.setattr(watchfiles, "watch", refuse)
+    monkeypatch.setattr("registry.config.edits.COMPARE_S", 0.01)
+    monkeypatch.setattr("registry.config.edits.STEP_MS", 1)
+    directory = tmp_path / "config.d"
+    directory.mkdir()
+    write_version(directory / "..1")
+    write_version(directory / "..2")
+    async with (
+        asyncio.timeout(30),
+        aclosing(edits([str(directory)], lambda: {".json"})) as found,
+        asyncio.TaskGroup() as group,
+    ):
+        first = group.create_task(next_edit(found))
+        await until(lambda: "limit reached" in caplog.text)
+        (directory / "notes.txt").touch()
+        point(directory / "web.json", "..data/file")
+        assert await first == {"web.json"}
+        for version in ("..1", "..2"):
+            point(directory / "..data", version)
+            assert await anext(found) == {"web.json"}
+        shutil.rmtree(directory)
+        assert await anext(found) == {"config.d", "web.json"}
+        directory.mkdir()
+        assert await anext(found) == {"config.d"}
+    assert caplog.text.count("file notifications are unavailable") == 1
+
+
+async def test_notifications_go_on_after_a_name_that_is_not_utf_8(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("registry.config.edits.COMPARE_S", 3600)
+    async with asyncio.timeout(30), aclosing(edits([str(tmp_path)], lambda: {".json"})) as found:
+        for name in ("before.json", "caf\udce9.json", "after.json"):
+            asyncio.get_running_loop().call_soon((tmp_path / name).touch)
+            await wait_for(found, name)
+    assert "unavailable" not in caplog.text
 
 
 async def next_edit(found: AsyncIterator[set[str]]) -> set[str]:
