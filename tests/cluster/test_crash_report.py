@@ -1,13 +1,11 @@
 """An agent that dies of SIGSEGV leaves the stacks of its threads in its log."""
 
 import signal
-from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from registry.testing.process import AgentProcess, wait_until
+from registry.testing.process import AgentProcess
 
 pytestmark = pytest.mark.slow
 
@@ -23,12 +21,6 @@ def assert_crash_is_reported(agent: AgentProcess, log: Path) -> None:
     assert "most recent call first" in log.read_text()
 
 
-def open_files(descriptors: Path) -> Iterator[str]:
-    for descriptor in descriptors.iterdir():
-        with suppress(FileNotFoundError):
-            yield str(descriptor.readlink())
-
-
 def test_in_the_output(tmp_path: Path) -> None:
     with AgentProcess(tmp_path, prefix=NO_CORE_FILE) as agent:
         assert_crash_is_reported(agent, agent.log_path)
@@ -40,15 +32,4 @@ def test_in_the_newest_log_file(tmp_path: Path) -> None:
     config = {"log_file": str(log), "log_rotate_bytes": 100_000}
     with AgentProcess(tmp_path, config=config, prefix=NO_CORE_FILE) as agent:
         assert "old line" not in log.read_text()
-        assert_crash_is_reported(agent, log)
-
-
-def test_after_another_program_has_deleted_the_file_of_a_quiet_agent(tmp_path: Path) -> None:
-    log = tmp_path / "own.log"
-    config: dict[str, object] = {"log_file": str(log), "log_level": "error"}
-    with AgentProcess(tmp_path, config=config, prefix=NO_CORE_FILE) as agent:
-        log.unlink()
-        assert agent.process is not None
-        descriptors = Path(f"/proc/{agent.process.pid}/fd")
-        wait_until(lambda: f"{log} (deleted)" not in open_files(descriptors), "a new log file")
         assert_crash_is_reported(agent, log)

@@ -99,7 +99,9 @@ class LogFile:
         if not self._is_regular:
             self._write(lines)
             return
-        self.reopen_if_moved()
+        if not self._is_at_path():
+            self.close()
+            self._open()
         if self._is_torn:
             self._write(b"\n")
             self._is_torn = False
@@ -113,12 +115,6 @@ class LogFile:
                 if self._size() > size:
                     self._file.truncate(size)
             raise
-
-    def reopen_if_moved(self) -> None:
-        """Open the path again if another program has moved or deleted the file."""
-        if self._is_regular and not self._is_at_path():
-            self.close()
-            self._open()
 
     def _write(self, data: bytes) -> None:
         rest = memoryview(data)

@@ -17,7 +17,6 @@ import logging
 import os
 import re
 import sys
-import threading
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from datetime import datetime
@@ -58,9 +57,6 @@ SYSLOG = "/dev/log"
 #: A live view that is slower than the log buffers this many lines; then the oldest are dropped and
 #: counted.
 TAP_LINES_MAX = 512
-
-#: How often a log file that receives crash reports is checked for having been moved or deleted.
-REOPEN_S = 2.0
 
 #: Matches `key=value`. Clients control parts of a message, so the pattern must not backtrack.
 _PAIR = re.compile(r'(?<![^:\s])([\w.-]++)=("(?:[^"\\]|\\.)*+"|\[[^\[\]]*+\]|[^\s"]*+)(?:\s++|\Z)')
@@ -174,18 +170,7 @@ class RotatingFile(logging.Handler):
         on_open = crash_report.send_to if reports_crashes else None
         self._file = LogFile(path, max_bytes, max_age_s, max_files, self._warn, on_open=on_open)
         self._lost = 0
-        self._closing = threading.Event()
         super().__init__()
-        if reports_crashes:
-            threading.Thread(target=self._keep_open, name="log-file", daemon=True).start()
-
-    def _keep_open(self) -> None:
-        """Keep a quiet agent's crash report from going to a file that logrotate has deleted."""
-        assert self.lock is not None, "the constructor has created it"
-        while not self._closing.wait(REOPEN_S):
-            with self.lock, contextlib.suppress(OSError):  # the next log line reports the error
-                if not self._closing.is_set():
-                    self._file.reopen_if_moved()
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -209,9 +194,7 @@ class RotatingFile(logging.Handler):
         write_line(sys.stderr, with_priority(self._line(text), logging.ERROR, sys.stderr))
 
     def close(self) -> None:
-        self._closing.set()
-        with self.lock or contextlib.nullcontext():
-            self._file.close()
+        self._file.close()
         super().close()
 
 
