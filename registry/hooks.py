@@ -159,6 +159,9 @@ class StorageEngine(msgspec.Struct, frozen=True, kw_only=True):
     names the remedy. A durable engine calls `registry.storage.check_format` before it returns the
     store. `durable` is False for engines that lose their data when closed.
     `registry.testing.storage` tests all of this.
+
+    The agent adds the empty file `storage-engine-NAME` to the directory of a durable engine, and
+    from then on opens the directory only with that engine. The engine must leave this file alone.
     """
 
     name: str

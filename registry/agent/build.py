@@ -276,6 +276,7 @@ class AgentParts:
             leave=leave,
             stop_for_successor=stop_for_successor,
             flags=resources.startup.flags,
+            arguments=resources.startup.arguments,
             take_over_log=role.take_over_log,
             own_log_status=role.own_log_status,
             metrics=metrics,

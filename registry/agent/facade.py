@@ -6,7 +6,7 @@ executed here or forwarded to a server.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
@@ -70,6 +70,8 @@ class AgentFacade:
     validate_files: Callable[[], None] = lambda: None
     #: The command line, which names the configuration files.
     flags: AgentFlags = field(default_factory=lambda: AgentFlags(values={}), repr=False)
+    #: The same, unparsed (`AgentStartup.arguments`).
+    arguments: Sequence[str] | None = field(default=None, repr=False)
     #: Announces a restart and ends the process without leaving the gossip pool, so that another
     #: program can continue as this node.
     stop_for_successor: Callable[[], None] = lambda: None

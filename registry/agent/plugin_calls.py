@@ -7,8 +7,9 @@ choose a lesser right, and learns nothing about the handlers that it may not cal
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -20,11 +21,19 @@ from registry.errors import NotFound, PermissionDenied
 from registry.hooks import CallHandler, RequiredPermission
 from registry.plugins import Plugins
 from registry.plugins.calls import ANSWER_LIMIT_S
+from registry.plugins.record import BUILTIN
 from registry.state.base import ReadOptions
 from registry.storage.store import Reader
 
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.host import CallTable, ReplicatedState
+
+#: The plugin, handler and permission of the core's own call (`self_checks.trial_start`).
+TRIAL_START: Final[tuple[str, str, RequiredPermission]] = (
+    BUILTIN,
+    "trial-start",
+    ("operator", "", "read"),
+)
 
 
 class PluginMessage(msgspec.Struct, frozen=True, array_like=True):
@@ -82,10 +91,19 @@ async def send_call(
         raise
 
 
-def plugin_call_table(plugins: Plugins) -> CallTable:
+def plugin_call_table(
+    plugins: Plugins, trial_start: Callable[[bytes], Awaitable[bytes]] | None = None
+) -> CallTable:
     """Return a server's RPC handlers for plugin calls. They always use the current plugins."""
+
+    async def on_any_server(state: ReplicatedState, call: PluginCall) -> bytes:
+        message = call.message
+        if trial_start and (message.plugin, message.handler, message.needs) == TRIAL_START:
+            return await trial_start(message.request)
+        return await _answer(plugins, "server", state, call)
+
     return {
-        PluginCall: partial(_answer, plugins, "server"),
+        PluginCall: on_any_server,
         PluginLeaderCall: partial(_answer, plugins, "leader"),
     }
 

@@ -22,6 +22,7 @@ from registry.agent.process.host import host_errors
 from registry.agent.process.logs import set_level
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
+from registry.agent.storage_engine import validate_storage_engine
 from registry.agent.watches.runner import Watches
 from registry.config.edits import edits
 from registry.config.loading import (
@@ -61,7 +62,9 @@ class Reloader:
         gossip_keys: Callable[[], Sequence[bytes]],
     ) -> None:
         self._gossip_keys = gossip_keys
-        self._flags, self._plugins, self._started = startup
+        self._flags = startup.flags
+        self._plugins = startup.plugins
+        self._started = startup.loaded
         self.loaded = self._started
         self._facade = facade
         self._sync = sync
@@ -168,7 +171,9 @@ class Reloader:
 
     def validate_files(self) -> None:
         """Raise `ConfigError` if the files or the host would fail a start. It changes nothing."""
-        host_errors(load_flags(self._flags, self._plugins).config).raise_any()
+        config = load_flags(self._flags, self._plugins).config
+        host_errors(config).raise_any()
+        validate_storage_engine(config, self._plugins)
 
     def _accept_rotated(self, key: str) -> None:
         """Do not report a changed `encrypt` as needing a restart if the keyring has that key."""

@@ -9,19 +9,32 @@ run, the process skips the clean-up of the interpreter.
 from __future__ import annotations
 
 import atexit
+import json
 import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from importlib import import_module
+from typing import NoReturn
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
 from registry.agent.process import crash_report
 from registry.agent.process.listening import early_sockets
 from registry.agent.process.signals import EarlySignals, ignore_reloads
-from registry.agent.process.startup import AgentStartup, read_startup
+from registry.agent.process.startup import TRIAL_REPORT, AgentStartup, error_places, read_startup
 from registry.config.data_dir import awaits_move
 from registry.config.edits import wait_for_watching_threads
+from registry.errors import ConfigError, OtherFormat
+
+#: A server imports these after it has read its configuration.
+_SERVER_MODULES = (
+    "registry.agent.process.main",
+    "registry.agent.roles.server",
+    "registry.http.front_ends",
+    "registry.storage.rocks",
+)
+_REPORT_CHARACTERS_MAX = 1000
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -35,7 +48,7 @@ def run(arguments: Sequence[str]) -> int:
         atexit.register(_end_quickly, status_of_run)
         if sys.__stderr__ is not None:
             crash_report.send_to(sys.__stderr__.fileno())
-        startup = read_startup(arguments, builtins.load())
+        startup = read_startup(arguments, builtins.load())._replace(arguments=arguments)
         # Check this before opening the sockets: a running Consul would still hold the ports.
         if not startup.loaded.config.dev_mode:
             consul_import(startup.plugins).validate_stopped(startup.loaded.config.data_dir)
@@ -50,6 +63,26 @@ def run(arguments: Sequence[str]) -> int:
             status = run_agent(startup, front_ends(sockets), signals)
         status_of_run.append(status)
         return status
+
+
+def try_start() -> NoReturn:
+    """Perform a server's start as far as possible without opening ports and stores, and exit.
+
+    A running server, perhaps of another version, calls this in a new process for `ok-to-stop`
+    (`registry.agent.self_checks.trial_start`). Standard input has the arguments as a JSON list.
+    """
+    reason = ""
+    places = ""
+    try:
+        read_startup(json.load(sys.stdin), builtins.load())
+        for name in _SERVER_MODULES:
+            import_module(name)
+    except (ConfigError, OtherFormat) as error:
+        reason = str(error)[:_REPORT_CHARACTERS_MAX]
+        places = error_places(error) if isinstance(error, ConfigError) else "data_dir"
+    sys.stdout.write(f"\n{reason}{TRIAL_REPORT}{places[:_REPORT_CHARACTERS_MAX]}\n")
+    sys.stdout.flush()
+    os._exit(1 if places else 0)  # a plugin's thread must not keep the process alive
 
 
 def _move_server(startup: AgentStartup) -> None:

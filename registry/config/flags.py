@@ -203,7 +203,7 @@ AGENT_FLAGS = (
     ),
     _flag(
         "storage-engine",
-        "Storage engine: rocksdict (default), memory (default with -dev), or a plugin's.",
+        "Engine of a new store: rocksdict (default), memory (default with -dev), or a plugin's.",
     ),
     _flag("syslog", "Also write the log to syslog.", "enable_syslog"),
     _flag("ui", "Serve the built-in web UI.", "ui_config.enabled"),

@@ -45,6 +45,9 @@ def flat(name: str) -> tuple[str, str]:
     return "flat_name", name
 
 
+DEFAULT_STORAGE_ENGINE = "rocksdict"
+
+
 class Tokens(Struct, frozen=True):
     #: On servers: a management token that the leader creates, in place of `registry acl bootstrap`.
     initial_management: Annotated[
@@ -756,7 +759,8 @@ class AgentConfig(Struct, frozen=True):
 
     # Keys that Consul does not have.
     dev_mode: Annotated[bool, NO_KEY] = False  # -dev
-    #: The engine of a server's store. Default: "rocksdict", or "memory" with `-dev`.
+    #: The engine of a new store: by default "rocksdict", or "memory" with `-dev`. An existing store
+    #: keeps its engine, and another value stops the start.
     storage_engine: str = ""
     #: MiB for the read cache of the engine "rocksdict". Below 64, its write buffers shrink too.
     storage_cache_mb: int = 64
@@ -816,8 +820,8 @@ class AgentConfig(Struct, frozen=True):
 
     @property
     def engine_name(self) -> str:
-        """The name of a server's storage engine."""
-        return self.storage_engine or ("memory" if self.dev_mode else "rocksdict")
+        """The name of the storage engine for a new store."""
+        return self.storage_engine or ("memory" if self.dev_mode else DEFAULT_STORAGE_ENGINE)
 
     @property
     def has_local_api(self) -> bool:

@@ -39,6 +39,7 @@ DISPENSABLE = (
     "store/rocksdict-config.json",
     "store/SYNCED",
     "store/LOCK",
+    "store/storage-engine-*",
     "store/LOG*",
     "raft/snapshots/*/meta.json",
     "raft/peers.info",

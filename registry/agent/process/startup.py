@@ -21,6 +21,7 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.process.host import host_errors
 from registry.agent.records import FROM_FILE
+from registry.agent.storage_engine import validate_storage_engine
 from registry.agent.watches.handlers import make_handler
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AgentFlags, parse_agent_flags
@@ -33,6 +34,9 @@ from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
 from registry.plugins.log_engines import log_opener
 
+#: Begins the line with the result of a trial start. Other versions read it, so it must not change.
+TRIAL_REPORT = "\ntrial start: "
+
 
 class AgentStartup(NamedTuple):
     """The flags, plugins and configuration of an agent that has not started yet."""
@@ -40,6 +44,8 @@ class AgentStartup(NamedTuple):
     flags: AgentFlags
     plugins: Plugins
     loaded: LoadedConfig
+    #: The arguments after `registry agent`; None if the agent is a part of another program.
+    arguments: Sequence[str] | None = None
 
 
 def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> AgentStartup:
@@ -80,7 +86,7 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
     plugins.configure(loaded.plugin_settings)
     errors = host_errors(loaded.config)
     with errors.collect():
-        plugins.storage_engine(loaded.config.engine_name)
+        validate_storage_engine(loaded.config, plugins)
     if engine := loaded.config.first_engine:
         try:
             log_opener(plugins, engine)
@@ -94,6 +100,12 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
     for error in _definition_errors(loaded, plugins):
         errors.add(error)
     return errors
+
+
+def error_places(error: ConfigError) -> str:
+    """Name only the fields and files of the errors, because their texts may quote a secret."""
+    places = (" in ".join(filter(None, (each.field, each.file))) for each in error.errors)
+    return ", ".join(dict.fromkeys(place or "its files" for place in places))
 
 
 def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:

@@ -29,6 +29,7 @@ from registry.agent.restart_note import RestartNote
 from registry.agent.roles.base import AgentRole
 from registry.agent.roles.settings import secret_settings, server_settings
 from registry.agent.self_checks.runner import SelfChecks
+from registry.agent.storage_engine import open_with_own_engine
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.telemetry.slow_collector import SlowCollector
@@ -152,7 +153,7 @@ class ServerRole(AgentRole):
             calls: CallTable = {
                 **(self._issuer.calls() if self._issuer else {}),
                 **{each.request: each.answer for each in plugins.call_handlers()},
-                **plugin_call_table(plugins),
+                **plugin_call_table(plugins, lambda node: self._self_checks.trial(node)),
                 AllFindingsCall: lambda _, call: self._self_checks.of_all(call),
                 OwnFindingsCall: lambda _, call: self._self_checks.own(call),
             }
@@ -302,11 +303,12 @@ class ServerRole(AgentRole):
 
 def open_store(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> Store:
     """Open the store of a server. Raises `ConfigError`, `StorageError`."""
-    name = config.engine_name
-    engine = plugins.storage_engine(name)
-    if data_dir is None and engine.durable:
-        raise ConfigError(f"the storage engine {name} needs a data_dir", field="data_dir")
-    store: Store = engine.open((data_dir or Path()) / "store")
+    if data_dir is not None:
+        store = open_with_own_engine(config.storage_engine, data_dir / "store", plugins)
+    elif (engine := plugins.storage_engine(config.engine_name)).durable:
+        raise ConfigError(f"the storage engine {engine.name} needs a data_dir", field="data_dir")
+    else:
+        store = engine.open(Path("store"))
     if isinstance(store, CachingStore):
         store.resize_caches(min(config.storage_cache_mb << 20, sys.maxsize))
     return store

@@ -8,6 +8,7 @@ import shutil
 from functools import partial
 
 from registry.agent.facade import AgentFacade
+from registry.agent.process.startup import error_places
 from registry.agent.self_checks.asking import log_engine
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
@@ -119,14 +120,9 @@ async def restart(agent: AgentFacade) -> list[Finding]:
     try:
         await asyncio.to_thread(agent.validate_files)
     except ConfigError as error:
-        # Name only fields and files, because an error's text may quote a secret.
-        places = dict.fromkeys(
-            " in ".join(filter(None, (each.field, each.file))) or "its files"
-            for each in error.errors
-        )
         finding = Finding(
             severity="warning",
-            text=f"{agent.node_name} would fail to restart, because of {', '.join(places)}.",
+            text=f"{agent.node_name} would fail to restart, because of {error_places(error)}.",
             remedy="Keep it running, and fix that. For the reason, run `registry validate PATH...` "
             "on its host, with its configuration files and directories.",
         )

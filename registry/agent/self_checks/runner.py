@@ -8,6 +8,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -15,7 +16,8 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import core_checks
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
-from registry.calls.base import Call
+from registry.agent.self_checks.trial_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
+from registry.calls.base import Call, encode
 from registry.calls.self_checks import (
     AllFindingsCall,
     Findings,
@@ -68,6 +70,23 @@ class SelfChecks:
 
     async def own(self, call: OwnFindingsCall) -> OwnFindings:
         return await self._flights.join("own", self._run_checks)
+
+    async def trial(self, request: bytes) -> bytes:
+        """Answer `trial_call`, or pass it on to its server. One trial runs at a time."""
+        node = request.decode(errors="replace").lower()
+        agent = self._agent()
+        if node in (self._server.driver.server_id, agent.node_name.lower()):
+            if agent.arguments is None or agent.config.dev_mode:
+                return encode(Trial())
+            work = partial(run_trial, agent.node_name, agent.arguments)
+            return encode(await self._flights.queued("trial", work))
+        names = self._server.members.server_names()
+        for peer in self._server.driver.configuration.servers:
+            if node in (peer.id, names.get(peer.id, peer.id).lower()):
+                return await self._server.peers.ask(
+                    peer.id, trial_call(peer.id), limit_s=TRIAL_ANSWER_S, token=agent.server_token
+                )
+        return encode(Trial())
 
     async def set_gauges(self) -> None:
         found = (await self.of_all(AllFindingsCall())).found

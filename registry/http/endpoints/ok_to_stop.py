@@ -6,6 +6,7 @@ import time
 from typing import TypedDict
 
 from registry.agent.self_checks.asking import read_findings
+from registry.agent.self_checks.trial_start import Trial, ask_for_trial
 from registry.calls.cluster import AutopilotCall, AutopilotReport
 from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
@@ -54,7 +55,15 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     agent, node = request.agent, _NODE.of(request)
     validate_datacenter(request)
     members = agent.membership.members() if agent.is_home else []
-    findings = await read_findings(agent)  # slow, so it comes before the time-sensitive report
+    names = {node.lower(), *(each.name.lower() for each in members if _is_named(each, node))}
+    # The findings and the trial are slow, so they come before the time-sensitive report.
+    findings = await read_findings(agent)
+    # A dead server cannot be tried, and may stop.
+    is_silent = any(it.check == SERVERS and it.node.lower() in names for it in findings)
+    is_client = any(_is_named(each, node) and not server_of(each) for each in members)
+    trial = Trial() if is_silent or is_client else await ask_for_trial(agent, node)
+    if trial.has_passed or trial.objection:  # the running server may lack a new plugin
+        findings = [it for it in findings if it.check != RESTART or it.node.lower() not in names]
     try:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
     except NoPath:
@@ -69,6 +78,8 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
         if (found := _verdict(report, findings, members, node)) is None:
             raise (_UNKNOWN if agent.is_home else _UNKNOWN_THERE).error(node)
         verdict = found
+    if trial.objection:
+        verdict = Verdict(False, (trial.objection, *verdict.reasons), verdict.warnings)
     verdict = _with_findings(verdict, findings, members, node)
     body = {"OK": verdict.ok, "Reasons": verdict.reasons, "Warnings": verdict.warnings}
     return json_response(body, status=200 if verdict.ok else 409)

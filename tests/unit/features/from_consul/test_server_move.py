@@ -33,7 +33,7 @@ class Directory:
         (path / "node-id").write_text(ID)
         port = f"-server-port={free_ports(1)[0]}"
         self.flags = ["-server", "-bind=127.0.0.1", f"-data-dir={path}", port]
-        _, self.plugins, self.loaded = read_startup(self.flags, builtins.load())
+        _, self.plugins, self.loaded, _ = read_startup(self.flags, builtins.load())
 
     def move(self, *records: Record, index: int = LAST_INDEX, server_id: str = ID) -> None:
         (state := self.path / "state.bin").write_bytes(b"".join(state_parts(records)))

@@ -127,7 +127,7 @@ def try_to_finish(own: str, wanted: int | None) -> bool:
     step = next_step(own, wanted, voters) if wanted else "ask"
     if step == "ask":
         path, node = "/v1/operator/ok-to-stop", {"node": own}
-        verdict = client.get(path, node, accept=(200, 409), timeout=2 * TIMEOUT_S).json()
+        verdict = client.get(path, node, accept=(200, 409), timeout=5 * TIMEOUT_S).json()
         print("Yes." if verdict["OK"] else "No.", *verdict["Reasons"], flush=True)
         return bool(verdict["OK"])
     if step == "leave":

@@ -1,0 +1,94 @@
+"""Finds out for `ok-to-stop` whether a server would start with what is installed now.
+
+A running server keeps the code and the plugins that it has imported. So a new process performs the
+first step of a start (`registry.app.agent.try_start`). That takes too long for `status`, whose
+check `restart` judges with the running code.
+
+The question travels as a call of the built-in plugin. A new type of call would raise the feature
+level of the cluster, which rules out a downgrade.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import sys
+from collections.abc import Sequence
+
+import msgspec
+
+from registry.agent.facade import AgentFacade
+from registry.agent.outbound.output import OutputTail
+from registry.agent.outbound.processes import CannotStart, run_process
+from registry.agent.plugin_calls import TRIAL_START, PluginCall, PluginMessage
+from registry.agent.process.startup import TRIAL_REPORT
+from registry.calls.base import decode
+from registry.errors import NoPath, PermissionDenied, RegistryError, Rejected
+
+logger = logging.getLogger("registry.agent")
+
+#: Time limits for the new process, and for the answer of its server.
+TRIAL_S = 15.0
+TRIAL_ANSWER_S = 17.0
+
+_OUTPUT_BYTES_MAX = 8192
+
+#: A downgrade may have installed 0.9.0, which has no `try_start`, and so reports nothing.
+_PROGRAM = "import sys; from registry.app import agent; getattr(agent, 'try_start', sys.exit)()"
+
+
+class Trial(msgspec.Struct, frozen=True):
+    """The result of a trial start. Neither field is set if the agent cannot be tried."""
+
+    has_passed: bool = False
+    #: Why the server must keep running, with the remedy.
+    objection: str = ""
+
+
+def trial_call(node: str) -> PluginCall:
+    """Return the call that asks any server for a `Trial` of the server with this name or id."""
+    request = node.encode(errors="replace")
+    return PluginCall(PluginMessage(*TRIAL_START, "", request))
+
+
+async def ask_for_trial(agent: AgentFacade, node: str) -> Trial:
+    """Return the trial of the server `node`. Raises `PermissionDenied`, `NoPath`."""
+    try:
+        return decode(await agent.backend.ask(trial_call(node)), Trial)
+    except (NoPath, PermissionDenied):
+        raise
+    except Rejected:  # a server of 0.9.0 does not know the call
+        return Trial()
+    except RegistryError as error:
+        return _undecided(node, str(error))
+
+
+async def run_trial(name: str, arguments: Sequence[str]) -> Trial:
+    """Try the arguments of `registry agent` in a new process, for at most `TRIAL_S`."""
+    output = OutputTail(_OUTPUT_BYTES_MAX)
+    # Only `python -m registry` imports from the working directory.
+    options = () if sys.modules["__main__"].__spec__ else ("-P",)
+    command = [sys.executable, *options, "-c", _PROGRAM]
+    try:
+        async with asyncio.timeout(TRIAL_S):
+            status = await run_process(command, output, stdin=json.dumps(arguments).encode())
+    except TimeoutError:
+        return _undecided(name, f"a trial start did not end within {TRIAL_S:g} s")
+    except CannotStart as error:
+        return _undecided(name, str(error))
+    printed, has_report, report = output.text().rpartition(TRIAL_REPORT)
+    if status == 0:
+        return Trial(has_passed=bool(has_report))
+    # The output may quote a secret, so only the log gets it.
+    last_line = (printed or report).strip().rpartition("\n")[2]
+    logger.warning("a trial start has failed: status=%d error=%s", status, last_line)
+    cause = report.partition("\n")[0] if has_report else "its installation"
+    return Trial(
+        objection=f"{name} would fail to restart, because of {cause}. Keep it running, and fix "
+        "that. Its log has the reason."
+    )
+
+
+def _undecided(name: str, reason: str) -> Trial:
+    return Trial(objection=f"Cannot tell whether {name} would start again: {reason}. Ask again.")
