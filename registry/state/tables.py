@@ -92,21 +92,23 @@ def prefixes_of(
     """The values under `table` whose keys are prefixes of `text`, the longest first.
 
     It does not look up every prefix, because a client may send a text of a megabyte. The number of
-    reads depends only on the stored keys near `text`.
+    reads depends only on the stored keys near `text`. It scans forwards from ever longer prefixes,
+    so it never passes a deleted key that has no prefix in common with `text`.
     """
-    rest: bytes | None = text
-    while rest is not None:
-        row = next(reader.scan(table, table + encode(rest) + b"\x00", reverse=True, limit=1), None)
+    root = reader.get(table + encode(b""))
+    found = [] if root is None else [root]
+    stop = table + encode(text) + b"\x00"
+    length = 1
+    while length <= len(text):
+        row = next(reader.scan(table + encode(text[:length]), stop, limit=1), None)
         if row is None:
-            return
+            break
         key = decode(row[0][len(table) :])
-        if rest.startswith(key):
-            yield row[1]
-            rest = key[:-1] if key else None
-        else:
-            # Continue with the common prefix. No longer prefix of `rest` is stored, or the scan
-            # would have returned it instead of `key`.
-            rest = commonprefix([rest, key]) or b""  # noqa: RUF071 - keys, not paths
+        if text.startswith(key):
+            found.append(row[1])
+        # Any further prefix sorts after `key`, so it is longer than what `key` and `text` share.
+        length = len(commonprefix([text, key])) + 1  # noqa: RUF071 - keys, not paths
+    return reversed(found)
 
 
 # Rows without a `Table`

@@ -26,6 +26,9 @@ recent damage pass as a tear, but never refuses a good log. Opening works like t
 `SYNCED` is also the store's lock file (`flock`). It is locked before RocksDB takes its own lock,
 because a log that another process is writing must not be cut.
 
+**Deletion marks.** A scan's cursor gives up after `_SKIPPED_MAX` marks in a row. A second cursor
+then crosses that *gap*, and its time is reported to `compaction.py`, which has the marks removed.
+
 Only this module imports rocksdict, which raises bare `Exception`s with RocksDB's text. They are all
 translated to our errors here.
 """
@@ -33,9 +36,12 @@ translated to our errors here.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
+import shutil
 import threading
+import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import closing
@@ -48,7 +54,9 @@ import msgspec
 from rocksdict import (
     AccessType,
     BlockBasedOptions,
+    BottommostLevelCompaction,
     Cache,
+    CompactOptions,
     DataBlockIndexType,
     DbClosedError,
     DBCompressionType,
@@ -65,7 +73,9 @@ from rocksdict import (
 from registry.errors import Corrupt, DamagedStore, DiskFull, Locked, StorageError
 from registry.runtime import open_files
 from registry.runtime.private_files import make_private_directory
+from registry.storage.compaction import MARK_COST_S, Compactor
 from registry.storage.format import check_format
+from registry.storage.keys import STATE
 from registry.storage.store import Batch, Staged
 from registry.storage.wal import (
     SyncedFile,
@@ -82,6 +92,7 @@ from registry.storage.wal import (
 logger = logging.getLogger("registry.storage")
 
 _Pair = tuple[bytes, bytes]
+_Range = tuple[bytes, bytes | None]
 
 MIB = 1024 * 1024
 
@@ -96,6 +107,12 @@ _OPEN_FILES_MAX = 256
 # Each read after a range deletion checks all range deletions in the memtable. After this many, the
 # memtable is written out as a table, in which they are indexed.
 _RANGE_DELETIONS_MAX = 64
+
+# A cursor gives up after this many deletion marks and old values in a row. A key that is often
+# overwritten stays below the limit, because RocksDB seeks past its old values after eight steps.
+_SKIPPED_MAX = 32
+# How many gaps a snapshot remembers. One query scans only a few tables.
+_GAPS_MAX = 16
 
 # A snapshot's scan reads in batches: the pairs in the first batch, and the maximum pairs and bytes
 # in later ones. Each batch costs a seek (4 µs), and each unused pair 0.4 µs. The first batch is
@@ -370,6 +387,72 @@ def _seek(cursor: RdictIter, start: bytes, stop: bytes | None, reverse: bool) ->
             cursor.prev()
 
 
+def _read_options(stop: bytes | None, *, gives_up: bool) -> ReadOptions:
+    """Return the options of a cursor. The caller must keep `stop` alive while it uses the cursor.
+
+    There is no lower bound: rocksdict 0.3.29 confuses `set_iterate_lower_bound` with the upper one.
+    """
+    options = ReadOptions()
+    if stop is not None:
+        options.set_iterate_upper_bound(stop)
+    if gives_up:
+        options.set_max_skippable_internal_keys(_SKIPPED_MAX)
+    return options
+
+
+def _gave_up(cursor: RdictIter) -> bool:
+    """Whether an invalid cursor is in a gap, rather than at the end. Raises rocksdict's errors."""
+    try:
+        cursor.status()
+    except Exception as error:
+        if "Too many internal keys skipped" in str(error):
+            return True
+        raise
+    return False
+
+
+def _cross_gap(
+    cursor: RdictIter, start: bytes, stop: bytes | None, reverse: bool, compactor: Compactor
+) -> _Pair | None:
+    """Seek with a cursor that never gives up, report the time, and return the pair found."""
+    started_s = time.thread_time()
+    _seek(cursor, start, stop, reverse)
+    compactor.add_waste(time.thread_time() - started_s)
+    cursor.status()
+    return (cursor.key(), cursor.value()) if cursor.valid() else None
+
+
+def _rest(start: bytes, stop: bytes | None, key: bytes, reverse: bool) -> _Range:
+    """The part of a range that a scan has yet to read after `key`."""
+    return (start, key) if reverse else (key + b"\x00", stop)
+
+
+class _Files:
+    """The tables and memtables of a database. Contract: `compaction.Compactable`."""
+
+    def __init__(self, directory: Path, database: Rdict) -> None:
+        self._directory = directory
+        self._database = database
+
+    def size_bytes(self) -> int:
+        names = ("rocksdb.live-sst-files-size", "rocksdb.cur-size-all-mem-tables")
+        return sum(self._database.property_int_value(name) or 0 for name in names)
+
+    def compact(self) -> None:
+        # Old and new tables exist together for a moment, and a full disk would stop the server.
+        if shutil.disk_usage(self._directory).free < 2 * self.size_bytes():
+            return
+        options = CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        # Without this, RocksDB may move a table to the last level with all its marks.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        # This call reports no errors. RocksDB fails the next write instead.
+        self._database.compact_range(None, None, options)
+
+    def abort(self) -> None:
+        self._database.cancel_all_background(False)
+
+
 class RocksSnapshot:
     """A consistent view. Closing it lets RocksDB delete the old versions that only this view needs.
 
@@ -377,15 +460,19 @@ class RocksSnapshot:
     current ones. A database cursor, however, always shows the data as of its creation. So this
     class has both a snapshot and a cursor, created together. All scans share the cursor and read
     their pairs from it in runs, so scans can be interleaved, also between threads.
+
+    A shared cursor has no bounds, so many scans of one query can run into the same gap after their
+    table. The snapshot remembers the gaps that it has crossed, and ends such scans at once.
     """
 
-    __slots__ = ("__weakref__", "_cursor", "_directory", "_lock", "_values")
-
-    def __init__(self, directory: Path, database: Rdict) -> None:
+    def __init__(self, directory: Path, database: Rdict, compactor: Compactor) -> None:
+        self._compactor = compactor
         self._directory = directory
         self._lock = threading.Lock()
         self._values: Any = database.snapshot()
-        self._cursor: RdictIter | None = database.iter()
+        self._cursor: RdictIter | None = database.iter(_read_options(None, gives_up=True))
+        self._gap_cursor: RdictIter | None = database.iter()
+        self._gaps: deque[_Range] = deque(maxlen=_GAPS_MAX)  # ranges that have no keys
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -412,7 +499,7 @@ class RocksSnapshot:
 
     def close(self) -> None:
         with self._lock:
-            self._values = self._cursor = None
+            self._values = self._cursor = self._gap_cursor = None
 
     def _pairs(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[_Pair]:
         for pairs_max in chain([_FIRST_RUN_PAIRS], repeat(_RUN_PAIRS_MAX)):
@@ -420,8 +507,7 @@ class RocksSnapshot:
             yield from run
             if is_last:
                 return
-            last_key = run[-1][0]
-            start, stop = (start, last_key) if reverse else (last_key + b"\x00", stop)
+            start, stop = _rest(start, stop, run[-1][0], reverse)
 
     def _run(
         self, start: bytes, stop: bytes | None, reverse: bool, pairs_max: int
@@ -446,10 +532,27 @@ class RocksSnapshot:
                     run.append((key, value))
                     size += len(value)
                     step()
-                cursor.status()
+                if not _gave_up(cursor):
+                    return run, True
+                # After a gap, the next run begins with the pair on its other side.
+                run = run or self._after_gap(start, stop, reverse)
             except Exception as error:
                 raise translate(error, self._directory) from error
-            return run, True
+            return run, not run
+
+    def _after_gap(self, start: bytes, stop: bytes | None, reverse: bool) -> list[_Pair]:
+        """Return a list with the first pair of a scan that begins in a gap, or an empty list."""
+        assert self._gap_cursor is not None
+        for low, high in self._gaps:
+            covers_stop = high is None or (stop is not None and stop <= high)
+            if low <= start and covers_stop:
+                return []
+        pair = _cross_gap(self._gap_cursor, start, stop, reverse, self._compactor)
+        if reverse:
+            self._gaps.append((pair[0] + b"\x00" if pair else b"", stop))
+        else:
+            self._gaps.append((start, pair[0] if pair else None))
+        return [pair] if pair and start <= pair[0] and (stop is None or pair[0] < stop) else []
 
     def _closed(self) -> StorageError:
         return StorageError(f"data directory {self._directory}: the snapshot is closed")
@@ -484,6 +587,9 @@ class RocksStore:
         self._range_deletions = 0
         self._snapshots: WeakSet[RocksSnapshot] = WeakSet()
         self._staged_numbers = count()
+        self._compactor = Compactor(_Files(directory, database))
+        if self.read_only:
+            self._compactor.stop()
 
     @classmethod
     def open(cls, path: Path, *, read_only: bool = False) -> RocksStore:
@@ -519,6 +625,8 @@ class RocksStore:
         except StorageError:
             store.close()
             raise
+        marks = sum(table["num_deletions"] for table in database.live_files())
+        store._compactor.add_waste(marks * MARK_COST_S)
         return store
 
     def resize_caches(self, size_bytes: int) -> None:
@@ -549,53 +657,87 @@ class RocksStore:
         limit: int | None = None,
     ) -> Iterator[_Pair]:
         """See `Reader.scan`. An unfinished iterator keeps the directory locked after `close`."""
-        if limit is not None and limit <= 0:
-            return
-        # The upper bound keeps a scan from walking over deleted keys after its range. There is no
-        # lower bound: rocksdict 0.3.29 confuses `set_iterate_lower_bound` with the upper one.
-        bounds = ReadOptions()
+        pairs = self._descending(start, stop) if reverse else self._ascending(start, stop, limit)
+        return pairs if limit is None else islice(pairs, max(limit, 0))
+
+    def _ascending(self, start: bytes, stop: bytes | None, limit: int | None) -> Iterator[_Pair]:
+        """Yield the pairs of a range. `limit` only tells how many the caller will take."""
         try:
-            if stop is not None:
-                bounds.set_iterate_upper_bound(stop)
-            cursor: RdictIter = self._open().iter(bounds)
-            _seek(cursor, start, stop, reverse)
-            valid, key, value = cursor.valid, cursor.key, cursor.value
-            step = cursor.prev if reverse else cursor.next
-            left = limit or 0  # the pairs still allowed; without a limit, minus the pairs yielded
-            while valid():
-                found = key()
-                if reverse and found < start:
+            options = _read_options(stop, gives_up=True)
+            cursor: RdictIter = self._open().iter(options)
+            while True:
+                cursor.seek(start)
+                pair: _Pair | None = None
+                yielded = 0
+                while cursor.valid():
+                    pair = cursor.key(), cursor.value()
+                    yield pair
+                    yielded += 1
+                    if yielded == _SHORT_SCAN_PAIRS and limit is None:
+                        # Switch to `items`, which is twice as fast but ends silently at a gap or a
+                        # damaged block. The cursor then continues from there, and finds the reason.
+                        rest = self._open().items(from_key=pair[0] + b"\x00", read_opt=options)
+                        for pair in rest:
+                            yield pair
+                        cursor.seek(pair[0] + b"\x00")
+                    else:
+                        cursor.next()
+                if not _gave_up(cursor):
                     return
-                yield found, value()
-                left -= 1
-                if not left:
+                pair = self._after_gap(pair[0] + b"\x00" if pair else start, stop, reverse=False)
+                if pair is None:
                     return
-                if left == -_SHORT_SCAN_PAIRS and not reverse:
-                    # Switch to `items`, which is twice as fast but ends silently at a damaged
-                    # block. The cursor then continues from there, and finds either the end or the
-                    # damage.
-                    last = (found, b"")
-                    for last in self._open().items(from_key=found + b"\x00", read_opt=bounds):
-                        yield last
-                    cursor.seek(last[0] + b"\x00")
-                else:
-                    step()
-            cursor.status()
+                yield pair
+                start = pair[0] + b"\x00"
         except Exception as error:
             raise self._translated(error) from error
+
+    def _descending(self, start: bytes, stop: bytes | None) -> Iterator[_Pair]:
+        # A cursor has no lower bound, so a step back from the range's first key would walk over the
+        # deletion marks of other tables. Find that key with a forward scan, and end there.
+        first = next(self._ascending(start, stop, limit=1), None)
+        if first is None:
+            return
+        try:
+            cursor: RdictIter = self._open().iter(_read_options(stop, gives_up=True))
+            below = stop
+            _seek(cursor, start, below, reverse=True)
+            while cursor.valid() or _gave_up(cursor):
+                if cursor.valid():
+                    pair = cursor.key(), cursor.value()
+                else:
+                    pair = self._after_gap(start, below, reverse=True) or first
+                yield pair
+                below = pair[0]
+                if below <= first[0]:
+                    return
+                if cursor.valid():
+                    cursor.prev()
+                else:
+                    _seek(cursor, start, below, reverse=True)
+        except Exception as error:
+            raise self._translated(error) from error
+
+    def _after_gap(self, start: bytes, stop: bytes | None, *, reverse: bool) -> _Pair | None:
+        cursor = self._open().iter(_read_options(stop, gives_up=False))
+        return _cross_gap(cursor, start, stop, reverse, self._compactor)
 
     def write(self, batch: Batch) -> None:
         self._validate_writable()
         writes = WriteBatch(raw_mode=True)
         put, delete = writes.put, writes.delete
+        marks = 0
+        deletes_state = False
         for kind, key, value in batch.operations:
             if kind == Batch.PUT:
                 put(key, value)
             elif kind == Batch.DELETE:
                 delete(key)
+                marks += 1
             elif key < value:
                 writes.delete_range(key, value)
                 self._range_deletions += 1
+                deletes_state |= key.startswith(STATE)
         try:
             self._open().write(writes)
             if self._range_deletions >= _RANGE_DELETIONS_MAX:
@@ -603,6 +745,12 @@ class RocksStore:
                 self._database.flush(wait=False)
         except Exception as error:
             raise self._failed(error) from error
+        if deletes_state:
+            # Scans step over the keys of a deleted range too, but no cursor reports that. So do not
+            # wait for more waste. Other ranges, such as the start of the log, are not read again.
+            self._compactor.add_waste(math.inf)
+        elif marks:
+            self._compactor.add_waste(marks * MARK_COST_S)
 
     def stage(self, pairs: Iterable[_Pair]) -> Staged:
         self._validate_writable()
@@ -674,7 +822,7 @@ class RocksStore:
 
     def snapshot(self) -> RocksSnapshot:
         try:
-            snapshot = RocksSnapshot(self.directory, self._open())
+            snapshot = RocksSnapshot(self.directory, self._open(), self._compactor)
         except Exception as error:
             raise self._translated(error) from error
         self._snapshots.add(snapshot)
@@ -685,6 +833,7 @@ class RocksStore:
             if self._database is None:
                 return
             database: Rdict = self._database
+            self._compactor.stop()
             # An open snapshot would keep the database open and the directory locked.
             for snapshot in list(self._snapshots):
                 snapshot.close()
@@ -695,8 +844,9 @@ class RocksStore:
                 database.close()
             except Exception as error:
                 # After a failed write the log cannot be flushed now either, and that failure was
-                # already reported.
-                level = logging.DEBUG if self._failure is not None else logging.WARNING
+                # already reported. After an aborted compaction, the memtable stays in the log.
+                is_expected = self._failure is not None or "Shutdown in progress" in str(error)
+                level = logging.DEBUG if is_expected else logging.WARNING
                 logger.log(
                     level, "closing the store failed dir=%s reason=%s", self.directory, error
                 )

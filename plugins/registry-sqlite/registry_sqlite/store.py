@@ -278,6 +278,8 @@ def _connect(path: Path) -> sqlite3.Connection:
     connection.execute("PRAGMA journal_mode=WAL")
     connection.execute("PRAGMA synchronous=NORMAL")
     connection.execute("PRAGMA wal_autocheckpoint=0")
+    # Shrink the log's file after a checkpoint. Otherwise its size makes every `sync` run another.
+    connection.execute(f"PRAGMA journal_size_limit={CHECKPOINT_BYTES}")
     connection.execute("PRAGMA cache_size=-16384")
     return connection
 

@@ -44,6 +44,19 @@ def test_the_log_is_moved_into_the_database(
         assert (tmp_path / "store.db").stat().st_size > 8000
 
 
+def test_after_a_burst_not_every_sync_moves_the_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "CHECKPOINT_BYTES", 100_000)
+    with contextlib.closing(SqliteStore.open(tmp_path)) as store:
+        checkpoints: list[str] = []
+        store._checkpoints.set_trace_callback(checkpoints.append)
+        for key, size in [(b"burst", 200_000), (b"a", 1), (b"b", 1), (b"c", 1)]:
+            put(store, (key, bytes(size)))
+            store.sync()
+        assert len(checkpoints) == 1
+
+
 def test_unused_staged_pairs_are_deleted_at_the_next_start(tmp_path: Path) -> None:
     store = SqliteStore.open(tmp_path)
     store.stage([(b"k", b"v")])

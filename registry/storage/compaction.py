@@ -1,0 +1,110 @@
+"""Decides when RocksDB removes its deletion marks, and has that done in a thread.
+
+RocksDB deletes a key by writing a mark. Every scan that passes the key steps over the mark, until a
+*compaction* rewrites the table files. RocksDB starts compactions only when enough new data has been
+written, so a quiet store would keep its marks for months.
+
+The store therefore reports *waste*: the CPU time that scans have spent on marks, and for each new
+mark the time that one scan will spend. A compaction starts when the waste reaches a limit. The
+limit grows with the store's size, because a larger store takes longer to rewrite.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from typing import Final, Protocol
+
+logger = logging.getLogger("registry.storage")
+
+#: The CPU time that a scan needs to step over one mark.
+MARK_COST_S: Final = 0.5e-6
+
+#: The least waste that starts a compaction. It equals 2,000 marks.
+WASTE_MIN_S: Final = 0.001
+
+#: The waste that starts a compaction, for each byte of the store. It equals one mark in 4 KiB.
+WASTE_PER_BYTE_S: Final = MARK_COST_S / 4096
+
+#: After a compaction, the thread pauses for this multiple of the compaction's duration. So no
+#: client can make the store compact for more than a tenth of the time.
+PAUSE_FACTOR: Final = 9
+PAUSE_MIN_S: Final = 1.0
+
+
+class Compactable(Protocol):
+    """The files of a store. All methods are callable from any thread."""
+
+    def size_bytes(self) -> int:
+        """How much a compaction would read."""
+        ...
+
+    def compact(self) -> None:
+        """Remove the marks. Blocks, but does not hold the interpreter lock."""
+        ...
+
+    def abort(self) -> None:
+        """Make `compact` return soon. The store must be closed afterwards."""
+        ...
+
+
+class Compactor:
+    """Adds up the waste of one store. It has a thread only while it compacts or pauses."""
+
+    def __init__(self, files: Compactable) -> None:
+        self._files = files
+        self._lock = threading.Lock()
+        self._stopped = threading.Event()
+        self._thread: threading.Thread | None = None
+        self._is_compacting = False
+        self._waste_s = 0.0
+
+    def add_waste(self, seconds: float) -> None:
+        """Count CPU time lost to marks, and start a compaction if it is due. For any thread."""
+        with self._lock:
+            self._waste_s += seconds
+            if self._thread is not None or not self._is_due():
+                return
+            thread = threading.Thread(target=self._run, name="compaction", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError:
+                return  # the process is at its limit of threads; the next call tries again
+            self._thread = thread
+
+    def stop(self) -> None:
+        """Abort a running compaction, wait for the thread, and start no further compaction."""
+        with self._lock:
+            self._stopped.set()
+            thread = self._thread
+            if self._is_compacting:
+                self._files.abort()
+        if thread is not None:
+            thread.join()
+
+    def _is_due(self) -> bool:
+        if self._waste_s < WASTE_MIN_S or self._stopped.is_set():
+            return False
+        return self._waste_s >= self._files.size_bytes() * WASTE_PER_BYTE_S
+
+    def _run(self) -> None:
+        while self._begin():
+            started_s = time.monotonic()
+            try:
+                self._files.compact()
+            except Exception:
+                logger.exception("compacting the store failed; it will be tried again")
+            self._is_compacting = False
+            duration_s = time.monotonic() - started_s
+            self._stopped.wait(max(PAUSE_MIN_S, PAUSE_FACTOR * duration_s))
+
+    def _begin(self) -> bool:
+        """Return whether the thread should compact now. If not, the thread must end."""
+        with self._lock:
+            self._is_compacting = self._is_due()
+            if self._is_compacting:
+                self._waste_s = 0.0
+            else:
+                self._thread = None
+            return self._is_compacting
