@@ -656,6 +656,13 @@ class Releases(Protocol):
     has an application of another repository, that is a `CommandRefused` of the kind "conflict".
     """
 
+    def as_client(self, token: str) -> Releases:
+        """Return a copy that has the permissions of `token`, and none of the plugin's own.
+
+        As with `context.http`, the plugin needs to declare nothing, and "" is the anonymous token.
+        """
+        ...
+
     async def plan(self, wanted: ReleaseFiles) -> ReleaseResult:
         """Return what `apply` would do. It changes nothing."""
         ...

@@ -1,7 +1,7 @@
 """Releases each new commit of a git branch to the config server.
 
 Start with `following.py`, the leader's task. `git.py` fetches a commit, and `webhook.py` lets the
-git host announce a push.
+git host announce a push. The plugin declares no permissions: each repository has its own token.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from registry.hooks import (
     SelfCheck,
     hookimpl,
 )
-from registry.plugin_api import Rule
 
 from . import webhook
 from .settings import Settings
@@ -40,12 +39,6 @@ async def _findings(context: PluginContext) -> list[Finding]:
 @hookimpl
 def registry_settings() -> type[Settings]:
     return Settings
-
-
-@hookimpl
-def registry_permissions() -> list[Rule]:
-    # All of `config/`, because the applications are known only from the files.
-    return [Rule("key", "write", prefix="config/")]
 
 
 @hookimpl

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from registry.errors import RegistryError, Unavailable
+from registry.errors import PermissionDenied, RegistryError, TokenNotFound, Unavailable
 from registry.hooks import Finding, PluginContext
 from registry.plugin_api import ReleaseResult
 
@@ -31,6 +31,11 @@ RETRY_S = 3.0
 FINDINGS_MAX = 10
 
 _CORRECT = "Push a correction. For -retry, -prune or -take-over, run `registry release apply`."
+_SET_TOKEN = (
+    "Create a token that may write config/APP/ for each application of this repository, and set "
+    "it as the repository's `token` in `plugins.settings.git` on every server."
+)
+_ALLOW = "Push a correction, or give the repository's token write permission on config/APP/."
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -70,7 +75,10 @@ class Follower:
 
     async def _look(self) -> list[Finding]:
         """Release the newest commit if it is new. Returns warnings if applications lack it."""
-        releases, store = self._context.api.releases, self._context.store
+        if reason := await self._token_error():
+            return [_warning(f"Nothing is released from {self._name}: {reason}", _SET_TOKEN)]
+        releases = self._context.api.releases.as_client(self._repository.token)
+        store = self._context.store
         entry = await store.get(self._name)
         last = msgspec.json.decode(entry.value, type=Applied) if entry else Applied()
         if last == Applied(await git.head_of(self._repository), self._repository.path):
@@ -84,6 +92,8 @@ class Follower:
             result = await (releases.apply if is_new else releases.plan)(wanted)
         except Unavailable:
             raise
+        except PermissionDenied as error:
+            return [_warning(f"{commit} is refused: {_denial_text(error)}", _ALLOW)]
         except RegistryError as error:
             return [_warning(f"{commit} is refused: {error}", _CORRECT)]
         if result.number:
@@ -95,11 +105,28 @@ class Follower:
             await store.put(self._name, msgspec.json.encode(applied), cas=index)
         return findings
 
+    async def _token_error(self) -> str | None:
+        if not self._context.config["acl"]["enabled"]:
+            return None
+        if not self._repository.token:
+            return "access control is on, and the repository has no token"
+        try:
+            await self._context.api.using(token=self._repository.token).permissions()
+        except TokenNotFound:
+            return "its token does not exist, or has expired"
+        return None
+
     def _report(self, findings: list[Finding]) -> None:
         for each in findings:
             if each not in self.findings:
                 self._context.logger.warning("%s", each.text)
         self.findings = findings
+
+
+def _denial_text(error: PermissionDenied) -> str:
+    if error.decision is None:
+        return str(error)
+    return f"the repository's token lacks write permission on the key prefix {error.name}"
 
 
 def _stopped(commit: str, result: ReleaseResult) -> list[Finding]:

@@ -2,37 +2,40 @@
 
 Each commit gets a new shallow clone. So no state can be left over from a crash or a force-push.
 
-The content of a repository is not trusted. git runs without the host's configuration, so it has no
-hook and no filter to run, and it fetches no submodule. The size of a commit is checked before its
-checkout. `Directory`, which `release apply` uses too, follows no link out of the folder.
+The content of a repository is not trusted. The clone is bare, and the files are read as blobs. So
+no name or link of a commit reaches the file system, and `.gitattributes` has no effect. Sizes are
+checked before a blob is read. git runs without the host's configuration, and fetches no submodule.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import shlex
 import shutil
 import signal
 import tempfile
+from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 from urllib.parse import urlsplit
 
 from registry.cli.command import CommandError
-from registry.cli.release.directory import Directory
+from registry.cli.release.file_tree import Location
 from registry.plugin_api import ReleaseFiles
 
+from .commit_tree import CommitTree
 from .settings import Repository
 
-#: The limit for the download of a commit, and for its checkout.
+#: The limit for the download of a commit.
 COMMIT_BYTES_MAX = 256 << 20
 #: The limit for git's output. It is enough to list about 100,000 files.
 OUTPUT_BYTES_MAX = 12 << 20
-#: The maximum depth of folders. Deeper nesting could overflow Python's recursive directory
-#: functions.
-DEPTH_MAX = 100
+#: The limit for git's output of file contents: 64 MiB, and a header for each file.
+BLOBS_BYTES_MAX = 65 << 20
 TIMEOUT_S = 120.0
 
 #: The longest message and author that a release stores.
@@ -40,7 +43,11 @@ _MESSAGE_MAX, _AUTHOR_MAX = 1024, 256
 _ERROR_MAX = 500
 
 #: git cannot limit the size of a download, but the shell can limit each file that git writes.
-_LIMITED_GIT = f'trap "" XFSZ; ulimit -f {COMMIT_BYTES_MAX // 512}; exec git "$@"'
+#: The first argument is that limit, in blocks. A signal ends git there, without a core dump.
+_LIMITED_GIT = 'ulimit -c 0; ulimit -f "$1"; shift; exec git "$@"'
+#: A clone would not say that the signal ended its helper. Without the signal, it names the cause.
+_LIMITED_CLONE = f'trap "" XFSZ; {_LIMITED_GIT}'
+_BLOCK_BYTES = 512
 #: Passes the password in the environment, because other users can read a process's arguments.
 _CREDENTIAL_HELPER = '!f() { printf "username=%s\\npassword=%s\\n" "$USERNAME" "$PASSWORD"; }; f'
 
@@ -53,7 +60,7 @@ async def head_of(repository: Repository) -> str:
     """The id of the newest commit of the branch. Raises `GitError` and `OSError`."""
     ref = f"refs/heads/{repository.branch}"
     listed = await _git(repository, Path("/"), "ls-remote", "--", repository.url, ref)
-    for line in listed.splitlines():
+    for line in listed.decode(errors="replace").splitlines():
         commit, _, name = line.partition("\t")
         if name == ref:
             return commit
@@ -64,15 +71,18 @@ async def fetch(repository: Repository, parent: Path) -> ReleaseFiles:
     """Read the newest commit, by a clone below `parent`. Raises `GitError` and `OSError`."""
     clone = Path(await asyncio.to_thread(tempfile.mkdtemp, dir=parent))
     try:
-        options = ["--quiet", "--depth=1", "--no-tags", "--no-checkout", "--template="]
+        options = ["--quiet", "--depth=1", "--no-tags", "--bare", "--template="]
         options.append(f"--branch={repository.branch}")
-        await _git(repository, clone, "clone", *options, "--", repository.url, ".")
-        listing = await _git(repository, clone, "ls-tree", "-r", "-t", "-l", "-z", "HEAD")
-        await asyncio.to_thread(_validate_size, listing)
-        await _git(repository, clone, "reset", "--quiet", "--hard")
-        about = await _git(repository, clone, "log", "-1", "--format=%H%n%an <%ae>%n%s")
-        commit, author, subject = about.split("\n", 2)
-        files, unreadable = await asyncio.to_thread(_read, repository, clone)
+        options += ["--", repository.url, "."]
+        await _git(repository, clone, "clone", *options, bytes_max=COMMIT_BYTES_MAX)
+        # A bare repository would read the commit's .mailmap.
+        about = await _git(
+            repository, clone, "log", "-1", "--no-mailmap", "--format=%H%n%an <%ae>%n%s"
+        )
+        commit, author, subject = about.decode(errors="replace").split("\n", 2)
+        files, unreadable = await _read(repository, clone)
+    except CommandError as error:
+        raise GitError(str(error)) from error
     finally:
         await asyncio.to_thread(shutil.rmtree, clone, ignore_errors=True)
     return ReleaseFiles(
@@ -85,42 +95,53 @@ async def fetch(repository: Repository, parent: Path) -> ReleaseFiles:
     )
 
 
-def _validate_size(listing: str) -> None:
-    """Refuse a commit that is too large. A small download can unpack to any size."""
-    total_bytes = 0
-    for entry in filter(None, listing.split("\0")):
-        facts, _, path = entry.partition("\t")
-        size = facts.split()[-1]  # "-" for a folder or a submodule
-        total_bytes += int(size) if size.isdigit() else 0
-        if path.count("/") > DEPTH_MAX:
-            raise GitError(f"the commit has over {DEPTH_MAX} levels of folders")
-    if total_bytes > COMMIT_BYTES_MAX:
-        raise GitError(f"the files of the commit have over {COMMIT_BYTES_MAX >> 20} MiB")
-
-
-def _read(repository: Repository, clone: Path) -> tuple[dict[str, bytes], dict[str, str]]:
-    root = clone.resolve() / repository.folder
-    if os.path.realpath(root) != str(root) or not root.is_dir():
+async def _read(repository: Repository, clone: Path) -> tuple[dict[str, bytes], dict[str, str]]:
+    """Return `files` and `unreadable` for the repository's folder. Raises `CommandError` too."""
+    run = partial(_git, repository, clone)
+    folder = f"HEAD:{'/'.join(repository.folder.parts)}"
+    if await run("cat-file", "--batch-check=%(objecttype)", stdin=folder.encode()) != b"tree\n":
         raise GitError(f"the commit has no folder {repository.path}")
+    listing = await run("ls-tree", "-r", "-t", "-l", "-z", folder)
+    tree = await asyncio.to_thread(CommitTree, repository.folder, listing)
 
-    def relative(text: str) -> str:
-        return text.replace(f"{clone.resolve()}/", "").replace(str(root), "the repository")
+    async def load(locations: Collection[Location], bytes_max: int) -> None:
+        if locations:
+            request = await asyncio.to_thread(tree.request_for, locations)
+            batch = await run("cat-file", "--batch", stdin=request, bytes_max=bytes_max)
+            await asyncio.to_thread(tree.add_blobs, batch)
 
-    try:
-        files, unreadable = Directory(root).read_all()
-    except CommandError as error:
-        raise GitError(relative(str(error))) from error
-    return files, {path: relative(reason) for path, reason in unreadable.items()}
+    await load(tree.links, OUTPUT_BYTES_MAX)
+    await asyncio.to_thread(tree.scan)
+    tree.validate_count()
+    await asyncio.to_thread(tree.validate_size)
+    await load(tree.files.values(), BLOBS_BYTES_MAX)
+    return await asyncio.to_thread(tree.read_all)
 
 
-async def _git(repository: Repository, directory: Path, *arguments: str) -> str:
-    """Return the output of a git command. A timeout or a cancellation kills git, and its ssh."""
-    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+async def _git(
+    repository: Repository,
+    directory: Path,
+    *arguments: str,
+    stdin: bytes = b"",
+    bytes_max: int = OUTPUT_BYTES_MAX,
+) -> bytes:
+    """Return the output of a git command. A timeout or a cancellation kills git, and its ssh.
+
+    `bytes_max` limits the output, and each file that git writes.
+    """
+    script = _LIMITED_CLONE if arguments[0] == "clone" else _LIMITED_GIT
+    with (
+        tempfile.TemporaryFile() as given,
+        tempfile.TemporaryFile() as output,
+        tempfile.TemporaryFile() as errors,
+    ):
+        await asyncio.to_thread(given.write, stdin)
+        given.seek(0)
         process = await asyncio.create_subprocess_exec(
-            *("sh", "-c", _LIMITED_GIT, "git", *arguments),
+            *("sh", "-c", script, "git", str(bytes_max // _BLOCK_BYTES), *arguments),
             cwd=directory,
             env=_environment(repository),
-            stdin=asyncio.subprocess.DEVNULL,
+            stdin=given,
             stdout=output,
             stderr=errors,
             start_new_session=True,
@@ -131,8 +152,12 @@ async def _git(repository: Repository, directory: Path, *arguments: str) -> str:
         except TimeoutError:
             raise GitError(f"git {arguments[0]} took over {TIMEOUT_S:g} s") from None
         if process.returncode == 0:
-            return await asyncio.to_thread(_text_of, output)
-        said = await asyncio.to_thread(_text_of, errors)
+            return await asyncio.to_thread(_content_of, output)
+        printed = await asyncio.to_thread(_content_of, errors, OUTPUT_BYTES_MAX)
+    said = printed.decode(errors="replace")
+    if process.returncode == -signal.SIGXFSZ or os.strerror(errno.EFBIG) in said:
+        limit = f"{bytes_max >> 20} MiB"
+        raise GitError(f"git {arguments[0]} wrote over {limit}: the repository is too large")
     if repository.password:  # the git host may quote the password in an error
         said = said.replace(repository.password, "hidden")
     raise GitError(f"git {arguments[0]} failed: {' '.join(said[-_ERROR_MAX:].split())}")
@@ -150,11 +175,9 @@ async def _wait_or_kill(process: asyncio.subprocess.Process) -> None:
         raise
 
 
-def _text_of(file: IO[bytes]) -> str:
-    if file.seek(0, os.SEEK_END) > OUTPUT_BYTES_MAX:
-        raise GitError(f"git printed over {OUTPUT_BYTES_MAX >> 20} MiB: the commit is too large")
+def _content_of(file: IO[bytes], bytes_max: int = -1) -> bytes:
     file.seek(0)
-    return file.read().decode(errors="replace")
+    return file.read(bytes_max)
 
 
 def _environment(repository: Repository) -> dict[str, str]:

@@ -26,6 +26,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     branch: str = "main"
     path: str = ""
     name: Annotated[str, msgspec.Meta(max_length=256)] = ""
+    token: Annotated[str, Secret] = ""
     interval_s: Annotated[float, msgspec.Meta(ge=1, le=_DAY_S)] = 60.0
     webhook_secret: Annotated[str, Secret] = ""
     username: str = "git"

@@ -28,13 +28,14 @@ from registry_git.settings import Repository, Settings
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
 from support.access.authorities import FileAuthority
-from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent, rules
+from support.leaks.cluster import new_key, write_keys
 from support.platforms.client_packages import need
 from support.platforms.git_host import PASSWORD, GitHost, git_host
 from support.timing.waiting import until
 
 WEB = "web/default.yaml"
-RARELY = 3600
+ON_ANNOUNCEMENT = {"interval_s": 3600, "webhook_secret": "hook"}
 
 
 @pytest.fixture
@@ -47,7 +48,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[GitHost]:
 @asynccontextmanager
 async def agent_for(host: GitHost, **more: object) -> AsyncIterator[Guarded]:
     """An agent that looks at its start, and then only after `announce`."""
-    settings = host.settings(**{"interval_s": RARELY, "webhook_secret": "hook", **more})
+    settings = host.settings(**{**ON_ANNOUNCEMENT, "token": ROOT, **more})
     selection = {"settings": {"git": settings}}
     async with guarded_agent({"git": registry_git}, selection=selection) as agent:
         yield agent
@@ -94,6 +95,25 @@ async def complete_a_look(agent: Guarded, host: GitHost) -> None:
         await until(lambda looked=looked: host.listings > looked)
 
 
+def follow(agent: Guarded, host: GitHost, **tokens: str) -> None:
+    """Make each of these folders a repository with its token, by a reload."""
+    repositories = [
+        host.settings(path=path, token=token, **ON_ANNOUNCEMENT)["repositories"][0]
+        for path, token in tokens.items()
+    ]
+    section = {"plugins": {"settings": {"git": {"repositories": repositories}}}}
+    agent.agent.write_config("zz-git.json", section)
+
+
+def push_nested(host: GitHost, content: str, names: list[str], levels: int) -> None:
+    """Commit a tree in which each folder has these names, and each file this content."""
+    entry = f"100644 blob {host.git('hash-object', '-w', '--stdin', stdin=content)}"
+    for _ in range(levels):
+        tree = host.git("mktree", stdin="".join(f"{entry}\t{name}\n" for name in names))
+        entry = f"040000 tree {tree}"
+    host.force_push(host.git("commit-tree", "-m", "Nested", tree))
+
+
 async def fetch(host: GitHost, **more: object) -> Any:
     (repository,) = msgspec.convert(host.settings(**more), Settings).repositories
     return await git.fetch(repository, host.bare.parent)
@@ -101,7 +121,6 @@ async def fetch(host: GitHost, **more: object) -> Any:
 
 async def test_a_commit_is_the_same_release_as_apply_of_its_checkout(host: GitHost) -> None:
     files: dict[str, str | Path] = {
-        ".gitattributes": "*.conf eol=crlf",
         ".gitignore": "prod.yaml",
         "other/jobs/default.yaml": "a: 1",
         "config/registry.yaml": "ignore: [web/video.bin, web/outside]",
@@ -114,15 +133,13 @@ async def test_a_commit_is_the_same_release_as_apply_of_its_checkout(host: GitHo
         "config/jobs": Path("../other/jobs"),
     }
     commit = host.push(files, "First release\n\nWith a body.")
-    (host.clone / "config/web/nginx.conf").unlink()
-    host.git("checkout", ".")
     async with agent_for(host, path="config/") as agent:
         (release,) = await agent.until("release/list")
         assert release["Repository"] == "127.0.0.1/shop/config"
         assert (release["Commit"], release["Message"]) == (commit, "First release")
         assert release["CommitAuthor"] == "Ada <ada@example.com>"
         stored = (await agent.ok("GET release/info/1"))["Files"]
-        assert stored["web/nginx.conf"] == "listen 80;\r\n"
+        assert stored["web/nginx.conf"] == "listen 80;\n"
         assert stored["web/staging.yaml"] == "pool: 2"
         assert await agent.run_command(ROOT, "release plan", str(host.clone / "config")) == 0
 
@@ -218,11 +235,95 @@ async def test_a_reload_adds_a_repository(host: GitHost) -> None:
     host.push({f"a/{WEB}": "pool: 1", "b/jobs/default.yaml": "workers: 1"})
     async with agent_for(host, path="a") as agent:
         await agent.until("release/list")
-        both = [host.settings(path=path)["repositories"][0] for path in "ab"]
-        section = {"plugins": {"settings": {"git": {"repositories": both}}}}
-        agent.agent.write_config("zz-git.json", section)
+        follow(agent, host, a=ROOT, b=ROOT)
         await agent.until("release/list", lambda it: len(it) == 2)
         assert await agent.ok("GET appconfig/jobs") == {"workers": 1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("app", ["pay-out", "ledger"], ids=["claimed by a prefix", "without files"])
+async def test_a_commit_releases_only_what_its_token_allows(
+    host: GitHost, tmp_path: Path, app: str
+) -> None:
+    payments = {"pay/registry.yaml": "applications: [pay-*]", "pay/application.yml": "a: 1"}
+    host.push({**payments, f"blog/{WEB}": "pool: 1"})
+    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
+    async with guarded_agent({"git": registry_git}, secrets=secrets) as agent:
+        blog = await agent.token(key="config/web/:write config/:read")
+        follow(agent, host, pay=await agent.token(key="config/pay-:write"), blog=blog)
+        await agent.until("release/list", lambda it: len(it) == 2)
+        pin = {"Application": "ledger", "Name": "pin", "Value": "1234", "Secret": True}
+        await agent.ok("PUT release/apply", body={"Set": [pin]})
+        before = (await agent.send(f"GET appconfig/{app}")).text
+
+        commit = host.push({f"blog/{app}/default.json": '{"trace": "http://x/${pin}"}'})
+        text = await problem(agent, "is refused: the repository's token lacks write permission")
+        assert f"config/{app}/" in text
+        assert (await agent.send(f"GET appconfig/{app}")).text == before
+
+        await agent.change(blog, key=f"config/web/:write config/{app}/:write")
+        await released(agent, commit)
+        await problem(agent, "")
+        shown = [await agent.ok(f"GET agent/{each}") for each in ("self", "plugins")]
+        assert blog not in json.dumps(shown) + text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("token", "words"), [("", "has no token"), ("typo", "does not exist")])
+async def test_no_token_of_the_agent_replaces_the_token_of_a_repository(
+    host: GitHost, capsys: pytest.CaptureFixture[str], token: str, words: str
+) -> None:
+    host.push({WEB: "pool: 1"})
+    selection = {"settings": {"git": host.settings(token=token)}}
+    tokens = dict.fromkeys(("agent", "default", "plugins"), ROOT)
+    async with guarded_agent({"git": registry_git}, selection=selection, tokens=tokens) as agent:
+        await problem(agent, words)
+        await agent.run_command(ROOT, "status")
+        assert "Nothing is released from 127.0.0.1/shop" in capsys.readouterr().out
+        assert await agent.ok("GET release/list") == []
+
+
+@pytest.mark.slow
+async def test_a_deleted_token_is_reported_before_the_next_commit(host: GitHost) -> None:
+    host.push({f"a/{WEB}": "pool: 1"})
+    async with agent_for(host, token="") as agent:
+        token = await agent.issue(rules(key="config/web/:write"))
+        follow(agent, host, a=token.secret)
+        (release,) = await agent.until("release/list")
+        assert release["Author"]["AccessorID"] == token.accessor
+        await agent.ok(f"DELETE acl/token/{token.accessor}")
+        await problem(agent, "its token does not exist")
+        assert await agent.ok("GET appconfig/web") == {"pool": 1}
+
+
+async def test_attributes_do_not_enlarge_a_file(host: GitHost) -> None:
+    host.push({WEB: "# $Id$\n"})
+    host.push({".gitattributes": "*.yaml ident eol=crlf"})
+    assert (await fetch(host)).files[WEB] == b"# $Id$\n"
+
+
+async def test_a_download_is_limited(host: GitHost, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(git, "COMMIT_BYTES_MAX", 1 << 20)
+    host.push({str(name): os.urandom(200_000).hex() for name in range(6)})
+    with pytest.raises(git.GitError, match="clone wrote over 1 MiB"):
+        await fetch(host)
+
+
+@pytest.mark.parametrize(
+    ("names", "levels", "expected"),
+    [
+        pytest.param([".."], 2, "is damaged", id="parent"),
+        pytest.param(["a", "a"], 1, "is damaged", id="twice"),
+        pytest.param(["a" * 3000], 2, "over 4096 characters", id="long"),
+        pytest.param([f"{n:0200}" for n in range(100)], 5, "too large", id="billions"),
+    ],
+)
+async def test_a_tree_that_no_checkout_could_have_is_refused(
+    host: GitHost, names: list[str], levels: int, expected: str
+) -> None:
+    push_nested(host, "a: 1", names, levels)
+    with pytest.raises(git.GitError, match=expected):
+        await fetch(host)
 
 
 @pytest.mark.parametrize(
@@ -264,12 +365,8 @@ async def test_a_commit_runs_no_program_and_fetches_no_submodule(
 
 
 async def test_a_small_commit_that_unpacks_to_gigabytes_is_refused(host: GitHost) -> None:
-    entry = f"100644 blob {host.git('hash-object', '-w', '--stdin', stdin='0' * (1 << 20))}"
-    for _ in range(4):
-        tree = host.git("mktree", stdin="".join(f"{entry}\t{name}\n" for name in range(10)))
-        entry = f"040000 tree {tree}"
-    host.force_push(host.git("commit-tree", "-m", "Large", tree))
-    with pytest.raises(git.GitError, match="have over 256 MiB"):
+    push_nested(host, "0" * (1 << 20), list("0123456789"), 4)
+    with pytest.raises(git.GitError, match="has over 64 MiB"):
         await fetch(host)
     assert sorted(os.listdir(host.bare.parent)) == ["clone", "shop.git"]
 
@@ -277,7 +374,7 @@ async def test_a_small_commit_that_unpacks_to_gigabytes_is_refused(host: GitHost
 async def test_links_between_folders_cannot_keep_the_server_busy(
     host: GitHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("registry.cli.release.directory._ENTRIES_MAX", 500)
+    monkeypatch.setattr("registry.cli.release.file_tree._ENTRIES_MAX", 500)
     host.push({f"{at}/{name}": Path(f"../{at + 1}") for at in range(7) for name in "abc"})
     host.push({"7/back": Path("..")})
     with pytest.raises(git.GitError, match="too many entries"):

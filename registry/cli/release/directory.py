@@ -8,32 +8,25 @@ import os
 import re
 import subprocess
 import tempfile
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from registry.cli.command import CommandError, file_fails_as
+from registry.cli.release.file_tree import BYTES_MAX, Entry, FileTree, Kind, Location, shown_path
 from registry.cli.release.plans import UNNAMED, names_text
 
 MANIFEST: Final = "registry.yaml"
 _GITIGNORE: Final = ".gitignore"
 
-#: Folders of tools. They may be huge, and are not always ignored by git.
-_SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__")
-#: The most bytes and files that a release can have.
-_BYTES_MAX, _PATHS_MAX = 8 << 20, 10_000
-#: The most directory entries to visit. Symlinks between folders can multiply them enormously.
-_ENTRIES_MAX: Final = 100_000
-#: The size limit of `read_all`. It is higher because that also reads files that are not released.
-_ALL_BYTES_MAX: Final = 64 << 20
 #: The parts of a Bitbucket Server or Azure DevOps URL that differ between protocols.
 _OF_PROTOCOL: Final = re.compile(
     r"^ssh\.|(?<=azure\.com)/v3(?=/)|/_git(?=/)|(/bitbucket)?/scm(?=/[^/]+/[^/]+$)"
 )
 
 
-class Directory:
+class Directory(FileTree):
     """The files below a folder, as `release apply` sees them: without those that git ignores.
 
     It follows no link out of the folder. The constructor and the methods block, and raise
@@ -42,24 +35,48 @@ class Directory:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        #: A message for each symlink to a folder that was skipped.
-        self.left_out = set[str]()
-        self._entries_left = _ENTRIES_MAX
         with file_fails_as("Error reading the directory", str(root)):
-            above = (root.resolve(strict=True), *root.resolve().parents)
-            self._is_in_git = any(os.path.lexists(each / ".git") for each in above)
-            #: The paths that git ignores. Folders end with a slash.
-            self.ignored = set[str]()
-            if self._is_in_git or any((each / _GITIGNORE).exists() for each in above):
+            self._real_root = Path(os.path.realpath(root, strict=True))
+            super().__init__(str(root), self._real_root.parts)
+            self._validate_root()
+            self._is_in_git = _folder_with(".git", self._real_root) is not None
+            if self._is_in_git or _folder_with(_GITIGNORE, self._real_root):
                 self.ignored = self._ignored()
-            self.paths = self._listed()
+            self.scan()
             if not self.ignored and any(it.endswith(f"/{_GITIGNORE}") for it in self.paths):
                 self.ignored = self._ignored()
-                self.paths = self._listed()
-        if len(self.paths) > _PATHS_MAX:
-            raise CommandError(f"{root} has over {_PATHS_MAX} files: name a smaller folder")
-        if not self.paths:
-            raise CommandError(f"{root} has no files: name the directory with the configuration")
+                self.scan()
+        self.validate_count()
+
+    def _validate_root(self) -> None:
+        """Refuse a root that a commit has replaced by a link out of its work tree."""
+        named = self.root.absolute()
+        for link in filter(Path.is_symlink, (named, *named.parents)):
+            top = _folder_with(".git", link.parent.resolve(strict=True))
+            if top is None or _is_visible_below(top, self._real_root):
+                continue
+            if self._git("ls-files", "--", f":(literal,icase){link.name}", folder=link.parent):
+                raise CommandError(
+                    f"{link} is a link in git that leads outside {top}, or to a hidden folder. "
+                    "If you mean that folder, name it by its own path"
+                )
+
+    def entries_of(self, folder: Location) -> Mapping[str, Entry]:
+        with (
+            file_fails_as("Error reading the directory", self._shown(folder)),
+            os.scandir(self._real_root.joinpath(*folder)) as entries,
+        ):
+            return {each.name: _entry_of(each) for each in entries}
+
+    def target_of(self, link: Location) -> Path:
+        return self._real_root.joinpath(*link).readlink()
+
+    def content_of(self, file: Location) -> bytes:
+        with file_fails_as("Error reading a file", self._shown(file)):
+            return self._real_root.joinpath(*file).read_bytes()
+
+    def _shown(self, location: Location) -> str:
+        return str(self.root / shown_path("/".join(location)))
 
     def _ignored(self) -> set[str]:
         """Return the paths that git ignores. If it ignores the root itself, nothing is left out."""
@@ -69,7 +86,7 @@ class Directory:
             # Git needs an empty temporary repository for that.
             if not self._is_in_git:
                 self._git("init", "--bare", "--template=", empty)
-                options = [f"--git-dir={empty}", f"--work-tree={self.root.resolve().anchor}"]
+                options = [f"--git-dir={empty}", f"--work-tree={self._real_root.anchor}"]
             try:
                 listed = self._git(
                     *options, "ls-files", "-zoi", "--exclude-standard", "--directory"
@@ -82,25 +99,7 @@ class Directory:
         ignored = set(filter(None, listed.split("\0")))
         return set() if "./" in ignored else ignored
 
-    def _listed(self) -> list[str]:
-        return list(islice(self._walk(self.root, (self.root.resolve(),)), _PATHS_MAX + 1))
-
-    def _walk(self, folder: Path, above: tuple[Path, ...]) -> Iterator[str]:
-        for entry in sorted(folder.iterdir()):
-            self._entries_left -= 1
-            if self._entries_left < 0:
-                raise CommandError(f"{self.root} has too many entries: name a smaller folder")
-            path = entry.relative_to(self.root).as_posix()
-            if entry.name in _SKIPPED or self.ignored & {path, f"{path}/"}:
-                continue
-            if not entry.is_dir():
-                yield os.fsencode(path).decode(errors="replace")
-            elif error := self._link_error(entry):
-                self.left_out.add(error)
-            elif entry.resolve() not in above:
-                yield from self._walk(entry, (*above, entry.resolve()))
-
-    def _git(self, *arguments: str) -> str:
+    def _git(self, *arguments: str, folder: Path | None = None) -> str:
         """The output of a git command. Its exit status 1 only means that it has found nothing."""
         # Do not let the files configure git. A commit can make a folder look like a bare
         # repository, whose configuration could run commands.
@@ -108,7 +107,9 @@ class Directory:
         command = ["git", *safe, "--no-optional-locks", *arguments]
         failure = f"Cannot tell which files of {self.root} git ignores, and they may be secret"
         try:
-            done = subprocess.run(command, cwd=self.root, capture_output=True, check=False)
+            done = subprocess.run(
+                command, cwd=folder or self.root, capture_output=True, check=False
+            )
         except OSError as error:
             advice = "Install git, or release a clean copy without .git and .gitignore"
             raise CommandError(f"{failure}: cannot run git ({error.strerror}). {advice}") from error
@@ -134,45 +135,6 @@ class Directory:
         url = self._git("remote", "get-url", "--", "origin" if "origin" in remotes else remotes[0])
         return repository_name(url, self._git("rev-parse", "--show-prefix").strip())
 
-    def _link_error(self, entry: Path) -> str | None:
-        """Return an error if `entry` links outside the root, or to a hidden or ignored file.
-
-        A plan prints values, so a symlink in a pull request could otherwise reveal `.git/config`.
-        """
-        root, target = self.root.resolve(), Path(os.path.realpath(entry))
-        if not entry.is_symlink():
-            return None
-        if target.is_relative_to(root):
-            inside = target.relative_to(root)
-            names = {inside.as_posix(), *(f"{each}/" for each in (inside, *inside.parents))}
-            if not (names & self.ignored or any(part.startswith(".") for part in inside.parts)):
-                return None
-        return f"{entry} links to a file outside {self.root}, or to a hidden one: copy that instead"
-
-    def read(self, path: str) -> bytes:
-        file = self.root / path
-        if error := self._link_error(file):
-            raise CommandError(error)
-        with file_fails_as("Error reading a file", str(file)):
-            if file.stat().st_size > _BYTES_MAX or not file.is_file():
-                raise CommandError(f"{file} is not a regular file of up to {_BYTES_MAX >> 20} MiB")
-            return file.read_bytes()
-
-    def read_all(self) -> tuple[dict[str, bytes], dict[str, str]]:
-        """Return `files` and `unreadable` for `registry.plugin_api.ReleaseFiles`."""
-        files, unreadable, total_bytes = {}, {}, 0
-        for path in self.paths:
-            try:
-                files[path] = self.read(path)
-            except CommandError as error:
-                unreadable[path] = str(error)
-                continue
-            total_bytes += len(files[path])
-            if total_bytes > _ALL_BYTES_MAX:
-                limit = f"{_ALL_BYTES_MAX >> 20} MiB"
-                raise CommandError(f"{self.root} has over {limit}: name a smaller folder")
-        return files, unreadable
-
     def _digest(self, path: str) -> str:
         try:
             return hashlib.sha256(self.read(path)).hexdigest()
@@ -182,17 +144,40 @@ class Directory:
     def body(self, sent: Iterable[str] = ()) -> dict[str, Any]:
         """Build a request with the content of `sent` and the manifest, and digests of the rest."""
         wanted = {MANIFEST, *sent}
-        whole = {path: self.read(path) for path in self.paths if path in wanted}
-        if sum(map(len, whole.values())) > _BYTES_MAX:
-            largest = names_text(sorted(whole, key=lambda path: -len(whole[path])))
+        sizes = {path: self.size_of(path) for path in self.files if path in wanted}
+        if sum(sizes.values()) > BYTES_MAX:
+            largest = names_text(sorted(sizes, key=lambda path: -sizes[path]))
             raise CommandError(
-                f"A release has at most {_BYTES_MAX >> 20} MiB. The largest files are {largest}: "
+                f"A release has at most {BYTES_MAX >> 20} MiB. The largest files are {largest}: "
                 f"list some under `ignore` in {MANIFEST}"
             )
+        whole = {path: self.read(path) for path in self.paths if path in wanted}
         return {
             "Binary": {path: base64.b64encode(data).decode() for path, data in whole.items()},
             "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
         }
+
+
+def _entry_of(found: os.DirEntry[str]) -> Entry:
+    if found.is_symlink():
+        return Entry(Kind.LINK)
+    if found.is_dir(follow_symlinks=False):
+        return Entry(Kind.FOLDER)
+    with suppress(OSError):  # the file has just been deleted, or its path is too long
+        if found.is_file(follow_symlinks=False):
+            return Entry(Kind.FILE, found.stat(follow_symlinks=False).st_size)
+    return Entry(Kind.OTHER)
+
+
+def _folder_with(name: str, start: Path) -> Path | None:
+    """Return the nearest folder that has an entry `name`, from `start` upwards."""
+    return next((it for it in (start, *start.parents) if os.path.lexists(it / name)), None)
+
+
+def _is_visible_below(top: Path, path: Path) -> bool:
+    return path.is_relative_to(top) and not any(
+        name.startswith(".") for name in path.relative_to(top).parts
+    )
 
 
 def repository_name(url: str, folder: str) -> str:

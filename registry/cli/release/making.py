@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import defaultdict
 from pathlib import Path
 from typing import Any, Final
@@ -85,7 +86,7 @@ def init(call: Invocation) -> None:
     $ registry release init config/ -framework=rails
     """
     directory = Directory(Path(call.only_argument("DIRECTORY")))
-    if (file := directory.root / MANIFEST).exists():
+    if os.path.lexists(file := directory.root / MANIFEST):
         raise CommandError(f"{file} exists: edit it, or delete it to get a new proposal")
     _, found = _send_directory(call, "init", directory, {"Framework": call["framework"]})
     with file_fails_as("Error writing the manifest", str(file)), file.open("xb") as manifest:
@@ -278,14 +279,17 @@ def _send_directory(
     call: Invocation, action: str, directory: Directory, fields: dict[str, Any]
 ) -> tuple[dict[str, Any], Any]:
     """Send the files that the agent lacks. Return the request's body and the answer."""
-    for reason in sorted(directory.left_out):
-        warn(f"a folder is left out: {reason}")
     sent = set[str]()
-    while True:
-        body = fields | directory.body(sent)
-        if sent.issuperset((found := _send(call, action, body))["Missing"]):
-            return body, found
-        sent.update(found["Missing"])
+    try:
+        while True:
+            body = fields | directory.body(sent)
+            if sent.issuperset((found := _send(call, action, body))["Missing"]):
+                return body, found
+            sent.update(found["Missing"])
+    finally:
+        # A link that the release needs is an error. Any other may have been meant as a folder.
+        for path in sorted(directory.bad_links - sent - {MANIFEST}):
+            warn(f"left out: {directory.unreadable[path]}")
 
 
 def _plan_directory(call: Invocation, fields: dict[str, Any]) -> tuple[dict[str, Any], Any]:

@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
 from registry.errors import CommandRefused, InvalidInput
 from registry.features.appconfig.files.content import MANIFEST
@@ -45,6 +46,11 @@ class AgentReleases(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Releases`."""
 
     _actor: Actor
+
+    def as_client(self, token: str) -> AgentReleases:
+        if not isinstance(token, str):  # None would mean the server's own authority
+            raise InvalidInput("invalid argument: the token must be a string")
+        return AgentReleases(replace(self._actor, token=token, declared=lambda: ALL_PERMISSIONS))
 
     async def plan(self, wanted: ReleaseFiles) -> ReleaseResult:
         _, plan = await self._planned(wanted)

@@ -138,6 +138,16 @@ async def test_a_plugin_plans_and_applies_and_reads_the_outcomes(tmp_path: Path)
             await api.releases.apply(shop(files | {"registry.yaml": b"@"}))
 
 
+async def test_a_plugin_as_a_client_has_only_the_permissions_of_the_token(tmp_path: Path) -> None:
+    async with api_of(tmp_path, Rule("key", "write", prefix="config/shop-")) as (agent, api):
+        token = await agent.token(key="config/blog/:write")
+        for each in (token, ""):
+            with pytest.raises(PermissionDenied):
+                await api.releases.as_client(each).apply(shop({"shop-a/default.yaml": b"a: 1"}))
+        blog = shop({"blog/default.yaml": b"a: 1"})
+        assert (await api.releases.as_client(token).apply(blog)).number == 3
+
+
 @pytest.mark.parametrize(
     ("path", "repository", "may_plan"),
     [

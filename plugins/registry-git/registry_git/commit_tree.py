@@ -1,0 +1,84 @@
+"""The files of a commit, from the output of `git ls-tree` and `git cat-file`. It opens no file."""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+from collections.abc import Iterable, Mapping
+from pathlib import PurePosixPath
+
+from registry.cli.command import CommandError
+from registry.cli.release.file_tree import Entry, FileTree, Kind, Location
+
+#: The kind of entry for each mode of git. A submodule is an empty folder.
+_KINDS = {
+    "100644": Kind.FILE,
+    "100755": Kind.FILE,
+    "120000": Kind.LINK,
+    "040000": Kind.FOLDER,
+    "160000": Kind.FOLDER,
+}
+#: No checkout can have a longer link or name.
+_LENGTH_MAX = 4096
+#: Stands for the folder of a checkout. No link can name it, so an absolute link leads outside.
+_TOP = "/top/"
+
+_DAMAGED = "the commit is damaged: check the repository with `git fsck`"
+
+
+class CommitTree(FileTree):
+    """One folder of a commit. Add the blobs of `links`, then `scan`, then add those of `files`."""
+
+    def __init__(self, folder: PurePosixPath, listing: bytes) -> None:
+        """`listing` is the output of `git ls-tree -r -t -l -z` for `folder`."""
+        name = f"the folder {folder}" if folder.parts else "the repository"
+        super().__init__(name, (_TOP, *folder.parts))
+        self._folders: dict[Location, dict[str, Entry]] = {}
+        self._ids: dict[Location, str] = {}
+        self._blobs: dict[str, bytes] = {}
+        self._targets: dict[Location, PurePosixPath] = {}
+        self.links = set[Location]()
+        for line in filter(None, listing.split(b"\0")):
+            self._add_entry(os.fsdecode(line))
+
+    def _add_entry(self, line: str) -> None:
+        facts, _, path = line.partition("\t")
+        mode, _, object_id, size = facts.split()
+        location = tuple(path.split("/"))
+        is_valid = len(location[-1]) <= _LENGTH_MAX and {"", ".", ".."}.isdisjoint(location)
+        if location in self._ids or not is_valid:
+            raise CommandError(_DAMAGED)
+        entry = Entry(_KINDS.get(mode, Kind.OTHER), int(size) if size.isdigit() else 0)
+        self._folders.setdefault(location[:-1], {})[location[-1]] = entry
+        self._ids[location] = object_id
+        if entry.kind is Kind.LINK and entry.size_bytes <= _LENGTH_MAX:
+            self.links.add(location)
+
+    def request_for(self, locations: Iterable[Location]) -> bytes:
+        """Return the input of `git cat-file --batch` for the blobs of these entries."""
+        return "".join({f"{self._ids[each]}\n" for each in locations}).encode()
+
+    def add_blobs(self, batch: bytes) -> None:
+        """Keep the output of `git cat-file --batch`."""
+        stream = io.BytesIO(batch)
+        while header := stream.readline():
+            match header.decode().split():
+                case [object_id, "blob", size]:
+                    self._blobs[object_id] = stream.read(int(size))
+                    stream.readline()
+                case _:
+                    raise CommandError(_DAMAGED)
+
+    def entries_of(self, folder: Location) -> Mapping[str, Entry]:
+        return self._folders.get(folder, {})
+
+    def target_of(self, link: Location) -> PurePosixPath:
+        if link not in self.links:
+            raise OSError(errno.ENAMETOOLONG, "its target is too long")
+        if link not in self._targets:
+            self._targets[link] = PurePosixPath(os.fsdecode(self.content_of(link)))
+        return self._targets[link]
+
+    def content_of(self, file: Location) -> bytes:
+        return self._blobs[self._ids[file]]
