@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from support.bench import engines, etcd, picture, programs, scale, tables
+from support.bench import aged, engines, etcd, picture, programs, scale, tables
 from support.bench.agents import Bench, Fleet
 from support.bench.generator import generate
 from support.bench.goals import REQUIRED
@@ -30,7 +30,7 @@ from support.bench.runs import run_scene
 
 BUILD = Path(__file__).resolve().parents[3] / "build"
 
-_OTHER_SCENES = [etcd.SCENE, *engines.SCENES.values()]
+_OTHER_SCENES = [etcd.SCENE, *engines.SCENES.values(), *map(aged.scene, aged.ENGINES)]
 _ALL = [*NAMES, *(name for scene in _OTHER_SCENES for name in scene.rows), scale.NAME]
 
 
@@ -67,6 +67,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--agents", type=_at_least(1), default=2000, help="of the row scale (2000)")
     add("--instances", type=_at_least(scale.INSTANCES_MIN), default=100_000, help="(100000)")
     add("--members", type=_at_least(50), default=5000, help="of the rows pool_* (5000)")
+    add("--aged-keys", type=_aged_keys, default=aged.KEYS, help="of the rows aged_* (200000)")
     add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
     add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
     add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
@@ -101,6 +102,13 @@ def _at_least(least: int) -> Callable[[str], int]:
     return number
 
 
+def _aged_keys(text: str) -> int:
+    unit = 4 * aged.STEP_KEYS
+    if _at_least(unit)(text) % unit:
+        raise argparse.ArgumentTypeError(f"must be a multiple of {unit}")
+    return int(text)
+
+
 def _loopback(network: str) -> str:
     if not network.startswith("127."):
         raise argparse.ArgumentTypeError("must begin with 127.")
@@ -117,6 +125,7 @@ def _measure(options: argparse.Namespace) -> Results:
     peer = programs.the_peer(options.vs, BUILD / "consul")
     results = Results(_setting(options, ours, peer), [str(date.today())], [options.seconds])
     least = dict.fromkeys(REQUIRED, options.required_rounds)
+    least |= dict.fromkeys(aged.NAMES, aged.ROUNDS)
     rounds = {name: max(options.rounds, least.get(name, 1)) for name in _selected(options)}
     options.out.mkdir(parents=True, exist_ok=True)
     profiles = options.out if options.profile else None
@@ -151,6 +160,10 @@ def _measure(options: argparse.Namespace) -> Results:
         for name, scene in engines.SCENES.items():
             with optional(scene):
                 compare(scene, engines.on_engine(ours, name), ours, results.engines)
+        for name in aged.ENGINES:
+            scene = aged.scene(name, options.aged_keys)
+            with optional(scene):
+                compare(scene, *aged.sides(name, options.plugins), results.aged)
         if scale.NAME in rounds:
             with closing(Fleet(ours, bench)) as fleet:
                 results.scale = scale.run_scale(fleet, options.agents, options.instances, profiles)

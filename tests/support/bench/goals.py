@@ -88,3 +88,6 @@ GOALS = {
 }
 
 REQUIRED = [name for name, goal in GOALS.items() if goal.is_required]
+
+#: A request to an aged server may cost this multiple of its CPU time on a fresh server.
+AGED_COST_MAX = 1.5

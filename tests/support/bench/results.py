@@ -116,6 +116,8 @@ class Results(Struct):
     scale: ScaleResult | None = None
     #: The rows on a log engine, whose `peer` is the registry on Raft.
     engines: dict[str, RowResult] = {}
+    #: The rows of an aged server, whose `peer` is a fresh one.
+    aged: dict[str, RowResult] = {}
     #: The rows whose `peer` is etcd.
     etcd: dict[str, RowResult] = {}
     etcd_version: str = ""
@@ -124,7 +126,7 @@ class Results(Struct):
 
     @property
     def all_rows(self) -> dict[str, RowResult]:
-        return self.rows | self.etcd | self.engines
+        return self.rows | self.etcd | self.engines | self.aged
 
     @property
     def has_failed(self) -> bool:
@@ -153,6 +155,7 @@ def merge(parts: Sequence[Results]) -> Results:
             raise ValueError(f"the runs are not comparable: {merged.setting} and {part.setting}")
         merged.rows |= part.rows
         merged.engines |= part.engines
+        merged.aged |= part.aged
         merged.etcd |= part.etcd
         merged.skipped |= part.skipped
         merged.scale = part.scale or merged.scale

@@ -7,15 +7,15 @@ import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from support.bench import engines, etcd
-from support.bench.goals import GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS
+from support.bench import aged, engines, etcd
+from support.bench.goals import AGED_COST_MAX, GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS
 from support.bench.results import Figures, Results, RowResult, ScaleResult, ratios_of
 from support.bench.rows import NAMES, SCENES
 
 PICTURE = "benchmarks.svg"
 
 _COLUMNS = ("row", "ratio", "goal", "CPU, µs", "a second", "p99, ms", "MiB", "rounds")
-_WIDTHS = (21, 7, 22, 23, 17, 15, 13, 6)
+_WIDTHS = (26, 7, 22, 23, 17, 15, 13, 6)
 _ENGINE_COLUMNS = ("row", "ratio", "CPU, µs", "a second", "p99, ms", "the engine's part of the CPU")
 _SCALE_COLUMNS = (
     "a change of",
@@ -84,6 +84,13 @@ def summary(results: Results) -> list[str]:
             + (f" {absent} more were not measured." if absent else "")
             + (f" It misses: {_with_ratios(rows, missed)}." if missed else "")
         )
+    if costs := {name: 1 / ratio for name, ratio in ratios_of(results.aged).items()}:
+        worst = max(costs, key=costs.__getitem__)
+        verdict = "met" if costs[worst] <= AGED_COST_MAX else "MISSED"
+        lines.append(
+            f"An aged server needs up to {costs[worst]:.2f} times the CPU time of a fresh one, "
+            f"in {worst} (required: at most {AGED_COST_MAX}, {verdict})."
+        )
     if len(rows) < len(NAMES):
         lines.append(f"This report has only {len(rows)} of the {len(NAMES)} rows beside Consul.")
     for reason, names in groupby(results.skipped, results.skipped.get):
@@ -146,6 +153,9 @@ def markdown(results: Results) -> str:
         cells = (_engine_cells(name, row) for name, row in results.engines.items())
         note = "Pairs are *on the engine / on Raft*."
         parts += [f"### {engines.TITLE}", note, _table(_ENGINE_COLUMNS, cells)]
+    if results.aged:
+        cells = (_marked(_cells(name, row), row) for name, row in results.aged.items())
+        parts += [f"### {aged.TITLE}", "Pairs are *aged / fresh*.", _table(_COLUMNS, cells)]
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
     return "\n\n".join(parts) + "\n"
