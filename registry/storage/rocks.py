@@ -427,6 +427,13 @@ def _rest(start: bytes, stop: bytes | None, key: bytes, reverse: bool) -> _Range
     return (start, key) if reverse else (key + b"\x00", stop)
 
 
+def _marks_in_tables(database: Rdict) -> int:
+    """Count the deletion marks. `live_files` has no counts for the tables of an earlier run."""
+    properties = database.property_value("rocksdb.aggregated-table-properties") or ""
+    found = re.search(r"# deletions=([0-9]+)", properties)
+    return int(found[1]) if found else 0
+
+
 class _Files:
     """The tables and memtables of a database. Contract: `compaction.Compactable`."""
 
@@ -625,8 +632,7 @@ class RocksStore:
         except StorageError:
             store.close()
             raise
-        marks = sum(table["num_deletions"] for table in database.live_files())
-        store._compactor.add_waste(marks * MARK_COST_S)
+        store._compactor.add_waste(_marks_in_tables(database) * MARK_COST_S)
         return store
 
     def resize_caches(self, size_bytes: int) -> None:

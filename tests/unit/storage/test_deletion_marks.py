@@ -91,7 +91,8 @@ def wait_until_compacted(store: RocksStore) -> None:
     def entries() -> int:
         names = ("rocksdb.num-entries-active-mem-table", "rocksdb.num-entries-imm-mem-tables")
         in_memory: int = sum(map(store._database.property_int_value, names))
-        return in_memory + sum(int(each["num_entries"]) for each in store._database.live_files())
+        tables = store._database.property_value("rocksdb.aggregated-table-properties")
+        return in_memory + int(re.findall(r"# entries=(\d+)", tables)[0])
 
     wait_until(lambda: entries() < FEW, "a compaction")
 
