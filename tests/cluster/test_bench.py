@@ -30,3 +30,10 @@ def test_two_rows_with_the_registry_as_its_own_peer(tmp_path: Path) -> None:
     assert list(results["etcd" if shutil.which("etcd") else "skipped"]) == ["etcd_put"]
     assert results["setting"]["peer"].startswith("registry ")
     assert "notify" in results["setting"]["plugins_hidden"]
+
+
+def test_a_row_of_a_slightly_aged_server(tmp_path: Path) -> None:
+    peer = shlex.join([sys.executable, "-m", "registry"])
+    short = ["--only=aged_rocksdict_get_missing", "--aged-keys=2000", "--network=127.15.98"]
+    assert main([*short, f"--vs={peer}", f"--out={tmp_path}"]) == 0
+    assert "An aged server needs up to" in (tmp_path / "results.md").read_text()
