@@ -59,6 +59,7 @@ pytest_plugins = [
     "registry.testing.pytest_plugin",
     "support.fixtures.processes",
     "support.fixtures.simulated",
+    "support.fixtures.task_failures",
     "support.runs.file_times",
     "support.plugins.installed_plugins",
     "support.runs.selection",

@@ -17,7 +17,6 @@ import uuid
 from collections.abc import (
     Awaitable,
     Callable,
-    Coroutine,
     Iterator,
 )
 from contextlib import suppress
@@ -63,9 +62,11 @@ from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError
 from registry.hooks import FrontEndServer
+from registry.membership.agent_tags import OUTDATED_TAG, SYNC_FAILS
 from registry.membership.serf.values import QueryEvent, UserEvent
 from registry.plugin_api import HttpRelay
 from registry.plugins.lifecycle import Lifecycle
+from registry.runtime.supervisor import Work, current_supervisor, supervise
 from registry.server.acl.observer import PermissionsObserver
 from registry.storage.store import Store
 from registry.values.durations import SECOND
@@ -239,6 +240,7 @@ class AgentParts:
         self.sync.flushed.subscribe(role.views.note_own_change)
         refusals = Refusals()
         refusals.changed.subscribe(lambda _: self.sync.blocked_changed.set())
+        self.sync.keeps_failing.subscribe(lambda _: pools.announce(OUTDATED_TAG, SYNC_FAILS))
         self._reports = SyncReports(
             self.sync,
             role.backend,
@@ -260,6 +262,7 @@ class AgentParts:
         pools.user_events.subscribe(self._user_event)
         self.facade = facade = AgentFacade(
             refusals=refusals,
+            failing_tasks=current_supervisor().failing,
             config=config,
             node_name=config.node_name,
             node_id=node_id,
@@ -323,26 +326,31 @@ class AgentParts:
     async def start_views(self) -> None:
         await self._role.start_views(self.local, self._resolver)
 
-    def core_tasks(self) -> Iterator[Coroutine[None, None, None]]:
-        """Yield the work that must run before the front ends start."""
-        for part in (self._role.pools, self._role.views, self.local, self.sync, self.watches):
-            yield part.run()
-        yield self.facade.results.run()
-        yield self._reports.run()
-        if self.facade.resolver is not None:
-            yield self.facade.resolver.run()
+    def core_tasks(self) -> Iterator[Work]:
+        """Yield the work that must run before the front ends start. An error ends the agent."""
+        yield self._role.pools.run
+        yield partial(supervise, self._role.views.run)
+        yield self.local.run  # it supervises its own tasks, and closes its files when it ends
+        yield partial(supervise, self.sync.run, self.sync.task_failed)
+        for part in (self.watches, self.facade.results, self._reports, self.facade.resolver):
+            if part is not None:
+                yield partial(supervise, part.run)
 
-    def serving_tasks(self) -> Iterator[Coroutine[None, None, None]]:
-        """Yield the work that begins after the front ends have started."""
-        config = self.facade.config
+    def serving_tasks(self) -> Iterator[Work]:
+        """Yield the work that begins after the front ends have started. An error ends the agent."""
         for front_end in self.front_ends:
-            yield front_end.run()
-        yield from (task(self.facade) for each in self._extensions for task in each.tasks)
-        yield report(config, self.facade.metrics)
+            yield front_end.run
+        for work in self._background_tasks():
+            yield partial(supervise, work)
+
+    def _background_tasks(self) -> Iterator[Work]:
+        config = self.facade.config
+        yield from (partial(task, self.facade) for each in self._extensions for task in each.tasks)
+        yield partial(report, config, self.facade.metrics)
         if config.auto_encrypt.tls:
-            yield self._role.keep_certificate(self.facade, self._certificate_renewed)
+            yield partial(self._role.keep_certificate, self.facade, self._certificate_renewed)
         if not config.disable_coordinates:
-            yield self._coordinates(config).run()
+            yield self._coordinates(config).run
 
     def _coordinates(self, config: AgentConfig) -> CoordinateSync:
         return CoordinateSync(

@@ -54,6 +54,7 @@ from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.runtime.backoff import Backoff
 from registry.runtime.shares import CallBudget, current_caller
+from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within
 from registry.server.acl.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
@@ -138,7 +139,7 @@ class ClientBackend:
         """Maintain connections and change servers at intervals, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._pool.run(), name="rpc-pool")
-            group.create_task(self._use_leader_if_busy(), name="use-leader")
+            group.create_task(supervise(self._use_leader_if_busy), name="use-leader")
             while True:
                 await asyncio.sleep(self._random.uniform(*REBALANCE_S))
                 self.servers.rebalance()

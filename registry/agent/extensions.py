@@ -26,7 +26,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
 class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     """What one feature adds to one agent. The agent calls each function when it needs the part."""
 
-    #: Background tasks, started with the front ends. If a task fails, the agent stops.
+    #: Background tasks, started with the front ends. A task that raises is called again.
     tasks: Sequence[Callable[[AgentFacade], Coroutine[None, None, None]]] = ()
     #: Factories of steps that run at each full sync. The argument returns the facade, which does
     #: not exist yet when the factory is called.

@@ -97,6 +97,8 @@ class AgentFacade:
     #: Whether the last sync with the catalog has found no leader.
     is_in_outage: Callable[[], bool] = lambda: False
     refusals: Refusals = field(default_factory=Refusals)
+    #: Returns the names of this agent's background tasks that are failing.
+    failing_tasks: Callable[[], list[str]] = list
     #: The objects that `part` has created. All copies of the facade share them.
     parts: dict[type, Any] = field(default_factory=dict, repr=False)
     #: The token with which this facade acts; "" is anonymous.

@@ -1,7 +1,7 @@
 """`AgentNode`: starts and stops the parts of one agent, which `registry.agent.build` assembles.
 
-`AgentNode.run` runs everything in one task group. A failure in it ends the process, because a
-server that cannot write must stop (R-8).
+`AgentNode.run` runs everything in one task group. A failure of the store, of consensus, of gossip
+or of a listener ends the process (R-8). `registry.runtime.supervisor` restarts all other tasks.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ import logging
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TextIO
 
 from registry.agent.build import AgentParts, FrontEnds, Resources, build_role
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.joining import (
+    JoinFailed,
     JoinPlan,
     join_at_start,
     join_plans,
@@ -33,7 +35,8 @@ from registry.agent.telemetry.reporting import add_collectors
 from registry.calls.syncs import OWN_CHECKS_WAIT_S
 from registry.errors import RegistryError
 from registry.membership.agent_tags import PROOF_TAG, proof_tag
-from registry.runtime.tasks import is_set_within, task_group
+from registry.runtime.supervisor import Supervisor, Work, supervise
+from registry.runtime.tasks import is_set_within, main_cause, task_group
 from registry.values.durations import SECOND
 from registry.values.publisher import Publisher
 
@@ -103,15 +106,22 @@ class AgentNode:
         """Run until `stop`. Raises `ConfigError` or `StorageError` if the agent fails."""
         role = self._role()
         self._diagnose = role.diagnose
+        with Supervisor(partial(self._fatal_error, role)).as_current():
+            await self._run(role)
+
+    async def _run(self, role: AgentRole) -> None:
         try:
             async with task_group() as group:
                 tasks = [
-                    group.create_task(self._systemd.run()),
-                    group.create_task(self._run_role(role)),
+                    group.create_task(supervise(self._systemd.run)),
+                    group.create_task(self._run_vital(role.run)),
                     group.create_task(self._end_on_failure()),
                 ]
                 async with self._agent(role) as reloader:
-                    reloading = group.create_task(reloader.run(self.reload_wanted))
+                    reload = partial(reloader.run, self.reload_wanted)
+                    reloading = group.create_task(
+                        supervise(reload, lambda _: self.reload_wanted.set())
+                    )
                     self.running.set()
                     self._systemd.ready()
                     await self._stopping.wait()
@@ -125,17 +135,26 @@ class AgentNode:
         finally:
             role.close()
 
-    async def _run_role(self, role: AgentRole) -> None:
+    async def _run_vital(self, work: Work) -> None:
+        """Run a part whose failure ends the agent."""
         try:
-            await role.run()
+            await work()
         except Exception as cause:
             self._fail(cause)
             raise
 
+    async def _fatal_error(self, role: AgentRole, error: Exception) -> Exception | None:
+        """Return the error that ends the agent after a supervised task has raised `error`."""
+        if isinstance(error, JoinFailed):
+            return error  # the operator has asked for this with `retry_max`
+        if (damage := await role.store_error(error)) is not None:
+            self._fail(damage)
+        return damage
+
     def _fail(self, cause: Exception) -> None:
         """Record the failure and stop the agent, without waiting for the failed part to end."""
         if self.failure is None:
-            self.failure = cause = self._diagnose(cause)
+            self.failure = cause = self._diagnose(main_cause(cause))
             foreign = None if isinstance(cause, RegistryError) else cause
             logger.error("the agent cannot continue and is exiting: %s", cause, exc_info=foreign)
             self.failed.publish(cause)
@@ -176,18 +195,22 @@ class AgentNode:
             async with asyncio.TaskGroup() as group:
                 # Start gossip and the other core tasks before the front ends. Once HTTP answers, a
                 # client may tell another agent to join this one, so gossip must be running.
-                tasks = [group.create_task(work) for work in parts.core_tasks()]
-                warning = group.create_task(parts.expiries.run())
+                tasks = [group.create_task(self._run_vital(work)) for work in parts.core_tasks()]
+                warning = group.create_task(supervise(parts.expiries.run))
                 await is_set_within(resources.has_caught_up, OWN_CHECKS_WAIT_S)
                 watches = await parts.watches.prepare(loaded.watches)
                 for front_end in parts.front_ends:
                     await front_end.start()
-                tasks += [group.create_task(work) for work in parts.serving_tasks()]
+                tasks += [
+                    group.create_task(self._run_vital(work)) for work in parts.serving_tasks()
+                ]
                 parts.watches.replace(watches)
                 lan, wan = await self._join_at_start(pools)
                 joins = (
-                    group.create_task(stay_joined(pools, lan, pools.missing_servers)),
-                    group.create_task(keep_joining(pools, wan)),
+                    group.create_task(
+                        supervise(partial(stay_joined, pools, lan, pools.missing_servers))
+                    ),
+                    group.create_task(supervise(partial(keep_joining, pools, wan))),
                 )
                 # Plugins use the HTTP API, so they start after it and stop before it.
                 await parts.lifecycle.start()

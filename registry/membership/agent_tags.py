@@ -29,6 +29,13 @@ _FORMAT_TAG = "ft_format"
 
 #: An agent sets this tag while the catalog may still show its failed checks as healthy.
 OUTDATED_TAG = "outdated"
+#: The value of that tag if the agent's sync task keeps failing. The leader then fails the node.
+SYNC_FAILS = "sync-fails"
+
+#: Names the background tasks of a client agent that are failing. Gossip carries this, because the
+#: tasks that call servers may be among them.
+FAILING_TAG = "failing"
+FAILING_LENGTH_MAX = 80
 
 #: This tag holds the hash of a secret that the agent picks at startup. The agent reveals the secret
 #: only to servers, to prove that it is this member.

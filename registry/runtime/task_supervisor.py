@@ -1,10 +1,13 @@
-"""One task per item of a set that can change at run time."""
+"""One supervised task per item of a set that can change at run time."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
 from typing import Any, Generic, TypeVar
+
+from registry.runtime.supervisor import supervise
 
 T = TypeVar("T")
 
@@ -16,8 +19,13 @@ class TaskSupervisor(Generic[T]):
     before the new task starts. `run` may be called again after it has ended, but not twice at once.
     """
 
-    def __init__(self, serve: Callable[[T], Coroutine[Any, Any, None]]) -> None:
+    def __init__(
+        self,
+        serve: Callable[[T], Coroutine[Any, Any, None]],
+        on_failure: Callable[[T, Exception], None] | None = None,
+    ) -> None:
         self._serve = serve
+        self._on_failure = on_failure
         self._wanted: dict[str, T] = {}
         self._changed = asyncio.Event()
 
@@ -26,7 +34,7 @@ class TaskSupervisor(Generic[T]):
         self._changed.set()
 
     async def run(self) -> None:
-        """Run the tasks until cancelled, or until one of them fails."""
+        """Run the tasks until cancelled. A task that fails starts again alone."""
         running: dict[str, tuple[T, asyncio.Task[None]]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
@@ -34,8 +42,12 @@ class TaskSupervisor(Generic[T]):
                 await self._end(running)
                 for name, thing in self._wanted.items():
                     if name not in running:
-                        running[name] = (thing, group.create_task(self._serve(thing)))
+                        running[name] = (thing, group.create_task(self._supervise(thing)))
                 await self._changed.wait()
+
+    async def _supervise(self, thing: T) -> None:
+        on_failure = partial(self._on_failure, thing) if self._on_failure else None
+        await supervise(partial(self._serve, thing), on_failure)
 
     async def _end(self, running: dict[str, tuple[T, asyncio.Task[None]]]) -> None:
         """Cancel the tasks of removed or replaced items, and wait until they have ended."""

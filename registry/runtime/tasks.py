@@ -20,11 +20,12 @@ from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import asynccontextmanager, suppress
 from importlib import import_module
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from registry.errors import Unavailable
 
 T = TypeVar("T")
+E = TypeVar("E", bound=BaseException)
 
 #: Fully imported modules. `sys.modules` also lists modules that a thread is still importing.
 _imported: dict[str, ModuleType] = {}
@@ -67,12 +68,22 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
             # later failure, the code below would mistake that for an outside cancellation.
             await group.ended()
     except BaseExceptionGroup as failures:
-        cause = min(_causes(failures), key=lambda error: isinstance(error, Unavailable))
+        cause = main_cause(failures)
         if owner.cancelling() > cancelled_before:
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(0)  # absorb the cancellation that Python 3.13 would raise again
             raise asyncio.CancelledError from cause
         raise cause from None
+
+
+def main_cause(error: E) -> E:
+    """Return the first error of a group, preferring any other error to an `Unavailable`.
+
+    An error that is no group is returned as it is.
+    """
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    return cast("E", min(_causes(error), key=lambda each: isinstance(each, Unavailable)))
 
 
 def _causes(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:

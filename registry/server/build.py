@@ -33,6 +33,7 @@ from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.parts import LocalNode
 from registry.rpc.foreign import ForeignProtocol
+from registry.runtime.supervisor import supervise
 from registry.server.acl.authorizer import Authorizer, GrantSource
 from registry.server.acl.calls import CheckedCalls
 from registry.server.acl.mixed import AclModeCheck
@@ -153,7 +154,7 @@ def build_server(
         consensus=core.driver,
         peers=core.peers,
         store=store,
-        local=LocalDigests(machine, host.on_failure),
+        local=LocalDigests(machine),
         token=own_token,
         on_failure=host.on_failure,
     )
@@ -197,13 +198,16 @@ def build_server(
         host.recorder,
         on_start=cluster.autopilot.begin,
         first=housekeeping.begin,
-        tasks=(
-            partial(sessions.keep_timers, cluster.reconciler.grace_s),
-            sessions.timers.run,
-            housekeeping.reap,
+        essential=(
+            partial(sessions.run, cluster.reconciler.grace_s),
             housekeeping.release_locks,
             cluster.liveness.run,
             cluster.reconciler.run,
+            *access.leader_tasks,
+            *(task for each in extensions for task in each.essential_tasks),
+        ),
+        others=(
+            housekeeping.reap,
             cluster.reconciler.follow_restores,
             partial(warm_up, state, host.gossip, cluster.syncs),
             cluster.autopilot.run,
@@ -211,7 +215,6 @@ def build_server(
             partial(drop_abandoned, machine, state.propose),
             cluster.verifier.run,
             comparer.lead,
-            *access.leader_tasks,
             *(task for each in extensions for task in each.leader_tasks),
             of_plugins.run,
         ),
@@ -226,6 +229,16 @@ def build_server(
         core.use_plugins(plugins)
         of_plugins.use_plugins(plugins)
 
+    background_tasks: Sequence[Task] = (
+        leader.run,
+        partial(core.cold.run, own_token),
+        core.feed.run,
+        core.datacenters.run,
+        comparer.local.run,
+        keys.census.run,
+        *(cache.warm_up for cache in caches),
+        *access.tasks,
+    )
     core.network.bind()
     return Server(
         settings=settings,
@@ -256,17 +269,10 @@ def build_server(
         tasks=(
             core.network.run,
             core.driver.run,
-            leader.run,
             cluster.bootstrap.run,
             cluster.rejoin.run,
-            partial(core.cold.run, own_token),
-            core.feed.run,
-            subscriptions.run,
-            core.datacenters.run,
-            comparer.local.run,
-            keys.census.run,
-            *(cache.warm_up for cache in caches),
-            *access.tasks,
+            partial(supervise, subscriptions.run, subscriptions.task_failed),
+            *(partial(supervise, task) for task in background_tasks),
         ),
     )
 

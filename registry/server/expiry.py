@@ -166,7 +166,7 @@ class SessionTimers:
 
 
 class SessionExpiry:
-    """Keeps the timers in step with the sessions. The leader runs `keep_timers` and the timers."""
+    """Keeps the timers in step with the sessions. The leader calls `run`."""
 
     def __init__(
         self, consensus: Consensus, machine: StateMachine, proposer: Proposer, recorder: Recorder
@@ -198,6 +198,12 @@ class SessionExpiry:
         self._restart_timer(session)
         self._time_renewal((time.perf_counter() - began_s) * 1000)
         return session
+
+    async def run(self, grace_s: Callable[[set[str]], dict[str, float]]) -> None:
+        """Expire sessions until cancelled. Each call starts all timers anew, so none is lost."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.keep_timers(grace_s))
+            group.create_task(self.timers.run())
 
     async def keep_timers(self, grace_s: Callable[[set[str]], dict[str, float]]) -> None:
         """Start the timers of all sessions, now and after each restore of the state.

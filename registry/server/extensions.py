@@ -57,7 +57,11 @@ class ServerExtension(msgspec.Struct, frozen=True, kw_only=True):
     guards: Sequence[WriteStep] = ()
     #: Write steps that fill in a command after all guards have accepted it.
     preparations: Sequence[WriteStep] = ()
+    #: Tasks that run while this server leads. A task that raises is called again.
     leader_tasks: Sequence[Task] = ()
+    #: Leader tasks without which dead instances would stay listed. If such a task raises, the
+    #: leader also steps down.
+    essential_tasks: Sequence[Task] = ()
 
 
 #: Called once on each server, before it runs.

@@ -5,25 +5,31 @@ of leadership is reported.
 
 The tasks act only through Raft proposals, which fail harmlessly on a deposed leader. The work is
 one task group that is cancelled as a whole when leadership ends.
+
+A task that fails starts again alone. If the task is *essential*, the leader also steps down:
+without it, clients would rely on sessions, instances or tokens that should be gone.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
-from registry.errors import RegistryError, ServerTooOld, StorageError
+from registry.errors import Rejected, ServerTooOld, Unavailable
 from registry.hooks import LeaderTask
 from registry.raft.ready import RaftRole, RoleChange
+from registry.runtime.supervisor import OnFailure, supervise, task_name
 from registry.runtime.task_supervisor import TaskSupervisor
-from registry.runtime.tasks import is_set_within, task_group
+from registry.runtime.tasks import is_set_within, main_cause, task_group
 from registry.runtime.wall_clock import now_ms
-from registry.server.consensus import Consensus
+from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState, ServerPlugins, try_write
 from registry.server.restores import WriteCommand
 from registry.state.base import Refused
@@ -43,8 +49,12 @@ from registry.values.recorder import Recorder, timed
 
 logger = logging.getLogger("registry.server.leader")
 
-#: Pause before failed leader work is started again.
+#: Pause before a failed write is tried again.
 RETRY_SECONDS = 1.0
+
+#: A server steps down at most once in this time. If a task fails on all servers, they would
+#: otherwise do nothing but elect each other.
+STEP_DOWN_INTERVAL_S = 60.0
 
 #: How often expired tombstones are deleted. Consul uses the same interval.
 REAP_INTERVAL_SECONDS = 30.0
@@ -58,21 +68,27 @@ class LeaderTasks:
 
     def __init__(
         self,
-        consensus: Consensus,
+        consensus: ClusterConsensus,
         machine: StateMachine,
         recorder: Recorder,
         *,
         on_start: Callable[[], None],
         first: Task,
-        tasks: Sequence[Task],
+        essential: Sequence[Task],
+        others: Sequence[Task],
     ) -> None:
         """On becoming leader, call `on_start`, wait until the log is applied (a barrier), await
-        `first`, and then run `tasks` concurrently.
+        `first`, and then run the `essential` tasks and the `others` concurrently.
 
         When a freeze of writes ends, these steps run again, without the barrier.
         """
         self._consensus, self._machine, self._recorder = consensus, machine, recorder
-        self._on_start, self._first, self._tasks = on_start, first, tasks
+        self._on_start = on_start
+        self._first = first
+        self._essential = essential
+        self._others = others
+        self._must_step_down = asyncio.Event()
+        self._stepped_down_at_s = -math.inf
         self._leading = asyncio.Event()
         self._ended = asyncio.Event()  # set when leadership ends; replaced for each new term
 
@@ -97,18 +113,47 @@ class LeaderTasks:
         while True:
             await self._leading.wait()
             ended = self._ended
+            self._must_step_down.clear()
+            async with task_group() as group:
+                leading = group.create_task(self._supervise(self._lead, self._essential_failed))
+                stepping_down = group.create_task(supervise(self._step_down))
+                await ended.wait()
+                leading.cancel()
+                stepping_down.cancel()
+
+    async def _supervise(self, task: Task, on_failure: OnFailure | None = None) -> None:
+        """Supervise a task. The errors that the end of this leadership causes are no failures."""
+        ended = self._ended
+
+        async def run() -> None:
             try:
-                async with task_group() as group:
-                    leading = group.create_task(self._lead())
-                    await ended.wait()
-                    leading.cancel()
-            except StorageError:
-                raise  # a failed store cannot be used again
-            except RegistryError as error:
-                if ended.is_set():
-                    continue  # the tasks failed because leadership was lost
-                logger.warning("leader task failed, restarting it: error=%s", error)
-                await is_set_within(ended, RETRY_SECONDS)
+                await task()
+            except Exception as error:
+                if not (ended.is_set() and isinstance(main_cause(error), Unavailable)):
+                    raise
+
+        await supervise(run, on_failure, name=task_name(task))
+
+    def _essential_failed(self, error: Exception) -> None:
+        is_due = time.monotonic() >= self._stepped_down_at_s + STEP_DOWN_INTERVAL_S
+        # An overload or an outage would hit the next leader too.
+        if is_due and not isinstance(error, Unavailable):
+            self._must_step_down.set()
+
+    async def _step_down(self) -> None:
+        """Try to transfer leadership after each failure of an essential task."""
+        while await self._must_step_down.wait():
+            self._must_step_down.clear()
+            if len(self._consensus.configuration.servers) == 1:
+                continue
+            logger.warning("stepping down, because an essential task of the leader has failed")
+            # Set the time first: a successful transfer cancels this task.
+            self._stepped_down_at_s = time.monotonic()
+            try:
+                await self._consensus.transfer()
+            except (Rejected, Unavailable) as error:
+                logger.warning("leadership transfer failed: error=%s", error)
+                self._stepped_down_at_s = -math.inf
 
     async def _lead(self) -> None:
         self._on_start()
@@ -121,7 +166,11 @@ class LeaderTasks:
                 self._on_start()
             await self._first()
             async with asyncio.TaskGroup() as group:
-                running = [group.create_task(task()) for task in self._tasks]
+                running = [
+                    group.create_task(self._supervise(task, self._essential_failed))
+                    for task in self._essential
+                ]
+                running += [group.create_task(self._supervise(task)) for task in self._others]
                 await self._until_freeze(is_on=True)
                 for each in running:
                     each.cancel()
@@ -137,7 +186,7 @@ class PluginLeaderTasks:
 
     def __init__(self, state: ReplicatedState, plugins: ServerPlugins) -> None:
         self._state = state
-        self._tasks = TaskSupervisor[LeaderTask](lambda task: task.run(self._state))
+        self._tasks = TaskSupervisor(self._run_plugin_task)
         self.use_plugins(plugins)
 
     def use_plugins(self, plugins: ServerPlugins) -> None:
@@ -150,6 +199,9 @@ class PluginLeaderTasks:
 
     async def run(self) -> None:
         await self._tasks.run()
+
+    async def _run_plugin_task(self, task: LeaderTask) -> None:
+        await task.run(self._state)
 
 
 class Housekeeping:

@@ -74,7 +74,8 @@ class Server:
     admit: Callable[[object, str], None]
     #: Replaces the plugins' contributions, after a reload.
     use_plugins: Callable[[ServerPlugins], None]
-    #: The tasks that run as long as the server does.
+    #: The tasks that run as long as the server does. An error ends the server, so all but the
+    #: network and consensus are supervised.
     tasks: Sequence[Callable[[], Coroutine[Any, Any, object]]]
 
     def __post_init__(self) -> None:

@@ -103,7 +103,7 @@ DISK_RULES = {
         "an agent goes on after its consensus has ended",
         [
             (AgentNode._fail, "self.failure is None", "False"),
-            (AgentNode._run_role, "raise", "return"),
+            (AgentNode._run_vital, "raise", "return"),
         ],
         Seed(0, "--seconds 20 --servers 3 --faults failing_disk"),
     ),

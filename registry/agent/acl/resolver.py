@@ -49,6 +49,7 @@ from registry.errors import (
     Unavailable,
 )
 from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.supervisor import supervise
 from registry.runtime.task_supervisor import TaskSupervisor
 from registry.runtime.tasks import is_set_within
 from registry.state.acl.grants import Grant, ResolveToken, permissions_of
@@ -138,7 +139,7 @@ class TokenResolver:
         self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
         #: The callbacks registered with `following`: {token: {callback: expected permissions}}.
         self._listeners: dict[str, dict[Callable[[], None], Permissions]] = {}
-        self._followers = TaskSupervisor(self._follow)
+        self._followers = TaskSupervisor(self._follow, self._follow_failed)
         #: The tokens that are being looked up, each with an event that is set at the end.
         self._renewing: dict[str, asyncio.Event] = {}
         #: Tokens that changed during their lookup. The lookup's answer may be outdated.
@@ -153,8 +154,25 @@ class TokenResolver:
         """Watch tokens for changes and renew their cached permissions, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._followers.run())
+            group.create_task(supervise(self._renew_tokens, self._renewals_failed))
+
+    async def _renew_tokens(self) -> None:
+        async with asyncio.TaskGroup() as group:
             while True:
                 group.create_task(self._renew(await self._renewals.get()))
+
+    def _renewals_failed(self, error: Exception) -> None:
+        """End all lookups as if no server had answered. The next request starts a new lookup."""
+        for token, ended in self._renewing.items():
+            if token in self._overtaken:
+                self._kept.pop(token, None)
+            elif kept := self._kept.get(token):
+                self._kept[token] = replace(kept, down_until=self._clock.monotonic() + OUTAGE_S)
+            ended.set()
+        self._renewing.clear()
+        self._overtaken.clear()
+        self._prefetching.clear()
+        self._renewals = asyncio.Queue()
 
     async def permissions(self, token: str, *, for_cache_hit: bool = False) -> Permissions:
         """Return the permissions of a token; "" is anonymous. Raises `TokenNotFound`, `Overloaded`.
@@ -525,6 +543,13 @@ class TokenResolver:
             self._announce(token, permissions)
             if not index or permissions is NO_PERMISSIONS:
                 await pause(self._clock, RETRY_S)
+
+    def _follow_failed(self, token: str, error: Exception) -> None:
+        """Apply the down policy to the token's listeners, which would miss its revocation."""
+        permissions = NO_PERMISSIONS
+        with suppress(TokenNotFound):
+            permissions = self._while_down(token, Unavailable("a background task has failed"))
+        self._announce(token, permissions)
 
     def _announce(self, token: str, permissions: Permissions) -> None:
         for changed, relied_on in self._listeners.get(token, {}).items():

@@ -22,6 +22,7 @@ from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult
 from registry.redaction import redact_url
+from registry.runtime.supervisor import OnFailure, current_supervisor
 from registry.values.catalog import CRITICAL, WARNING
 from registry.values.durations import SECOND
 
@@ -210,6 +211,12 @@ async def _follow(runner: Follower, check_id: str, report: Report, clock: Clock)
         await pause(clock, FOLLOW_RETRY_SECONDS)
 
 
+def failure_result(error: Exception) -> CheckResult:
+    """Return the result of a check whose task has failed."""
+    text = f"the agent could not run this check ({type(error).__name__}); its log has the cause"
+    return CheckResult(CRITICAL, text)
+
+
 class CheckScheduler:
     """Starts and stops the tasks of checks, in one task group.
 
@@ -218,19 +225,21 @@ class CheckScheduler:
     """
 
     def __init__(self) -> None:
-        self._jobs: dict[str, Job] = {}
+        self._jobs: dict[str, tuple[Job, OnFailure | None]] = {}
+        # Kept here, because a plugin's call of `start` does not have the agent's context.
+        self._supervise = current_supervisor().supervise
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._group: asyncio.TaskGroup | None = None
 
     def __len__(self) -> int:
         return len(self._jobs)
 
-    def start(self, check_id: str, job: Job) -> None:
-        """Run `job` under this id; replaces an earlier job with the same id."""
+    def start(self, check_id: str, job: Job, on_failure: OnFailure | None = None) -> None:
+        """Supervise `job` under this id; replaces an earlier job with the same id."""
         self.stop(check_id)
-        self._jobs[check_id] = job
+        self._jobs[check_id] = job, on_failure
         if self._group is not None:
-            self._tasks[check_id] = self._group.create_task(job())
+            self._tasks[check_id] = self._group.create_task(self._supervise(job, on_failure))
 
     def stop(self, check_id: str) -> None:
         self._jobs.pop(check_id, None)
@@ -242,7 +251,9 @@ class CheckScheduler:
         try:
             async with asyncio.TaskGroup() as group:
                 self._group = group
-                self._tasks = {key: group.create_task(job()) for key, job in self._jobs.items()}
+                self._tasks = {
+                    key: group.create_task(self._supervise(*job)) for key, job in self._jobs.items()
+                }
                 await asyncio.Event().wait()
         finally:
             self._group = None

@@ -88,6 +88,10 @@ class ClusterFile:
             self.servers[name] = address
             self._changed.set()
 
+    def task_failed(self, error: Exception) -> None:
+        """Let the next `run` write the file again."""
+        self._changed.set()
+
     async def run(self) -> None:
         while self._path is not None:
             await self._changed.wait()

@@ -13,6 +13,7 @@ import os
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 
@@ -31,6 +32,7 @@ from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from registry.membership.shell.pool import GossipPool
+from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import task_group
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
@@ -94,8 +96,10 @@ class Pools:
             others = [group.create_task(self._follow())]
             if self.wan is not None:
                 group.create_task(self.wan.run())
-                others.append(group.create_task(self._flood(self.wan)))
-                others.append(group.create_task(self._remember_federation(self.wan)))
+                others += [
+                    group.create_task(supervise(partial(work, self.wan)))
+                    for work in (self._flood, self._remember_federation)
+                ]
             await self.lan.run()
             for task in others:
                 task.cancel()
@@ -215,6 +219,7 @@ class Pools:
                         async for event in events:
                             if isinstance(event, MemberEvent):
                                 await self._join_missing(wan, event.member)
+                        return  # the pool has ended; another round would never wait
 
     async def _remember_federation(self, wan: GossipPool) -> None:
         """Set `was_federated` when another datacenter is first seen, and record that on disk.

@@ -165,6 +165,8 @@ class AntiEntropy:
         self._flushing = 0  # callers that wait in `flush`
         #: Publishes the service name of each write during a `flush`, or "" if it is unknown.
         self.flushed = Publisher[str]()
+        #: Publishes when `run` fails although the catalog was outdated already.
+        self.keeps_failing = Publisher[None]()
         self._failures, self._logged_failure = 0, ""
         self.is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # number of syncs that no server has answered
@@ -266,6 +268,13 @@ class AntiEntropy:
                 await self._back_off(is_outage=is_outage)
                 continue
             await self._wakeup.wait(max(0.0, self._full_due - self._clock.monotonic()))
+
+    def task_failed(self, error: Exception) -> None:
+        """Let the next `run` sync fully, and tell the leader if the catalog lacks bad news."""
+        self.trigger_full()
+        if self._is_outdated and not self._is_stopped:
+            self.keeps_failing.publish(None)
+        self._set_outdated(self._is_outdated or self._has_bad_news())
 
     def _has_bad_news(self) -> bool:
         checks = self._local.unsynced_checks.values()

@@ -167,9 +167,14 @@ class CheckStates:
         self._has_changes.clear()
         changed, self._changed = self._changed, set()
         if self._file is not None and changed:
-            states = [self._state_of(check_id) for check_id in changed]
-            work = asyncio.get_running_loop().run_in_executor(None, self._file.write, states)
-            await wait_despite_cancellation(work)
+            try:
+                states = [self._state_of(check_id) for check_id in changed]
+                work = asyncio.get_running_loop().run_in_executor(None, self._file.write, states)
+                await wait_despite_cancellation(work)
+            except Exception:
+                self._changed |= changed  # for the restart of `run`
+                self._has_changes.set()
+                raise
 
     def _state_of(self, check_id: str) -> CheckState:
         if (check := self._checks.get(check_id)) is None:

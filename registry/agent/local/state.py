@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.checks.base import CheckContext
 from registry.agent.checks.probes import Probes
-from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check
+from registry.agent.checks.scheduler import CheckScheduler, StartQueue, failure_result, run_check
 from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
 from registry.agent.local.change_queue import ChangeQueue, LocalChange
@@ -64,6 +64,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult, CheckRunner
 from registry.redaction import redact_urls
+from registry.runtime.supervisor import supervise
 from registry.state.base import WriteOrigin
 from registry.state.topics import TopicHub, Waiter
 from registry.values.catalog import CRITICAL, PASSING, Adjustment, Check, fold, is_maintenance_id
@@ -283,10 +284,11 @@ class LocalState:
         """Run checks, store their states and remove critical services, until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._scheduler.run())
-                group.create_task(reap(self))
-                group.create_task(self._states.run())
-                group.create_task(self._persistence.erase_old_values(self.clock))
+                group.create_task(supervise(self._scheduler.run))
+                group.create_task(supervise(partial(reap, self)))
+                group.create_task(supervise(self._states.run))
+                erase = partial(self._persistence.erase_old_values, self.clock)
+                group.create_task(supervise(erase))
         finally:
             self.dialer.close()
             self._anonymous_dialer.close()
@@ -718,6 +720,11 @@ class LocalState:
             self._states.note(check.check_id, is_urgent=has_counted)
             self._note_run(check)
 
+        def failed(error: Exception) -> None:
+            check.progress.successes = 0
+            check.progress.passed_at = None
+            report(failure_result(error))
+
         job = partial(
             run_check,
             check,
@@ -728,7 +735,7 @@ class LocalState:
             starts=self._starts,
             probes=self.probes,
         )
-        self._scheduler.start(check.check_id, job)
+        self._scheduler.start(check.check_id, job, failed)
 
     def _drop_service(
         self, service_id: str, token: str = "", origin: WriteOrigin | None = None

@@ -12,6 +12,7 @@ SIGTERM, and only SIGKILL ends it.
 
 from __future__ import annotations
 
+import errno
 import faulthandler
 import logging
 import os
@@ -45,6 +46,9 @@ _LAST_LOG_S = 0.5
 #: If our watchdog thread has not ended the process this long after the deadline, `faulthandler`
 #: does. Its timer works even if a hanging thread holds the GIL.
 _WITHOUT_INTERPRETER_S = 1.0
+
+#: Sockets and timeouts raise `OSError` too, so only these errors point to the disk.
+_DISK_ERRORS = (errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG)
 
 
 class ShutdownWatchdog:
@@ -103,6 +107,8 @@ def exit_reason(cause: Exception) -> str:
     text = str(cause) or type(cause).__name__
     if isinstance(cause, DiskFull | Corrupt | DuplicateServer):
         return text  # it already names the remedy
+    if isinstance(cause, OSError) and not (cause.filename or cause.errno in _DISK_ERRORS):
+        return f"{type(cause).__name__}: {text}: the traceback is in the log"
     if isinstance(cause, StorageError | OSError):
         return (
             f"{text}: check the disk of the data directory, then start the agent again; "

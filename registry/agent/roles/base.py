@@ -55,6 +55,10 @@ class AgentRole:
         """Return the error to report if `cause` stops the agent."""
         return cause
 
+    async def store_error(self, cause: Exception) -> Exception | None:
+        """Return the failure of the store, or the damage in it, that has led to `cause`, if any."""
+        return None
+
     def pools_started(self) -> None:
         """Start using the members and the keys of the pools, which are running now."""
         self.security.keys_loaded.set()

@@ -6,7 +6,9 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from textwrap import shorten
 
 from msgspec.structs import replace
 
@@ -23,11 +25,14 @@ from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.outage import OutageViews
 from registry.config.values import AgentConfig
+from registry.errors import RegistryError
+from registry.membership.agent_tags import FAILING_LENGTH_MAX, FAILING_TAG
 from registry.membership.shell.pool import GossipPool
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.runtime.backoff import OUTAGE
+from registry.runtime.supervisor import current_supervisor, supervise
 from registry.runtime.tasks import task_group
 from registry.server.peers.members import server_of, servers_of
 from registry.values.durations import SECOND
@@ -93,14 +98,22 @@ class ClientRole(AgentRole):
 
     async def run(self) -> None:
         async with task_group() as group:
-            group.create_task(self._cluster.run())
-            group.create_task(self.backend.stay_connected())
-            await self.backend.run()
+            group.create_task(supervise(self._cluster.run, self._cluster.task_failed))
+            group.create_task(supervise(self.backend.stay_connected))
+            await supervise(self.backend.run)
 
     def pools_started(self) -> None:
         super().pools_started()
         self.pools.enter_cluster(self._cluster.id)
         self._update()
+        supervisor = current_supervisor()
+        supervisor.changed.subscribe(lambda _: self._announce_failing(supervisor.failing()))
+        self._announce_failing(supervisor.failing())
+
+    def _announce_failing(self, tasks: list[str]) -> None:
+        text = shorten(", ".join(tasks), FAILING_LENGTH_MAX, placeholder=" ...")
+        with suppress(RegistryError):  # the tags are full; the log still names the tasks
+            self.pools.announce(FAILING_TAG, text)
 
     async def remember_servers(self, grace_s: float) -> None:
         """Store the servers' addresses for a restart within `grace_s`.

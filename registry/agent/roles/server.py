@@ -60,7 +60,7 @@ from registry.server.build import build_server
 from registry.server.change_feed import RowView
 from registry.server.cluster.recovery import recover_from_file
 from registry.server.consensus import log_status
-from registry.server.damage import diagnose
+from registry.server.damage import diagnose, store_error
 from registry.server.extensions import server_hook
 from registry.server.host import CallTable, Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
@@ -206,6 +206,9 @@ class ServerRole(AgentRole):
 
     def diagnose(self, cause: Exception) -> Exception:
         return diagnose(cause, self._store)
+
+    async def store_error(self, cause: Exception) -> Exception | None:
+        return await store_error(cause, self.server.machine)
 
     def pools_started(self) -> None:
         super().pools_started()

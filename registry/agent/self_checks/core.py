@@ -15,10 +15,12 @@ from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall
 from registry.errors import ConfigError, RegistryError, Rejected
 from registry.hooks import SelfCheck
+from registry.membership.agent_tags import FAILING_TAG
 from registry.server.datacenters import RemoteBackend
 from registry.server.secrets.self_checks import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
+from registry.values.members import MemberStatus
 
 DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
 
@@ -40,6 +42,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
         SelfCheck(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
         ),
+        SelfCheck(name="tasks", run=partial(failing_tasks, server)),
         SelfCheck(name=TLS, run=partial(rejected_certificate, server)),
         SelfCheck(name="tokens", run=TokenCheck(server).run, where="leader"),
     ]
@@ -128,6 +131,27 @@ async def restart(agent: AgentFacade) -> list[Finding]:
         )
         return [finding]
     return []
+
+
+async def failing_tasks(server: Server, agent: AgentFacade) -> list[Finding]:
+    """Report this server's failing background tasks. The leader adds those of client agents."""
+    failing = [(agent.node_name, task) for task in agent.failing_tasks()]
+    if server.driver.is_leader:
+        failing += sorted(
+            (each.name, each.tags[FAILING_TAG])
+            for each in server.members.pool.members()
+            if FAILING_TAG in each.tags and each.status is MemberStatus.ALIVE
+        )
+    return [
+        Finding(
+            severity="warning",
+            text=f"A background task is failing on {node}: {task}.",
+            remedy="The agent keeps restarting it. The agent's log has the cause.",
+            node=node,
+            is_public=True,
+        )
+        for node, task in failing
+    ]
 
 
 async def agents(server: Server, agent: AgentFacade) -> list[Finding]:

@@ -11,6 +11,7 @@ from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.telemetry.statsd import configured_sinks
 from registry.config.values import AgentConfig
 from registry.membership.shell.pool import GossipPool
+from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import task_group
 
 
@@ -18,10 +19,10 @@ async def report(config: AgentConfig, metrics: Metrics) -> None:
     """Run the slow collectors and push metrics to the configured sinks, until cancelled."""
     async with task_group() as group:
         for collector in metrics.slow_collectors:
-            group.create_task(collector.run())
+            group.create_task(supervise(collector.run))
         if config.telemetry.pushes:
             for sink in configured_sinks(config.telemetry, metrics):
-                group.create_task(sink.run())
+                group.create_task(supervise(sink.run))
 
 
 def add_collectors(config: AgentConfig, pools: Pools, metrics: Metrics) -> None:

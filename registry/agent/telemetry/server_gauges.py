@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
 from registry.calls.cluster import ClusterHealth, HealthCall
-from registry.errors import RegistryError, StorageError
+from registry.errors import RegistryError
 from registry.server.consensus import log_status
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.members import server_of
@@ -127,11 +127,7 @@ class ServerGauges:
         machine = self._server.machine
         if (index := machine.applied_index) == self._counted_index:
             return
-        try:
-            gauges = await read_on_snapshot(machine.snapshot(), self._measure)
-        except StorageError as error:
-            self._server.reads.failures.publish(error)
-            return
+        gauges = await read_on_snapshot(machine.snapshot(), self._measure)
         self._counted_index = index
         self._metrics.drop_gauge(_INSTANCES)
         for name, value, labels in gauges:

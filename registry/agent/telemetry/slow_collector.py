@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 
+from registry.runtime.supervisor import note_success
 from registry.runtime.tasks import is_set_within
-
-logger = logging.getLogger("registry.agent")
 
 #: A reader of metrics waits at most this long for a measurement, and then gets the previous values.
 WAIT_S = 1.0
@@ -28,16 +26,16 @@ class SlowCollector:
     async def run(self) -> None:
         now_s = asyncio.get_running_loop().time
         while True:
+            self._fresh.clear()
             await self._wanted.wait()
             began_s = now_s()
             try:
                 await self._measure()
-            except Exception:  # reading metrics must not stop the agent
-                logger.exception("a measurement failed, so some gauges keep their old values")
+            finally:
+                self._fresh.set()  # after a failure, readers must not wait for the restart
             self._wanted.clear()
-            self._fresh.set()
+            note_success()
             await asyncio.sleep((now_s() - began_s) * PAUSE_FACTOR)
-            self._fresh.clear()
 
     async def refresh(self) -> None:
         if not self._fresh.is_set():

@@ -29,6 +29,7 @@ from registry.agent.views.view import AGE_S_MIN, View
 from registry.config.values import AgentConfig
 from registry.errors import CatalogCold, NoLeader, RegistryError, WaitedTooLong
 from registry.runtime.background import in_background
+from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import task_group
 from registry.server.views.messages import Updates
 from registry.server.views.rows import Version
@@ -91,11 +92,11 @@ class OutageViews(RemoteViews):
 
     async def run(self) -> None:
         async with task_group() as group:
-            group.create_task(self._saver.run())
-            group.create_task(self._replace_stored())
+            group.create_task(supervise(self._saver.run, lambda _: self._saver.request(URGENT)))
+            group.create_task(supervise(self._replace_stored, self._replacing_failed))
             if self._resolver is not None:
-                group.create_task(self._revalidation.run())
-            await super().run()
+                group.create_task(supervise(self._revalidation.run))
+            await supervise(super().run, self._subscription_failed)
 
     async def stop(self) -> None:
         await self._saver.stop()
@@ -266,6 +267,10 @@ class OutageViews(RemoteViews):
                 for digest, of_token in views.items():
                     await self._open_all(list(of_token.values()), tokens[digest])
                     self._stored.views.pop(digest, None)
+
+    def _replacing_failed(self, error: Exception) -> None:
+        if self._is_live:
+            self._became_live.set()
 
     async def _open_all(self, stored: list[Known], token: str) -> None:
         try:

@@ -204,6 +204,8 @@ class RemoteViews(ViewCache[RemoteView]):
         self._subscription: Subscription | None = None
         #: Whether the server of the subscription has a leader.
         self._is_live = False
+        #: Whether `run` has failed, and was not started again yet.
+        self._has_failed = False
         self._own_health = OwnHealth()
         self._random = random.Random()
 
@@ -255,7 +257,7 @@ class RemoteViews(ViewCache[RemoteView]):
         # `result`.
         version = None if self.table.get(key) else await self._version_of(key, result)
         is_known = self._subscription is None or self._subscription.can_follow(query)
-        if version is None or self.table.get(key) or not is_known:
+        if version is None or self.table.get(key) or not is_known or self._has_failed:
             return View(self, query, token, result)
         terms = self._terms.get(token, None if token else TokenTerms())
         if self.position != began_at:
@@ -295,6 +297,7 @@ class RemoteViews(ViewCache[RemoteView]):
     # The subscription
 
     async def run(self) -> None:
+        self._has_failed = False
         retries = 0
         while True:
             await self._needs_subscription.wait()
@@ -311,6 +314,12 @@ class RemoteViews(ViewCache[RemoteView]):
                     retries = 0
                 await asyncio.sleep(BACKOFF.pause_s(retries, self._random))
                 retries += 1
+
+    def _subscription_failed(self, error: Exception) -> None:
+        """Send all reads to the servers until `run` starts again: nothing updates the views."""
+        self._has_failed = True
+        for view in list(self.table):
+            self.table.drop(view.key)
 
     async def _subscribe(self, server: str) -> None:
         """Keep all views current through one server, until none is needed or the server changes."""

@@ -92,6 +92,11 @@ class Output:
         return None if self._over and not piece else piece
 
 
+async def run_jobs(agent: AgentFacade) -> None:
+    """Run the jobs of `registry exec` until cancelled."""
+    await RemoteExec(agent).run()
+
+
 class RemoteExec:
     """Waits for the events of `registry exec`, and runs their jobs on this node."""
 

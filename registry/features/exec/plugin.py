@@ -10,6 +10,6 @@ from registry.config.values import AgentConfig
 def registry_agent(config: AgentConfig) -> AgentExtension:
     if config.disable_remote_exec:
         return AgentExtension()
-    from registry.features.exec.jobs import RemoteExec
+    from registry.features.exec.jobs import run_jobs
 
-    return AgentExtension(tasks=[lambda agent: RemoteExec(agent).run()])
+    return AgentExtension(tasks=[run_jobs])

@@ -26,7 +26,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
     return ServerExtension(
         calls={HeartbeatCall: checks.heartbeat, ExternalChecksCall: checks.describe},
         preparations=[WriteStep("probed", (Register, Txn), checks.keep_statuses)],
-        leader_tasks=[checks.run],
+        essential_tasks=[checks.run],
     )
 
 

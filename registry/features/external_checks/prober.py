@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 from registry.agent.checks.base import CheckContext
 from registry.agent.checks.grpc import GrpcRunner
 from registry.agent.checks.http import HttpRunner
-from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check
+from registry.agent.checks.scheduler import CheckScheduler, StartQueue, failure_result, run_check
 from registry.agent.checks.tcp import TcpRunner
 from registry.agent.facade import AgentFacade
 from registry.agent.outbound.dialer import ClientTls, Dialer, client_tls
@@ -100,7 +100,11 @@ class _Prober:
                 self._stop(number)
             else:
                 self._outcomes[number] = None
-                self._scheduler.start(str(number), partial(self._run_job, number, job))
+                self._scheduler.start(
+                    str(number),
+                    partial(self._run_job, number, job),
+                    partial(self._job_failed, number),
+                )
         return BATCH_MAX in (len(results), len(work.jobs))
 
     def _reset(self) -> None:
@@ -131,6 +135,9 @@ class _Prober:
             probes=local.probes,
             turn=self._turns.setdefault(job.owner, asyncio.Semaphore(share)),
         )
+
+    def _job_failed(self, number: int, error: Exception) -> None:
+        self._report(number, failure_result(error))
 
     def _check_of(self, job: Job) -> LocalCheck:
         local, definition = self._agent.local, agent_definition(job.check_id, job.definition)

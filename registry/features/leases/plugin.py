@@ -38,7 +38,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
     return ServerExtension(
         calls={HistoryCall: keeper.history},
         preparations=[WriteStep(RENEWAL.name, RENEWAL.commands, keeper.renew)],
-        leader_tasks=[keeper.run],
+        essential_tasks=[keeper.run],
     )
 
 

@@ -21,6 +21,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from registry.errors import Overloaded, RegistryError, Unavailable
+from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import shielded
 from registry.server.acl.settings import AclSettings
 from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, grant_of
@@ -64,9 +65,24 @@ class PrimaryGrants:
         self._to_ask: asyncio.Queue[str] = asyncio.Queue(ASKED_MAX)
         #: The failure of the last lookup, or None if the primary answered.
         self._failure: Exception | None = None
+        #: The error that has ended the task of the lookups, until that task starts again.
+        self._task_error: Exception | None = None
         machine.topics.listen(self._note_changes)
 
     async def run(self) -> None:
+        await supervise(self._look_up_tokens, self._lookups_failed)
+
+    def _lookups_failed(self, error: Exception) -> None:
+        """Apply the down policy to all lookups until the task starts again."""
+        self._task_error = error
+        for secret, answered in self._asked.items():
+            self._failed(secret, error)
+            answered.set_result(None)
+        self._asked.clear()
+        self._to_ask = asyncio.Queue(ASKED_MAX)
+
+    async def _look_up_tokens(self) -> None:
+        self._task_error = None
         async with asyncio.TaskGroup() as group:
             while True:
                 group.create_task(self._look_up(await self._to_ask.get()))
@@ -96,6 +112,9 @@ class PrimaryGrants:
         """Ask the primary about a token that is not stored, unless the last answer is fresh."""
         cached = self._cache.get(secret)
         if (cached is not None and self._now_s() < cached[1]) or not secret.isprintable():
+            return
+        if self._task_error is not None:
+            self._failed(secret, self._task_error)
             return
         if secret not in self._asked:
             if len(self._asked) >= ASKED_MAX:

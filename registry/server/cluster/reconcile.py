@@ -33,7 +33,7 @@ from msgspec.structs import replace
 
 from registry.calls.cluster import AbsentNode, AbsentNodesCall
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
+from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, SYNC_FAILS, is_client
 from registry.membership.merge_rules import ForeignServers
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
@@ -67,6 +67,7 @@ logger = logging.getLogger("registry.server.reconcile")
 SERF_CHECK_NAME = "Serf Health Status"
 ALIVE_OUTPUT = "Agent alive and reachable"
 FAILED_OUTPUT = "Agent not live or unreachable"
+SYNC_FAILS_OUTPUT = "Agent cannot report its checks; its log has the cause"
 
 #: Name and id of the service that every server registers for itself.
 SERVER_SERVICE = "consul"
@@ -136,6 +137,8 @@ def catalog_command(
             return None
         return DeregisterMember(node=node.node)
     if member.status is MemberStatus.ALIVE:
+        if member.tags.get(OUTDATED_TAG) == SYNC_FAILS:
+            return _set_check(node, _serf_check(CRITICAL, SYNC_FAILS_OUTPUT), reader)
         if OUTDATED_TAG in member.tags and node is not None and _failed(node, reader) is None:
             return None  # the node stays failed until its agent has written its current checks
         was_replaced = node is not None and node.node == member.name and _has_other_id(node, member)

@@ -16,6 +16,7 @@ import msgspec
 from registry.calls.base import CallHandlers
 from registry.errors import NoLeader, NotLeader, RegistryError, Rejected, StorageError, Unavailable
 from registry.runtime.single_flight import SingleFlight
+from registry.runtime.supervisor import note_success
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
 from registry.server.consensus import ClusterConsensus
@@ -71,8 +72,8 @@ class _Run:
     #: Server id -> how many rows it has hashed so far, for the servers that are not done.
     rows: dict[str, int] = field(default_factory=dict)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
-    #: Why the comparison could not start.
-    error: Unavailable | None = None
+    #: Why the comparison has no result.
+    error: RegistryError | None = None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -153,9 +154,13 @@ class Comparer:
             try:
                 if len(self._server_ids()) > 1:
                     await self._compare(run)
-            except Unavailable as error:  # an uncaught error would restart all tasks of the leader
+                note_success()
+            except Unavailable as error:
                 logger.info("could not start to compare the servers' states: error=%s", error)
                 run.error = error
+            except Exception:
+                run.error = RegistryError("the comparison failed: the leader's log has the cause")
+                raise
             finally:
                 self._run = None
                 self._is_requested.clear()

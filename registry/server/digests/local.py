@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from registry.errors import StorageError
 from registry.runtime.background import Throttle, in_background
+from registry.runtime.supervisor import note_success
 from registry.runtime.tasks import is_set_within
 from registry.server.digests.calls import WAIT_S, DigestAnswer
 from registry.state.digest import StateDigest
@@ -41,8 +40,8 @@ class LocalDigests:
     A new mark cancels the work for the previous mark.
     """
 
-    def __init__(self, machine: StateMachine, on_failure: Callable[[Exception], None]) -> None:
-        self._machine, self._on_failure = machine, on_failure
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
         self._job: _Job | None = None
         self._has_new_job = asyncio.Event()
         self._finished = asyncio.Event()  # set and replaced whenever a job ends
@@ -67,16 +66,20 @@ class LocalDigests:
             assert job is not None, "`_begin` has set it"
             try:
                 await self._compute(job)
-            except StorageError as error:
-                self._on_failure(error)
+            except Exception:
+                job.digest = StateDigest()
+                self._has_new_job.set()  # the restarted task hashes the latest job from its start
+                raise
             finally:
-                job.snapshot.close()
+                if job is not self._job or not self._has_new_job.is_set():
+                    job.snapshot.close()
 
     async def _compute(self, job: _Job) -> None:
         while job is self._job:
             began_s = time.monotonic()
             job.tables = await in_background(job.advance)
             if job.tables is not None:
+                note_success()
                 self._finished.set()
                 self._finished = asyncio.Event()
                 return

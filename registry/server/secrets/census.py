@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from registry.errors import RegistryError
+from registry.errors import SecretUnavailable, Unavailable
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.server.secrets.calls import NeededKey
@@ -116,7 +116,7 @@ class StateCensus:
         while True:
             await self._is_wanted.wait()
             self._is_wanted.clear()
-            with suppress(RegistryError):  # the waiting callers receive the error
+            with suppress(SecretUnavailable, Unavailable):  # the waiting callers receive the error
                 await self._scans.queued(False, partial(self._read, False))
 
     async def _read(self, recount: bool) -> list[NeededKey]:

@@ -325,9 +325,20 @@ class Subscriptions:
         self.behind: dict[_Subscription, None] = {}
         self._by_caller: dict[Caller, _Subscription] = {}
         self._permissions_changed = asyncio.Event()
+        #: The error for all views, between a failure of `run` and its restart.
+        self._failure: RegistryError | None = None
         machine.topics.listen(self._note_changes)
 
+    def task_failed(self, error: Exception) -> None:
+        """End all views until `run` starts again. The agents read without views meanwhile."""
+        self._failure = NotViewable("this server cannot update views now")
+        for subscription in self._by_caller.values():
+            for view in list(subscription.views.values()):
+                view.fail(self._failure)
+            subscription.wake.set()
+
     async def run(self) -> None:
+        self._failure = None
         async with task_group() as group:
             group.create_task(self.results.run())
             if self.access is not None:
@@ -361,8 +372,11 @@ class Subscriptions:
         for each, query in zip(admitted, queries, strict=False):
             view = _FollowedView(subscription, each, query or Query())
             view.error = errors[each.token] if query else NotViewable("this query has no views")
+            view.error = view.error or self._failure
             # Look the subscription up each time, because adding a view may evict it.
             self._of(caller).add(view)
+        if self._failure is not None:
+            subscription.wake.set()
         return len(admitted)
 
     def _count_admitted(self, queries: list[Query | None]) -> int:

@@ -70,6 +70,7 @@ async def test_edits_within_the_interval_are_one_reload(
 
     monkeypatch.setattr(reloading, "sleep", pause)
     async with agent_in_process(config={"auto_reload_config": True}) as agent:
+        await until(lambda: pauses)  # the files are being watched
         agent.write_config("check.json", {"check": {"name": "c", "ttl": "1h", "service_id": "web"}})
         await until(lambda: "check.json" in caplog.text)
         agent.write_config("web.json", {"service": {"name": "web"}})

@@ -37,6 +37,7 @@ from registry.features.appconfig.store.reports import bucket_of
 from registry.http.api import ApiRequest
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
+from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.base import ReadOptions
 
@@ -269,9 +270,12 @@ class Outbox:
 
     async def run(self, agent: AgentFacade) -> None:
         async with task_group() as group:
-            group.create_task(self._watch(agent))
+            group.create_task(
+                supervise(partial(self._watch, agent), lambda _: self._has_new_buckets.set())
+            )
             while True:
-                group.create_task(self._send_all(agent, *await self._starting.get()))
+                send = partial(self._send_all, agent, *await self._starting.get())
+                group.create_task(supervise(send))
 
     async def _send_all(self, agent: AgentFacade, sender: _Sender, caller: CallerPath) -> None:
         current_caller.set(caller)

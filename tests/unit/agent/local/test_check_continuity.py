@@ -248,6 +248,7 @@ async def test_many_new_checks_run_soon_but_not_together(
     host = Host(tmp_path, clock, uses_files=True)
     async with started(host):
         await host.define(*(probe(100, id=f"c{number}") for number in range(1000)))
+        await until(lambda: clock.pending() >= 1000)
         await clock.advance(6)
         assert {check.status for check in host.local.checks.values()} == {"passing"}
         assert max(Counter(round(at, 1) for at in host.runs).values()) < 50

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import signal
 import subprocess
 import sys
@@ -57,7 +58,7 @@ def test_a_later_limit_replaces_an_earlier_one_except_after_a_failure() -> None:
     assert run(code.format(60) + "time.sleep(0.5)") == (0, [])
     failing = PATIENT + "module.FAILED_S = 0.2\n"
     failing += "watchdog = ShutdownWatchdog('')\n"
-    failing += "watchdog.failed(OSError('gone'))\nwatchdog.exit_after(60, 'late')\n"
+    failing += "watchdog.failed(OSError(5, 'gone'))\nwatchdog.exit_after(60, 'late')\n"
     status, output = run(failing + "time.sleep(60)")
     assert status == 1
     assert "gone: check the disk" in output[-1]
@@ -84,6 +85,8 @@ while True:
         (DiskFull("no room: free some space"), "no room: free some space"),
         (StorageError("cannot write"), "cannot write: check the disk of the data directory"),
         (RegistryError("two leaders"), "two leaders: start the agent again"),
+        (OSError(errno.EIO, "bad"), "[Errno 5] bad: check the disk"),
+        (TimeoutError("no peer"), "TimeoutError: no peer: the traceback"),
         (KeyError("x"), "KeyError: 'x': this is a bug"),
     ],
     ids=lambda value: type(value).__name__,

@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -250,15 +251,12 @@ async def test_readers_share_one_slow_measurement() -> None:
     assert len(calls) == 1
 
 
-async def test_a_failed_measurement_is_logged_and_ends_no_task(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    async def measure() -> None:
-        raise LookupError("planted")
-
+async def test_a_failed_measurement_is_repeated_after_the_restart() -> None:
+    measure = AsyncMock(side_effect=[LookupError, KeyError])
     collector = SlowCollector(measure)
-    async with asyncio.TaskGroup() as group:
-        running = group.create_task(collector.run())
-        await collector.refresh()
-        assert running.cancel(), "it was still running"
-    assert "LookupError: planted" in caplog.text
+    async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+        group.create_task(collector.refresh())
+        with pytest.raises(LookupError):
+            await collector.run()
+        with pytest.raises(KeyError):
+            await collector.run()

@@ -1,0 +1,71 @@
+"""What ends an agent, and with which cause. `simulation/test_supervision.py` has the other side."""
+
+from __future__ import annotations
+
+import asyncio
+from pkgutil import resolve_name
+
+import msgspec
+import pytest
+
+from registry.errors import Corrupt
+from registry.server import damage
+from registry.testing.in_process import agent_in_process
+from support.timing.waiting import until
+
+COMPARISON = "registry.server.digests.comparer.Comparer.lead"
+
+
+def plant(monkeypatch: pytest.MonkeyPatch, method: str, error: Exception) -> asyncio.Event:
+    """Let a long-running method raise `error` once the returned event is set."""
+    original = resolve_name(method)
+    trigger = asyncio.Event()
+
+    async def failing(part: object) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(original(part))
+            await trigger.wait()
+            raise error
+
+    monkeypatch.setattr(method, failing)
+    return trigger
+
+
+@pytest.mark.parametrize(
+    ("method", "error"),
+    [
+        ("registry.raft.shell.loop.RaftLoop.run", KeyError()),
+        ("registry.rpc.server.RpcServer.run", KeyError()),
+        ("registry.membership.shell.pool.GossipPool.run", KeyError()),
+        ("registry.http.server.HttpServer.run", KeyError()),
+        ("registry.features.dns.server.DnsServer.run", KeyError()),
+        (COMPARISON, Corrupt("a block is damaged")),
+        ("registry.agent.telemetry.slow_collector.SlowCollector.run", Corrupt("a bad checksum")),
+    ],
+)
+async def test_the_agent_ends_with_the_true_cause(
+    monkeypatch: pytest.MonkeyPatch, method: str, error: Exception
+) -> None:
+    trigger = plant(monkeypatch, method, error)
+    reported: list[Exception] = []
+
+    async def run() -> None:
+        async with agent_in_process() as agent:
+            agent.node.failed.subscribe(reported.append)
+            await agent.http.put("/v1/kv/a")
+            trigger.set()
+            await asyncio.sleep(30)  # the agent's end cancels this
+
+    with pytest.raises(ExceptionGroup):
+        await run()
+    assert reported == [error]
+
+
+async def test_a_decoding_error_does_not_stop_a_large_and_sound_server(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(damage, "SEARCH_S", -1.0)
+    plant(monkeypatch, COMPARISON, msgspec.DecodeError("planted")).set()
+    async with agent_in_process() as agent:
+        await until(agent.node._facade.failing_tasks)
+        assert (await agent.http.put("/v1/kv/a")).json() is True
