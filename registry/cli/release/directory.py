@@ -8,7 +8,7 @@ import os
 import re
 import subprocess
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -50,9 +50,8 @@ class Directory(FileTree):
 
     def _validate_root(self) -> None:
         """Refuse a root that a commit has replaced by a link out of its work tree."""
-        named = self.root.absolute()
-        for link in filter(Path.is_symlink, (named, *named.parents)):
-            top = _folder_with(".git", link.parent.resolve(strict=True))
+        for link in _links_on_the_way(_absolute_as_typed(self.root)):
+            top = _folder_with(".git", link.parent)
             if top is None or _is_visible_below(top, self._real_root):
                 continue
             if self._git("ls-files", "--", f":(literal,icase){link.name}", folder=link.parent):
@@ -167,6 +166,23 @@ def _entry_of(found: os.DirEntry[str]) -> Entry:
         if found.is_file(follow_symlinks=False):
             return Entry(Kind.FILE, found.stat(follow_symlinks=False).st_size)
     return Entry(Kind.OTHER)
+
+
+def _absolute_as_typed(path: Path) -> Path:
+    """Make a path absolute, and keep the links that the shell's `cd` has followed."""
+    with suppress(KeyError, OSError):
+        if os.path.samefile(os.environ["PWD"], os.curdir):
+            path = os.environ["PWD"] / path
+    return path.absolute()
+
+
+def _links_on_the_way(path: Path) -> Iterator[Path]:
+    """Yield the links in an absolute path and in their targets. Raises `OSError`."""
+    path.stat()  # the kernel refuses a path with over 40 links, which bounds the recursion
+    for each in filter(Path.is_symlink, (path, *path.parents)):
+        folder = each.parent.resolve(strict=True)
+        yield folder / each.name
+        yield from _links_on_the_way(folder / each.readlink())
 
 
 def _folder_with(name: str, start: Path) -> Path | None:

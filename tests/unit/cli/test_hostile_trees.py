@@ -188,3 +188,19 @@ def test_a_commit_cannot_move_the_directory_out_of_the_clone(
     with pytest.raises(CommandError, match="is a link in git that leads outside"):
         Directory(host.clone / named)
     assert "default.yaml" in Directory(host.clone / "inner").paths
+
+
+@pytest.mark.parametrize(("current", "named"), [("{link}", "."), ("{top}", "own")])
+def test_a_committed_link_is_also_found_behind_cd_or_the_users_own_link(
+    host: GitHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, current: str, named: str
+) -> None:
+    def read_after_push(target: str) -> list[str]:
+        host.push({"config": Path(target)})
+        monkeypatch.chdir(os.environ["PWD"])
+        return Directory(Path(named)).paths
+
+    build(tmp_path, {"own": host.clone / "config"})
+    monkeypatch.setenv("PWD", current.format(link=host.clone / "config", top=tmp_path))
+    assert "default.yaml" in read_after_push("private")
+    with pytest.raises(CommandError, match="is a link in git that leads outside"):
+        read_after_push("../private")
