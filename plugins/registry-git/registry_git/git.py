@@ -51,6 +51,15 @@ _BLOCK_BYTES = 512
 #: Passes the password in the environment, because other users can read a process's arguments.
 _CREDENTIAL_HELPER = '!f() { printf "username=%s\\npassword=%s\\n" "$USERNAME" "$PASSWORD"; }; f'
 
+_PROXIES = ("http_proxy", "https_proxy", "all_proxy", "no_proxy")
+#: The agent's variables that git and ssh get. Any other may hold a secret, or configure git.
+_INHERITED = (
+    *("PATH", "HOME", "TMPDIR", "LD_LIBRARY_PATH"),
+    *("SSH_AUTH_SOCK", "SSL_CERT_FILE", "SSL_CERT_DIR"),
+    *_PROXIES,
+    *map(str.upper, _PROXIES),
+)
+
 
 class GitError(Exception):
     """A commit cannot be fetched or read. The text has no credentials."""
@@ -188,7 +197,7 @@ def _environment(repository: Repository) -> dict[str, str]:
         # Limit the password to this host, so that a redirect cannot send it elsewhere.
         url = urlsplit(repository.url)
         config[f"credential.{url.scheme}://{url.netloc}.helper"] = _CREDENTIAL_HELPER
-    environment = {name: it for name, it in os.environ.items() if not name.startswith("GIT_")}
+    environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
     for number, (key, value) in enumerate(config.items()):
         environment |= {f"GIT_CONFIG_KEY_{number}": key, f"GIT_CONFIG_VALUE_{number}": value}
     return environment | {

@@ -364,6 +364,18 @@ async def test_a_commit_runs_no_program_and_fetches_no_submodule(
     assert not (tmp_path / "ran").exists()
 
 
+async def test_git_gets_the_proxy_but_no_secret_of_the_agents_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "ssh").write_text('#!/bin/sh\necho "got [$https_proxy] [$DB_PIN]" >&2')
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("https_proxy", "proxy:3128")
+    monkeypatch.setenv("DB_PIN", "1234")
+    with pytest.raises(git.GitError, match=r"got \[proxy:3128\] \[\]"):
+        await git.head_of(Repository(url="ssh://127.0.0.1/shop"))
+
+
 async def test_a_small_commit_that_unpacks_to_gigabytes_is_refused(host: GitHost) -> None:
     push_nested(host, "0" * (1 << 20), list("0123456789"), 4)
     with pytest.raises(git.GitError, match="has over 64 MiB"):
