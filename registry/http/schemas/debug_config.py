@@ -7,7 +7,6 @@ Consul's flat names (`SerfAdvertiseAddrLAN`), which clients of the API read.
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any, Final
@@ -21,7 +20,11 @@ from registry.redaction import redact_urls
 from registry.values.discovery import redact_join
 from registry.values.durations import format_duration
 
-_SECRET = re.compile(r"encrypt$|(^|_)(token|secret|password)s?$")
+#: The names of the fields that the configuration declares as secret.
+_SECRET: Final = {
+    *Tokens.__struct_fields__,
+    *(key.attribute.rpartition(".")[2] for key in KEYS.values() if key.is_secret),
+}
 
 _INITIALS = frozenset(
     {"acl", "ca", "dns", "http", "https", "id", "ip", "json", "rpc", "tls", "ttl", "ui"}
@@ -144,7 +147,7 @@ def _url(address: str, port: int, scheme: str = "tcp") -> str:
 def _render(name: str, value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
         return render_config(value)
-    if isinstance(value, str) and (name in Tokens.__struct_fields__ or _SECRET.search(name)):
+    if isinstance(value, str) and name in _SECRET:
         return "hidden" if value else ""
     if name.endswith("_ns") and isinstance(value, dict):
         return {subject: format_duration(item) for subject, item in value.items()}

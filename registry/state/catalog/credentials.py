@@ -2,6 +2,8 @@
 
 Agents receive whole rows, so hiding them in HTTP responses is not enough. The complete definition
 is in a table that only probers and consul-esm get to read.
+
+Only headers whose names sound secret are hidden: Consul's API returns a custom header as written.
 """
 
 from __future__ import annotations
