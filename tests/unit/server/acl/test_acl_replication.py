@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -19,6 +20,8 @@ from registry.features.acl.state.bootstrap import BootstrapAcl
 from registry.features.acl.state.legacy import ListLegacyTokens
 from registry.features.acl.state.policies import DeletePolicy, GetPolicy, SetPolicy
 from registry.features.acl.state.tokens import CreateToken, DeleteToken, ListTokens, UpdateToken
+from registry.runtime.backoff import Backoff
+from registry.runtime.supervisor import Supervisor
 from registry.server.acl.primary_grants import PrimaryGrants
 from registry.server.acl.primary_identity import ACCEPT_FILE, PrimaryIdentity
 from registry.server.acl.replication import AclReplication
@@ -274,3 +277,22 @@ async def test_a_malformed_token_never_gets_the_down_policy() -> None:
         assert reads(await found(grants, "other"))
         pair.failure = None
         assert await found(grants, "\0") is None
+
+
+@pytest.mark.parametrize(("policy", "is_kept"), [("deny", False), ("extend-cache", True)])
+async def test_the_down_policy_applies_while_the_task_of_lookups_fails(
+    policy: str, is_kept: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.runtime.supervisor.BACKOFF", Backoff(0.01, 0.01))
+    pair = Pair()
+    secret = pair.one.token(policies=MANAGEMENT_LINKS).secret_id
+    with Supervisor(AsyncMock(return_value=None)).as_current():
+        async with asyncio.timeout(10), pair.lookups(down_policy=policy) as grants:
+            assert reads(await found(grants, secret))
+            pair.now_s += 3600
+            pair.failure = LookupError("planted")
+            for _ in range(2):  # the lookup that fails, and a lookup during the pause
+                assert reads(await found(grants, secret)) == is_kept
+            pair.failure = None
+            await until(lambda: grants._task_error is None)
+            assert reads(await found(grants, pair.one.token(policies=MANAGEMENT_LINKS).secret_id))
