@@ -7,6 +7,9 @@ written, so a quiet store would keep its marks for months.
 The store therefore reports *waste*: the CPU time that scans have spent on marks, and for each new
 mark the time that one scan will spend. A compaction starts when the waste reaches a limit. The
 limit grows with the store's size, because a larger store takes longer to rewrite.
+
+A deleted range needs only a *flush*, which writes out the memtable without the deleted keys. Scans
+jump over the range's keys in older tables.
 """
 
 from __future__ import annotations
@@ -44,6 +47,10 @@ class Compactable(Protocol):
         """Remove the marks. Blocks, but does not hold the interpreter lock."""
         ...
 
+    def flush(self) -> None:
+        """Start to write out the memtable."""
+        ...
+
     def abort(self) -> None:
         """Make `compact` return soon. The store must be closed afterwards."""
         ...
@@ -58,13 +65,20 @@ class Compactor:
         self._stopped = threading.Event()
         self._thread: threading.Thread | None = None
         self._is_compacting = False
+        self._needs_flush = False
         self._waste_s = 0.0
 
+    def request_flush(self) -> None:
+        """Flush after the current pause, because many flushes in a row would stall writes."""
+        with self._lock:
+            self._needs_flush = True
+        self.add_waste(0)
+
     def add_waste(self, seconds: float) -> None:
-        """Count CPU time lost to marks, and start a compaction if it is due. For any thread."""
+        """Count CPU time lost to marks, and start the thread if work is due. For any thread."""
         with self._lock:
             self._waste_s += seconds
-            if self._thread is not None or not self._is_due():
+            if self._thread is not None or not self._has_work():
                 return
             thread = threading.Thread(target=self._run, name="compaction", daemon=True)
             try:
@@ -83,8 +97,11 @@ class Compactor:
         if thread is not None:
             thread.join()
 
+    def _has_work(self) -> bool:
+        return not self._stopped.is_set() and (self._needs_flush or self._is_due())
+
     def _is_due(self) -> bool:
-        if self._waste_s < WASTE_MIN_S or self._stopped.is_set():
+        if self._waste_s < WASTE_MIN_S:
             return False
         return self._waste_s >= self._files.size_bytes() * WASTE_PER_BYTE_S
 
@@ -92,7 +109,10 @@ class Compactor:
         while self._begin():
             started_s = time.monotonic()
             try:
-                self._files.compact()
+                if self._is_compacting:
+                    self._files.compact()
+                else:
+                    self._files.flush()
             except Exception:
                 logger.exception("compacting the store failed; it will be tried again")
             self._is_compacting = False
@@ -100,11 +120,13 @@ class Compactor:
             self._stopped.wait(max(PAUSE_MIN_S, PAUSE_FACTOR * duration_s))
 
     def _begin(self) -> bool:
-        """Return whether the thread should compact now. If not, the thread must end."""
+        """Return whether the thread should compact or flush now. If not, the thread must end."""
         with self._lock:
+            if not self._has_work():
+                self._thread = None
+                return False
+            self._needs_flush = False  # a compaction flushes too
             self._is_compacting = self._is_due()
             if self._is_compacting:
                 self._waste_s = 0.0
-            else:
-                self._thread = None
-            return self._is_compacting
+            return True

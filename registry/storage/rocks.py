@@ -440,6 +440,7 @@ class _Files:
     def __init__(self, directory: Path, database: Rdict) -> None:
         self._directory = directory
         self._database = database
+        self._has_warned = False
 
     def size_bytes(self) -> int:
         names = ("rocksdb.live-sst-files-size", "rocksdb.cur-size-all-mem-tables")
@@ -447,14 +448,27 @@ class _Files:
 
     def compact(self) -> None:
         # Old and new tables exist together for a moment, and a full disk would stop the server.
-        if shutil.disk_usage(self._directory).free < 2 * self.size_bytes():
+        needed_bytes = 2 * self.size_bytes()
+        if shutil.disk_usage(self._directory).free < needed_bytes:
+            if not self._has_warned:
+                logger.warning(
+                    "the disk is too full to compact the store, so deleted keys may slow down "
+                    "reads: keep %d MiB free dir=%s",
+                    math.ceil(needed_bytes / MIB),
+                    self._directory,
+                )
+            self._has_warned = True
             return
+        self._has_warned = False
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         # Without this, RocksDB may move a table to the last level with all its marks.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         # This call reports no errors. RocksDB fails the next write instead.
         self._database.compact_range(None, None, options)
+
+    def flush(self) -> None:
+        self._database.flush(wait=False)
 
     def abort(self) -> None:
         self._database.cancel_all_background(False)
@@ -751,11 +765,13 @@ class RocksStore:
                 self._database.flush(wait=False)
         except Exception as error:
             raise self._failed(error) from error
-        if deletes_state:
-            # Scans step over the keys of a deleted range too, but no cursor reports that. So do not
-            # wait for more waste. Other ranges, such as the start of the log, are not read again.
-            self._compactor.add_waste(math.inf)
-        elif marks:
+        # Scans step over the keys of a deleted range too, but no cursor reports that. So do not
+        # wait for more waste. Other ranges, such as the start of the log, are not read again.
+        if deletes_state and self._database.property_int_value("rocksdb.num-snapshots"):
+            self._compactor.add_waste(math.inf)  # a flush would keep the keys for the snapshot
+        elif deletes_state:
+            self._compactor.request_flush()
+        if marks:
             self._compactor.add_waste(marks * MARK_COST_S)
 
     def stage(self, pairs: Iterable[_Pair]) -> Staged:
@@ -810,6 +826,7 @@ class RocksStore:
             staged.discard()
         except Exception as error:
             raise self._failed(error) from error
+        self._compactor.add_waste(math.inf)  # free the disk space of the replaced state
 
     def sync(self) -> None:
         # The lock lets `close` wait for a sync in another thread; otherwise it is never contended.

@@ -194,6 +194,19 @@ def test_a_deleted_range_of_the_state_is_compacted(store: RocksStore, is_restore
     assert list(store.scan(b"s")) == restored
 
 
+def test_a_deleted_tree_does_not_rewrite_the_other_data(store: RocksStore) -> None:
+    write(store, put=[b"sa", b"sz"])
+    store._database.flush()
+    (table,) = store._database.live_files()
+    write(store, put=numbered(b"squeue/", 600))
+    batch = Batch()
+    batch.delete_range(b"squeue/", b"squeue0")
+    store.write(batch)
+    wait_until_compacted(store)
+    wait_until(lambda: store._compactor._thread is None, "the end of the work")
+    assert table["name"] in [each["name"] for each in store._database.live_files()]
+
+
 def test_the_marks_of_an_earlier_run_are_compacted(uncompacted: RocksStore) -> None:
     come_and_go(uncompacted, b"squeue/", 3000)
     uncompacted.close()
@@ -222,11 +235,13 @@ def test_ordinary_work_starts_no_compaction(store: RocksStore, steps: CountSteps
 
 
 def test_a_nearly_full_disk_is_not_filled(
-    store: RocksStore, monkeypatch: pytest.MonkeyPatch
+    store: RocksStore, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=1000))
-    come_and_go(store, b"squeue/", 3000)
-    wait_until(lambda: store._compactor._thread is None, "the end of the attempt")
+    for _ in range(2):
+        come_and_go(store, b"squeue/", 3000)
+        wait_until(lambda: store._compactor._thread is None, "the end of the attempt")
+    assert caplog.text.count("too full to compact") == 1
     assert not store._database.live_files()
 
 
