@@ -620,6 +620,8 @@ class KvReap(Command, tag="kv-reap", frozen=True, kw_only=True):
     """Remove expired tombstones and lock delays. Returns their number, at most `REAP_MAX`.
 
     This can lower the index of a listing, which clients must handle. It wakes no readers.
+    Giving every listing at least `_unknown_index` would prevent the fall. But then a deletion
+    anywhere would change every index, and Spring Cloud Consul reloads at each new index.
     """
 
     authorize = servers_only

@@ -237,6 +237,13 @@ class TestIndexOfAListing:
         put(replica, b"u", b"w")
         assert replica.index_of(query) == 0
 
+    def test_ignores_the_reaping_of_other_keys(self, replica: Replica, query: Query) -> None:
+        put(replica, b"t/a", b"u")
+        replica.apply(KvDelete(key=b"u"))
+        replica.now_ms += TOMBSTONE_TTL_MS
+        assert replica.apply(KvReap()) == 1
+        assert replica.index_of(query) == 1
+
     def test_falls_when_tombstones_are_removed(self, replica: Replica, query: Query) -> None:
         put(replica, b"t/a", b"t/b")
         replica.apply(KvDelete(key=b"t/b"))
