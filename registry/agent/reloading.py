@@ -36,7 +36,7 @@ from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
 from registry.errors import ConfigError, RegistryError
 from registry.plugins.lifecycle import Lifecycle
-from registry.runtime.task_supervisor import TaskSupervisor
+from registry.runtime.keyed_tasks import KeyedTasks
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
@@ -74,7 +74,7 @@ class Reloader:
         self._on_config, self._on_plugins = on_config, on_plugins
         self._plugin_generation = self._plugins.generation
         self._reloading = asyncio.Lock()
-        self._watching = TaskSupervisor(self._follow_edits)
+        self._watching = KeyedTasks(self._follow_edits)
         self._edited = asyncio.Event()
         #: The hooks of each plugin that need a restart, as reported by the last reload.
         self._reported: dict[str, list[str]] = {}

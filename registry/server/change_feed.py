@@ -25,7 +25,7 @@ import msgspec
 from registry.errors import RegistryError
 from registry.hooks import Change, ChangeSink, CursorLost
 from registry.runtime.backoff import Backoff
-from registry.runtime.task_supervisor import TaskSupervisor
+from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.wall_clock import now_ms
 from registry.server.restores import WriteCommand
 from registry.server.writing.validation import public_origin
@@ -75,8 +75,8 @@ class ChangeFeed:
         self._machine = machine
         self._propose = propose
         self._show = show
-        self._for_server = TaskSupervisor(self._serve)
-        self._for_leader = TaskSupervisor(self._serve)
+        self._for_server = KeyedTasks(self._serve)
+        self._for_leader = KeyedTasks(self._serve)
         self.replace(sinks)
 
     def replace(self, sinks: Sequence[ChangeSink]) -> None:

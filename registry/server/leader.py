@@ -25,8 +25,8 @@ from msgspec.structs import replace
 from registry.errors import Rejected, ServerTooOld, Unavailable
 from registry.hooks import LeaderTask
 from registry.raft.ready import RaftRole, RoleChange
+from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.supervisor import OnFailure, supervise, task_name
-from registry.runtime.task_supervisor import TaskSupervisor
 from registry.runtime.tasks import is_set_within, main_cause, task_group
 from registry.runtime.wall_clock import now_ms
 from registry.server.consensus import ClusterConsensus
@@ -186,7 +186,7 @@ class PluginLeaderTasks:
 
     def __init__(self, state: ReplicatedState, plugins: ServerPlugins) -> None:
         self._state = state
-        self._tasks = TaskSupervisor(self._run_plugin_task)
+        self._tasks = KeyedTasks(self._run_plugin_task)
         self.use_plugins(plugins)
 
     def use_plugins(self, plugins: ServerPlugins) -> None:

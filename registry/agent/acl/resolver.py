@@ -48,9 +48,9 @@ from registry.errors import (
     TokenNotFound,
     Unavailable,
 )
+from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.supervisor import supervise
-from registry.runtime.task_supervisor import TaskSupervisor
 from registry.runtime.tasks import is_set_within
 from registry.state.acl.grants import Grant, ResolveToken, permissions_of
 from registry.state.base import ReadOptions
@@ -139,7 +139,7 @@ class TokenResolver:
         self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
         #: The callbacks registered with `following`: {token: {callback: expected permissions}}.
         self._listeners: dict[str, dict[Callable[[], None], Permissions]] = {}
-        self._followers = TaskSupervisor(self._follow, self._follow_failed)
+        self._followers = KeyedTasks(self._follow, self._follow_failed)
         #: The tokens that are being looked up, each with an event that is set at the end.
         self._renewing: dict[str, asyncio.Event] = {}
         #: Tokens that changed during their lookup. The lookup's answer may be outdated.

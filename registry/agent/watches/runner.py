@@ -25,7 +25,7 @@ from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.backoff import retry_pause_s
-from registry.runtime.task_supervisor import TaskSupervisor
+from registry.runtime.keyed_tasks import KeyedTasks
 from registry.values.watch_types import SeenEvents
 
 logger = logging.getLogger("registry.agent")
@@ -53,7 +53,7 @@ class Watches:
     def __init__(self, facade: AgentFacade, render: Render, data_dir: Path | None = None) -> None:
         self._facade = facade
         self._render = render
-        self._tasks = TaskSupervisor(self._follow)
+        self._tasks = KeyedTasks(self._follow)
         self._watches: dict[str, Watch] = {}
         self._has_begun = False
         self._handled = HandledEvents(data_dir)

@@ -12,7 +12,7 @@ from registry.runtime.supervisor import supervise
 T = TypeVar("T")
 
 
-class TaskSupervisor(Generic[T]):
+class KeyedTasks(Generic[T]):
     """Runs `serve` for each item of the latest `replace`, while `run` is running.
 
     If an item is replaced by another item with the same name, the old task is cancelled, and ends

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from registry.runtime.task_supervisor import TaskSupervisor
+from registry.runtime.keyed_tasks import KeyedTasks
 from support.timing.waiting import until
 
 
@@ -32,7 +32,7 @@ class Serving:
 
 
 @asynccontextmanager
-async def running(tasks: TaskSupervisor[str]) -> AsyncIterator[None]:
+async def running(tasks: KeyedTasks[str]) -> AsyncIterator[None]:
     async with asyncio.TaskGroup() as group:
         task = group.create_task(tasks.run())
         yield
@@ -41,7 +41,7 @@ async def running(tasks: TaskSupervisor[str]) -> AsyncIterator[None]:
 
 async def test_items_are_added_replaced_and_removed() -> None:
     serving = Serving()
-    tasks = TaskSupervisor(serving.serve)
+    tasks = KeyedTasks(serving.serve)
     tasks.replace({"a": "a1"})
     async with running(tasks):
         await until(lambda: serving.served == {"a1"})
@@ -56,7 +56,7 @@ async def test_items_are_added_replaced_and_removed() -> None:
 
 async def test_run_can_be_called_again() -> None:
     serving = Serving()
-    tasks = TaskSupervisor(serving.serve)
+    tasks = KeyedTasks(serving.serve)
     tasks.replace({"a": "a1"})
     for _ in range(2):
         async with running(tasks):
@@ -67,7 +67,7 @@ async def test_run_can_be_called_again() -> None:
 
 async def test_a_failed_task_ends_all() -> None:
     serving = Serving()
-    tasks = TaskSupervisor(serving.serve)
+    tasks = KeyedTasks(serving.serve)
     tasks.replace({"a": "a1", "b": "b1"})
     serving.failing.set()
     with pytest.raises(ExceptionGroup):
