@@ -198,15 +198,11 @@ def _first_pause(
 
 
 async def _follow(runner: Follower, check_id: str, report: Report, clock: Clock) -> None:
-    logged: type[Exception] | None = None
     while True:
         try:
             await runner.follow(report)
-        except Exception as error:
-            is_known = isinstance(error, RegistryError) or type(error) is logged
-            level = logging.DEBUG if is_known else logging.ERROR
-            logged = type(error)
-            logger.log(level, "check failed: check=%s", check_id, exc_info=True)
+        except RegistryError as error:  # includes every error of a plugin's check
+            logger.debug("check failed: check=%s", check_id, exc_info=True)
             report(CheckResult(CRITICAL, str(error) or type(error).__name__))
         await pause(clock, FOLLOW_RETRY_SECONDS)
 

@@ -93,7 +93,7 @@ class Pools:
     async def run(self) -> None:
         """Run both pools until they are left, or cancelled."""
         async with asyncio.TaskGroup() as group:
-            others = [group.create_task(self._follow())]
+            others = [group.create_task(self._follow()), group.create_task(self._follow_events())]
             if self.wan is not None:
                 group.create_task(self.wan.run())
                 others += [
@@ -199,10 +199,19 @@ class Pools:
                     self._member_changed(member)
                 elif isinstance(event, UserEvent) and event.name == FORCED_LEAVE:
                     self.forced_leaves.publish(event.payload.decode(errors="replace"))
-                elif isinstance(event, UserEvent):
+
+    async def _follow_events(self) -> None:
+        """Publish user events and queries. Unlike membership, their subscribers are not vital."""
+
+        async def publish_events() -> None:
+            async for event in events:
+                if isinstance(event, UserEvent) and event.name != FORCED_LEAVE:
                     self.user_events.publish(event)
-                elif event.name == QUERY:
+                elif isinstance(event, QueryEvent) and event.name == QUERY:
                     self.fingerprint_queries.publish(event)
+
+        with self.lan.listen() as events:  # keeps the events that arrive before a restart
+            await supervise(publish_events)
 
     def _member_changed(self, member: Member) -> None:
         self.missing_servers.member_changed(member)

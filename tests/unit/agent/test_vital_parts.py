@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from pkgutil import resolve_name
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
+from registry.agent.checks.ttl import TtlRunner
+from registry.agent.gossip import events
 from registry.errors import Corrupt
 from registry.server import damage
 from registry.testing.in_process import agent_in_process
@@ -69,3 +72,27 @@ async def test_a_decoding_error_does_not_stop_a_large_and_sound_server(
     async with agent_in_process() as agent:
         await until(agent.node._facade.failing_tasks)
         assert (await agent.http.put("/v1/kv/a")).json() is True
+
+
+@pytest.mark.slow
+async def test_an_event_that_hits_a_bug_costs_only_that_event() -> None:
+    async def names() -> list[str]:
+        return [each["Name"] for each in (await agent.http.get("/v1/event/list")).json()]
+
+    async with agent_in_process() as agent:
+        with patch.object(events, "RETURN_S", 0):
+            with patch.object(events, "decode_event", side_effect=KeyError("planted")):
+                await agent.http.put("/v1/event/fire/first")
+                await until(agent.node._facade.failing_tasks)
+            await agent.http.put("/v1/event/fire/second")
+        await until(names)
+        assert await names() == ["second"]
+
+
+async def test_a_bug_in_a_ttl_check_is_named_and_fails_the_check() -> None:
+    check = {"Name": "c", "TTL": "1h", "Status": "passing"}
+    with patch.object(TtlRunner, "follow", side_effect=KeyError("planted")):
+        async with agent_in_process() as agent:
+            await agent.http.put("/v1/agent/check/register", json=check)
+            await until(agent.node._facade.failing_tasks)
+            assert (await agent.http.get("/v1/agent/checks")).json()["c"]["Status"] == "critical"

@@ -44,6 +44,7 @@ from registry.features.appconfig.rollouts.storage import (
     trials_of,
 )
 from registry.features.appconfig.store.reports import reports_topic
+from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
@@ -73,9 +74,10 @@ async def run_rollouts(server: ServerParts) -> None:
 
     async def attend(app: str) -> None:
         while rollout := attended_rollout(machine.reader, app):
-            judges = Judges(server, app, rollout.number, group)
-            await _Attendant(server, app, rollout.number, turn).run(judges, group)
-            judges.ask(Question())
+            async with task_group() as helpers:
+                judges = Judges(server, app, rollout.number, helpers)
+                await _Attendant(server, app, rollout.number, turn).run(judges, helpers)
+                judges.ask(Question())
         attended.remove(app)
 
     async with task_group() as group:
@@ -85,7 +87,8 @@ async def run_rollouts(server: ServerParts) -> None:
                 active = await read_on_snapshot(machine.snapshot(), _active_applications)
                 for app in sorted(active - attended):
                     attended.add(app)
-                    group.create_task(attend(app))
+                    # A failure must not restart the waiting times of other applications.
+                    group.create_task(supervise(partial(attend, app)))
                 await _rest(_monotonic_ms() - began_ms)
                 await changed.event.wait()
 

@@ -21,6 +21,7 @@ from registry.agent.clock import LoopClock
 from registry.agent.records import LocalCheck
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
+from registry.errors import RegistryError
 from registry.hooks import CheckResult
 from registry.values.durations import SECOND
 from support.agents.probes import run_once
@@ -173,7 +174,7 @@ class Following:
     async def follow(self, report: Callable[[CheckResult], None]) -> None:
         self.starts += 1
         if self.starts == 1:
-            raise RuntimeError("lost it")
+            raise RegistryError("lost it")
         report(PASS)
         await asyncio.Event().wait()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from contextlib import AbstractContextManager
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -123,6 +124,27 @@ async def test_programs_that_restart_do_so_one_at_a_time(agent: Guarded) -> None
         programs = await fleet.start(5, check=check)
         ended = await fleet.result(await fleet.apply(NEW, GOOD))
         assert (ended["State"], have(programs, "new"), most_down) == ("promoted", 5, 1)
+
+
+async def test_a_bug_in_one_rollout_does_not_stop_another(agent: Guarded) -> None:
+    run = leader._Attendant.run
+    attended: set[str] = set()
+
+    async def failing_for_job(attendant: leader._Attendant, *arguments: Any) -> None:
+        attended.add(attendant._app)
+        if attendant._app == "job":
+            raise LookupError("planted")
+        await run(attendant, *arguments)
+
+    async with fleet_of(agent, FILES) as fleet:
+        await fleet.start(2)
+        await fleet.start(1, "job")
+        with patch.object(leader._Attendant, "run", failing_for_job):
+            files = adding("new: true", "job/default")
+            await fleet.apply(files, GOOD)
+            await until(lambda: "job" in attended)
+            ended = await fleet.result(await fleet.apply(adding("new: true", files=files), GOOD))
+        assert ended["State"] == "promoted"
 
 
 async def test_a_removed_instance_is_replaced_but_not_each_one(agent: Guarded) -> None:
