@@ -22,7 +22,7 @@ from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.metrics import BufferedMetrics
 from registry.plugins.record import BUILTIN, PluginRecord
 from registry.plugins.service_sources import ServiceLists, SourceRunner
-from registry.plugins.supervisor import Supervisor
+from registry.plugins.supervisor import PluginSupervisor
 from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.runtime.tasks import run_on
 from registry.values.recorder import Recorder
@@ -89,7 +89,7 @@ class _Context:
         self.state: Any = None
         self.api, self.store = facts.api_of(record.name), facts.store_of(record.name)
         self.http = facts.http
-        self.tasks = Supervisor(record)
+        self.tasks = PluginSupervisor(record)
         self.metrics = BufferedMetrics(record.name, facts.recorder)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")
         self._plugins, self._facts = plugins, facts

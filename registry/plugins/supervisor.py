@@ -6,10 +6,13 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
+from registry.errors import Unavailable
 from registry.plugins.record import PluginRecord, TaskStatus
 from registry.runtime.backoff import Backoff
+from registry.runtime.supervisor import RECOVERY_S, current_supervisor
 
 #: The pause before a restart doubles with each failure in a row.
 PAUSE_S_FIRST = 1.0
@@ -19,7 +22,7 @@ PAUSE_S_MAX = 60.0
 HEALTHY_AFTER_S = 60.0
 
 
-class Supervisor:
+class PluginSupervisor:
     """The `registry.hooks.PluginTasks` of one plugin.
 
     Create it on the agent's event loop, and use it on the plugin's.
@@ -28,6 +31,7 @@ class Supervisor:
     def __init__(self, record: PluginRecord) -> None:
         self._record = record
         self._agent_loop = asyncio.get_running_loop()
+        self._agent_supervisor = current_supervisor()
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def create_task(self, coroutine: Coroutine[Any, Any, Any], *, name: str = "") -> Any:
@@ -51,24 +55,40 @@ class Supervisor:
             await asyncio.wait(tasks, timeout=limit_s)
 
     async def _keep_running(self, function: Callable[[], Awaitable[object]], name: str) -> None:
-        now = asyncio.get_running_loop().time
+        loop = asyncio.get_running_loop()
         backoff, rng, retries = Backoff(PAUSE_S_FIRST, PAUSE_S_MAX), random.Random(), 0
         status = TaskStatus(name)
         self._record.tasks.append(status)
+        forget = partial(self._on_agent_loop, self._agent_supervisor.forget, status)
+        recovery: asyncio.TimerHandle | None = None
         try:
             while True:
-                began = now()
+                began_s = loop.time()
                 if (error := await _error_of(function, name)) is None:
                     return
-                if now() - began >= HEALTHY_AFTER_S:
+                if recovery is not None:
+                    recovery.cancel()
+                if (ran_s := loop.time() - began_s) >= HEALTHY_AFTER_S:
                     retries = 0
+                # Plugins may leave it to a restart to get over a lost connection or an outage.
+                if retries and not isinstance(error, Unavailable):
+                    self._note_failing(status, error)
                 status.is_running = False
                 self._on_agent_loop(self._record.task_failed, status, error)
                 await asyncio.sleep(backoff.pause_s(retries, rng))
                 retries += 1
                 status.is_running = True
+                recovery = loop.call_later(max(RECOVERY_S, 2 * ran_s), forget)
         finally:
+            if recovery is not None:
+                recovery.cancel()
+            forget()
             self._record.tasks.remove(status)
+
+    def _note_failing(self, status: TaskStatus, error: BaseException) -> None:
+        # Anybody may read this, and a task's own name can come from the plugin's settings.
+        name = f"plugin {self._record.name}"
+        self._on_agent_loop(self._agent_supervisor.note_failing, status, name, error)
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)

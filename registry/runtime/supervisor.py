@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -68,7 +68,7 @@ class Supervisor:
     def __init__(self, fatal_error: Callable[[Exception], Awaitable[Exception | None]]) -> None:
         """`fatal_error` examines a task's error. It returns an error to raise, or None to retry."""
         self._fatal_error = fatal_error
-        self._failing: dict[_Task, str] = {}
+        self._failing: dict[Hashable, str] = {}
         self._log_limiter = LogLimiter(_LINES_MAX)
         #: Publishes when `failing` may have changed.
         self.changed = Publisher[None]()
@@ -115,7 +115,7 @@ class Supervisor:
         finally:
             if recovery is not None:
                 recovery.cancel()
-            self._forget(task)
+            self.forget(task)
 
     async def _attempt(self, task: _Task) -> Exception | None:
         """Run the work once and return its error. Raises only if the caller was cancelled."""
@@ -151,9 +151,7 @@ class Supervisor:
         task.last_error = type(error)
         self._log(task, error)
         if not isinstance(error, Unavailable) or task.failures >= UNAVAILABLE_MAX:
-            self._failing[task] = f"{task.name} ({type(error).__name__})"
-            if not is_repeated:
-                self.changed.publish(None)
+            self.note_failing(task, task.name, error)
         if task.on_failure is not None:
             try:
                 task.on_failure(error)
@@ -171,9 +169,17 @@ class Supervisor:
     def _recovered(self, task: _Task) -> None:
         if task in self._failing:
             logger.info("a background task has recovered: task=%s", task.name)
-            self._forget(task)
+            self.forget(task)
 
-    def _forget(self, task: _Task) -> None:
+    def note_failing(self, task: Hashable, name: str, error: BaseException) -> None:
+        """List a task in `failing`. Plugins call this, because their tasks run on other loops."""
+        text = f"{name} ({type(error).__name__})"
+        if self._failing.get(task) != text:
+            self._failing[task] = text
+            self.changed.publish(None)
+
+    def forget(self, task: Hashable) -> None:
+        """Remove a task from `failing`, if it is listed."""
         if self._failing.pop(task, None) is not None:
             self.changed.publish(None)
 

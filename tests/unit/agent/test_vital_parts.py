@@ -11,7 +11,9 @@ import pytest
 
 from registry.agent.checks.ttl import TtlRunner
 from registry.agent.gossip import events
-from registry.errors import Corrupt
+from registry.errors import Corrupt, NoLeader
+from registry.hooks import LeaderTask, PluginContext, hookimpl
+from registry.plugins import supervisor
 from registry.server import damage
 from registry.testing.in_process import agent_in_process
 from support.timing.waiting import until
@@ -96,3 +98,30 @@ async def test_a_bug_in_a_ttl_check_is_named_and_fails_the_check() -> None:
             await agent.http.put("/v1/agent/check/register", json=check)
             await until(agent.node._facade.failing_tasks)
             assert (await agent.http.get("/v1/agent/checks")).json()["c"]["Status"] == "critical"
+
+
+@pytest.mark.parametrize(("error", "is_named"), [(KeyError(), True), (NoLeader(), False)])
+async def test_a_plugin_is_named_while_its_task_keeps_failing(
+    monkeypatch: pytest.MonkeyPatch, error: Exception, is_named: bool
+) -> None:
+    monkeypatch.setattr(supervisor, "PAUSE_S_FIRST", 0.01)
+    monkeypatch.setattr(supervisor, "PAUSE_S_MAX", 0.01)
+    terms: list[int] = []
+
+    async def lead(context: PluginContext, term: int) -> None:
+        terms.append(term)
+        if supervisor.RECOVERY_S:
+            raise error
+        await asyncio.Event().wait()
+
+    class Plugin:
+        @hookimpl
+        def registry_leader_tasks(self) -> list[LeaderTask]:
+            return [LeaderTask(name="lead", run=lead)]
+
+    async with agent_in_process({"mine": Plugin()}) as agent:
+        await until(lambda: len(terms) > 2)
+        findings = await agent.http.get("/v1/operator/findings")
+        assert ("plugin mine (" in findings.text) == is_named
+        monkeypatch.setattr(supervisor, "RECOVERY_S", 0)  # this also ends the failures
+        await until(lambda: not agent.node._facade.failing_tasks())

@@ -15,7 +15,7 @@ from registry.hooks import FrontEnd, LeaderTask, PluginContext, hookimpl
 from registry.plugins import supervisor
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.record import PluginRecord
-from registry.plugins.supervisor import Supervisor
+from registry.plugins.supervisor import PluginSupervisor
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.timing.waiting import until
 
@@ -143,7 +143,7 @@ async def test_a_leader_task_waits_for_the_end_of_the_one_before() -> None:
             notes.append(f"ended {term}")
 
     record = PluginRecord("mine", "test", on_event=lambda event: None)
-    record.set_context(SimpleNamespace(tasks=Supervisor(record)))
+    record.set_context(SimpleNamespace(tasks=PluginSupervisor(record)))
     run = isolate_leader_task(LeaderTask(name="lead", run=lead), record, "hook").run
     async with asyncio.TaskGroup() as group:
         first = group.create_task(run(SimpleNamespace(term=1)))

@@ -10,7 +10,7 @@ import pytest
 
 from registry.plugins import supervisor
 from registry.plugins.record import HookEvent, PluginRecord
-from registry.plugins.supervisor import Supervisor
+from registry.plugins.supervisor import PluginSupervisor
 from registry.runtime.backoff import Backoff
 from support.timing.waiting import until
 
@@ -66,14 +66,14 @@ async def test_a_failed_task_starts_again_until_it_returns(
     error: BaseException,
     reason: str,
 ) -> None:
-    await Supervisor(record).supervise(raising(error, error), name="work")
+    await PluginSupervisor(record).supervise(raising(error, error), name="work")
     assert record.errors == [f"task work: {reason}"]
     assert events.count(HookEvent("plugin.task_restarts", "mine", "task work")) == 2
     assert record.report()["Tasks"] == []
 
 
 async def test_the_pause_doubles_up_to_a_minute(record: PluginRecord, pauses: list[float]) -> None:
-    await Supervisor(record).supervise(raising(*[OSError()] * 8), name="work")
+    await PluginSupervisor(record).supervise(raising(*[OSError()] * 8), name="work")
     for pause, longest in zip(pauses, [1, 2, 4, 8, 16, 32, 60, 60], strict=True):
         assert longest / 2 <= pause <= longest
 
@@ -82,7 +82,7 @@ async def test_a_long_run_resets_the_pause(
     record: PluginRecord, pauses: list[float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "HEALTHY_AFTER_S", 0.0)
-    await Supervisor(record).supervise(raising(*[OSError()] * 4), name="work")
+    await PluginSupervisor(record).supervise(raising(*[OSError()] * 4), name="work")
     assert max(pauses) <= 1
 
 
@@ -90,7 +90,7 @@ async def test_the_report_shows_a_task_in_its_pause(
     record: PluginRecord, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "PAUSE_S_FIRST", 60.0)
-    tasks = Supervisor(record)
+    tasks = PluginSupervisor(record)
     tasks.supervise(raising(OSError("down")), name="fails")
     tasks.supervise(asyncio.Event().wait, name="waits")
     await until(lambda: record.errors)
@@ -114,7 +114,7 @@ async def test_an_error_while_a_task_is_cancelled_does_not_start_it_again(
         finally:
             raise OSError("cannot close")
 
-    tasks = Supervisor(record)
+    tasks = PluginSupervisor(record)
     task = tasks.supervise(run, name="work")
     await started.wait()
     await tasks.cancel(30)
@@ -125,5 +125,5 @@ async def test_an_error_while_a_task_is_cancelled_does_not_start_it_again(
 async def test_a_coroutine_cannot_be_supervised(record: PluginRecord) -> None:
     coroutine = asyncio.Event().wait()
     with pytest.raises(TypeError, match="needs a function"):
-        Supervisor(record).supervise(coroutine, name="work")  # type: ignore[arg-type]
+        PluginSupervisor(record).supervise(coroutine, name="work")  # type: ignore[arg-type]
     coroutine.close()
