@@ -16,7 +16,6 @@ from registry.config.loading import load_config
 from registry.config.reload_plan import plan_reload
 from registry.config.validation_report import Verdict
 from registry.errors import ConfigError
-from registry.features.exec.jobs import RemoteExec
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
@@ -67,8 +66,8 @@ async def test_dns_listens_only_if_it_is_enabled(is_on: bool) -> None:
 async def test_remote_exec_waits_for_jobs_only_if_it_is_enabled(is_on: bool) -> None:
     config = {"disable_remote_exec": False, "plugins": {"disable": [] if is_on else ["exec"]}}
     async with agent_in_process(config=config):
-        running = {getattr(task.get_coro(), "cr_code", None) for task in asyncio.all_tasks()}
-        assert (RemoteExec.run.__code__ in running) == is_on
+        running = {task.get_name() for task in asyncio.all_tasks()}
+        assert ("features.exec.jobs.run_jobs" in running) == is_on
 
 
 @pytest.mark.parametrize(("disabled", "other"), [("jwt", "kubernetes"), ("kubernetes", "jwt")])
