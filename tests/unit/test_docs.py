@@ -17,6 +17,7 @@ from registry.cli.table import COMMANDS, longest_name
 REPOSITORY = Path(__file__).resolve().parents[2]
 DOCS = REPOSITORY / "registry" / "docs"
 DOCUMENTS = [REPOSITORY / "README.md", *sorted(DOCS.rglob("*.md"))]
+DOCUMENTS += sorted(REPOSITORY.glob(".github/*.md"))
 
 #: Consensus has numbered rules (R-), invariants (I-) and rules of storage and promises (S-).
 _RULE = re.compile(r"\b[RIS]-[1-9]\d*\b")
