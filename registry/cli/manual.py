@@ -1,7 +1,7 @@
 """The pages of the manual in `registry/docs`, for `registry docs` and for the site.
 
-The file of a reference page contains only its introduction. The rest is generated from the code
-when the page is read, so it cannot be out of date.
+The file of a reference page has an introduction and a short form of the reference. When the page is
+read here, the whole reference is generated from the code, and replaces the short form.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ REFERENCES = {
     "settings.md": "registry.app.reference.settings",
 }
 
-#: Matches the placeholder line that is replaced by the generated part of a page.
-_PLACE = re.compile(r"^\*Generated from the code: .*\*$", re.MULTILINE)
+#: Matches the line between the introduction of a reference page and its short form.
+DIVIDER = re.compile(r"^\*Generated from the code: .*\*$", re.MULTILINE)
 #: Matches HTML comments, which are notes for the tests. A terminal would show them.
 _COMMENT = re.compile(r"^ *<!--.*-->\n", re.MULTILINE)
 
@@ -35,5 +35,10 @@ def text_of(page: Path) -> str:
     text = _COMMENT.sub("", page.read_text(encoding="utf-8"))
     if page.parent != DIRECTORY or page.name not in REFERENCES:
         return text
-    before, after = _PLACE.split(text)
-    return f"{before}{import_module(REFERENCES[page.name]).page()}{after}"
+    introduction, _ = DIVIDER.split(text)
+    return f"{introduction}{generated_part(page.name)}\n"
+
+
+def generated_part(name: str) -> str:
+    """Return the whole reference for a page, such as "settings.md", without its introduction."""
+    return str(import_module(REFERENCES[name]).page())

@@ -8,7 +8,7 @@ from functools import cache
 import pytest
 
 from registry import hooks, plugin_api
-from registry.cli.manual import DIRECTORY, REFERENCES, text_of
+from registry.cli.manual import DIRECTORY, DIVIDER, REFERENCES, text_of
 from registry.cli.table import COMMANDS, load
 from registry.config.flags import AGENT_FLAGS
 from registry.config.key_table import KEYS
@@ -17,6 +17,7 @@ from registry.http.dispatch.routing import Router
 from registry.http.openapi import forms_of
 from registry.testing.command_line import RunCommand
 from support.http_api.endpoints import TABLES
+from support.project.summaries import summary
 
 
 @cache
@@ -120,3 +121,18 @@ def test_the_command_prints_the_generated_part(cli: RunCommand, name: str) -> No
     shown = cli("docs", name).out
     assert "Generated from the code" not in shown
     assert len(shown.splitlines()) > 50
+
+
+@pytest.mark.parametrize("name", REFERENCES)
+def test_the_short_form_in_the_file_is_current(name: str, pytestconfig: pytest.Config) -> None:
+    file = DIRECTORY / name
+    text = file.read_text()
+    (divider,) = DIVIDER.finditer(text)
+    short = summary(name)
+    assert len(short.splitlines()) > 30
+    expected = f"{text[: divider.end()]}\n\n{short}\n"
+    if pytestconfig.getoption("--rewrite"):
+        file.write_text(expected)
+    elif text != expected:
+        command = ".venv/bin/python -m pytest tests/unit/cli/test_references.py --rewrite"
+        pytest.fail(f"registry/docs/{name} is out of date. Run: {command}", pytrace=False)
