@@ -8,7 +8,9 @@ import gc
 import logging
 import math
 import os
+import resource
 import signal
+import sys
 from collections.abc import Callable, Generator, Iterator
 
 import pytest
@@ -24,6 +26,14 @@ builtins.register_state()
 
 # Whether an agent is green, here or in a child process, must not depend on this machine's disk.
 os.environ["REGISTRY_DISK_WARNING_PERCENT"] = "100"
+
+if sys.platform != "linux":
+    # Below a Mac's $TMPDIR, `tmp_path` is too long for a unix socket, whose path has 103 bytes.
+    os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
+
+# A Mac's shell allows 256 open files. Tests hold both ends of hundreds of connections.
+_soft_files, _hard_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (max(_soft_files, min(_hard_files, 4096)), _hard_files))
 
 # Examples have no deadline, since other tests may keep the machine busy.
 settings.register_profile(
@@ -70,7 +80,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite",
         action="store_true",
-        help="replace the expected output of the transcripts in testdata/ by the actual one",
+        help="update the transcripts in testdata/, and the reference pages of the manual",
     )
 
 

@@ -5,9 +5,9 @@
     node1 to node3   servers     127.0.0.2 to 127.0.0.4
     node4            client      127.0.0.5
 
-Each agent has its own address with the usual ports. Linux answers on all of 127.0.0.0/8; on macOS,
-run `sudo ifconfig lo0 alias 127.0.0.2` and so on first. Data is stored in `--data-dir`, by default
-a temporary directory. Ctrl-C stops all four agents.
+Each agent has its own address with the usual ports. macOS has only 127.0.0.1, so there all agents
+share that address, and only the client has the usual ports. Data is stored in `--data-dir`, by
+default a temporary directory. Ctrl-C stops all four agents.
 """
 
 from __future__ import annotations
@@ -22,13 +22,21 @@ from pathlib import Path
 
 from registry.client import Client, Settings
 from registry.errors import RegistryError
+from registry.testing.agent_cluster import has_many_loopback_addresses
 
 SERVERS = 3
 START_SECONDS_MAX = 60.0
+SHARE_ADDRESS = not has_many_loopback_addresses()
+PORTS = {"server": 8300, "serf-lan": 8301, "serf-wan": 8302, "http": 8500, "dns": 8600}
 
 
 def address(number: int) -> str:
-    return f"127.0.0.{number + 1}"
+    return "127.0.0.1" if SHARE_ADDRESS else f"127.0.0.{number + 1}"
+
+
+def port(number: int, kind: str) -> int:
+    offset = 10 * number if SHARE_ADDRESS and number <= SERVERS else 0
+    return PORTS[kind] + offset
 
 
 def command(number: int, data_dir: Path, multiplier: int) -> list[str]:
@@ -39,7 +47,8 @@ def command(number: int, data_dir: Path, multiplier: int) -> list[str]:
         f"-bind={address(number)}",
         f"-client={address(number)}",
         f"-data-dir={data_dir / f'node{number}'}",
-        f"-retry-join={address(1)}",
+        *(f"-{kind}-port={port(number, kind)}" for kind in PORTS),
+        f"-retry-join={address(1)}:{port(1, 'serf-lan')}",
         "-retry-interval=1s",
         f"-hcl=performance {{ raft_multiplier = {multiplier} }}",
     ]

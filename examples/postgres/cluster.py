@@ -4,9 +4,9 @@
     python examples/postgres/cluster.py
 
 PostgreSQL must be installed. The example starts its own instance on a free port, and leaves any
-other one alone. The servers have the addresses 127.0.0.21 to 127.0.0.23 with the usual ports; on
-macOS, run `sudo ifconfig lo0 alias 127.0.0.21` and so on first. Ctrl-C stops everything. A start
-with the same `--data-dir` continues with the same data.
+other one alone. The servers have the addresses 127.0.0.21 to 127.0.0.23 with the usual ports.
+macOS has only 127.0.0.1, so there the servers differ in their ports. Ctrl-C stops everything.
+A start with the same `--data-dir` continues with the same data.
 """
 
 from __future__ import annotations
@@ -24,14 +24,24 @@ from pathlib import Path
 
 from registry.client import Client, Settings
 from registry.errors import RegistryError
+from registry.testing.agent_cluster import has_many_loopback_addresses
 
 try:
     from registry_postgres.testing import LocalPostgres, missing
 except ModuleNotFoundError:
     sys.exit("the plugin is not installed: pip install ./plugins/registry-postgres")
 
-ADDRESSES = {f"node{number}": f"127.0.0.2{number}" for number in (1, 2, 3)}
+SHARE_ADDRESS = not has_many_loopback_addresses()
+ADDRESSES = {
+    f"node{number}": "127.0.0.1" if SHARE_ADDRESS else f"127.0.0.2{number}" for number in (1, 2, 3)
+}
+PORTS = {"server": 8300, "serf-lan": 8301, "serf-wan": 8302, "http": 8500, "dns": 8600}
 START_SECONDS_MAX = 60.0
+
+
+def port(name: str, kind: str) -> int:
+    offset = 10 * list(ADDRESSES).index(name) if SHARE_ADDRESS else 0
+    return PORTS[kind] + offset
 
 
 def write_config(path: Path, url: str) -> None:
@@ -41,7 +51,9 @@ def write_config(path: Path, url: str) -> None:
         "plugins": {"settings": {"postgres": {"url": url}}},
         "server": True,
         "bootstrap_expect": len(ADDRESSES),
-        "retry_join": list(ADDRESSES.values()),
+        "retry_join": [
+            f"{address}:{port(name, 'serf-lan')}" for name, address in ADDRESSES.items()
+        ],
         "retry_interval": "1s",
         "performance": {"raft_multiplier": 1},
         "ui_config": {"enabled": True},
@@ -58,6 +70,7 @@ def server(name: str, data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
         f"-node={name}",
         f"-bind={ADDRESSES[name]}",
         f"-client={ADDRESSES[name]}",
+        *(f"-{kind}-port={port(name, kind)}" for kind in PORTS),
         f"-data-dir={data_dir / name}",
         f"-config-file={data_dir / 'servers.json'}",
     ]
@@ -79,7 +92,7 @@ def server(name: str, data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 def is_ready(name: str, data_dir: Path) -> bool:
     """Return whether this server, not one of another run, finds all servers in the catalog."""
-    client = Client(Settings(address=f"{ADDRESSES[name]}:8500"))
+    client = Client(Settings(address=f"{ADDRESSES[name]}:{port(name, 'http')}"))
     try:
         node_id = (data_dir / name / "node-id").read_text().strip()
         nodes = client.get("/v1/catalog/service/consul", timeout=2).json()

@@ -2,12 +2,14 @@
 
 Each agent has its own loopback address, so the ports of a stopped agent stay free until it
 restarts: the connections of the other agents take their local ports from 127.0.0.1.
+macOS has only 127.0.0.1, so there the agents differ only in their ports.
 """
 
 from __future__ import annotations
 
 import itertools
 import os
+import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,11 +22,24 @@ from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 _addresses = itertools.count(1)
 
 
+def has_many_loopback_addresses() -> bool:
+    """Return whether this machine answers on all of 127.0.0.0/8, as Linux does."""
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.64.0.1", 0))
+        except OSError:
+            return False
+    return True
+
+
 def loopback_address() -> str:
     """Return an unused address in 127.0.0.0/8, away from the common ones.
 
     The process id is part of it, so parallel test workers get different addresses.
+    Returns 127.0.0.1 on a machine that has no other loopback address.
     """
+    if not has_many_loopback_addresses():
+        return "127.0.0.1"
     number = next(_addresses)
     pid = os.getpid()
     return f"127.{64 + number // 250 % 64}.{pid % 250}.{1 + (number + pid // 250) % 250}"

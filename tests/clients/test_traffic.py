@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,10 +16,11 @@ import pytest
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 from support.platforms.client_packages import need
+from support.platforms.linux import needs_loopback_addresses
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses"),
+    needs_loopback_addresses,
 ]
 
 #: By instance. Its first letter is its zone.

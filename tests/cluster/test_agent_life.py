@@ -16,6 +16,7 @@ import pytest
 
 from registry.client import ApiError
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.stubborn import is_running
 from support.runs.campaign import assert_in_time
 
 #: The agent loads an edited file within a second; the rest is a reserve for busy machines.
@@ -56,14 +57,6 @@ def put(agent: AgentProcess, path: str, body: object = None) -> None:
 
 def log_of(agent: AgentProcess) -> str:
     return agent.log_path.read_text(errors="replace")
-
-
-def is_alive(pid: int) -> bool:
-    """Return whether a process runs. A zombie does not."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
 
 
 # Files
@@ -260,9 +253,9 @@ def test_children_of_a_script_are_killed_with_it(
             put(agent, "/v1/agent/check/deregister/slow")
         elif ended_by == "stop":
             assert agent.stop() == 0
-        wait_until(lambda: not is_alive(child), f"the child {child} is gone", seconds=PICKED_UP_S)
+        wait_until(lambda: not is_running(child), f"the child {child} is gone", seconds=PICKED_UP_S)
     finally:
-        if is_alive(child):
+        if is_running(child):
             os.kill(child, signal.SIGKILL)
 
 

@@ -18,6 +18,7 @@ from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES, AgentProcess, wait_until
 from support.access.authorities import FileAuthority
 from support.agents.services import register
+from support.platforms.linux import needs_loopback_addresses
 
 STATUS = b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
@@ -103,6 +104,7 @@ def test_checks_and_recursors_leave_files_for_the_store(flood: Flood, tmp_path: 
         assert_serves(agent)
 
 
+@needs_loopback_addresses
 def test_the_agent_raises_its_limit_but_not_that_of_its_programs(
     flood: Flood, tmp_path: Path
 ) -> None:

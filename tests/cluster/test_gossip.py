@@ -57,6 +57,7 @@ from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from registry.values.recorder import NullRecorder
 from support.gossip.gossip_profiles import CONSUL_DEV
+from support.platforms.linux import needs_loopback_addresses
 from support.timing.waiting import until
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
@@ -361,6 +362,7 @@ async def test_a_member_of_another_datacenter_is_rejected() -> None:
         assert [one.name for one in made["alpha"].pool.members()] == ["alpha"]
 
 
+@needs_loopback_addresses
 async def test_addresses_outside_the_allowed_networks_are_ignored() -> None:
     elsewhere = (ipaddress.ip_network("127.0.0.2/32"), ipaddress.ip_network("127.0.0.1/32"))
     async with member("alpha", allowed_networks=elsewhere) as alpha:

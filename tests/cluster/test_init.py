@@ -27,12 +27,13 @@ from registry.rpc.stream import Hello
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.secure_agents import security_of
+from support.platforms.linux import needs_loopback_addresses
 
 SERVER, CLIENT = LOCAL_SERVERS[0].address, "127.0.0.14"
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
+    needs_loopback_addresses,
 ]
 
 Shell = Callable[..., str]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from datetime import timedelta
@@ -26,10 +25,11 @@ from registry.runtime.certificates import new_authority, new_key
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.secrets import with_secrets
+from support.platforms.linux import needs_loopback_addresses
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
+    needs_loopback_addresses,
 ]
 
 KINDS = ("gossip", "secrets", "ca")

@@ -20,6 +20,7 @@ from registry.client import Client, Settings
 from registry.testing.process import wait_until
 from support.agents.services import register
 from support.platforms.client_packages import need
+from support.platforms.linux import needs_loopback_addresses
 from support.project.manual import DOCS
 from support.project.terminal import steps, terminal
 
@@ -28,7 +29,7 @@ CLUSTER = ROOT / "examples" / "local_cluster" / "cluster.py"
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
+    needs_loopback_addresses,
 ]
 
 

@@ -15,6 +15,7 @@ import httpx
 import psutil
 import pytest
 
+from support.platforms.linux import needs_loopback_addresses
 from support.plugins.packages import PLUGINS, REPOSITORY, install
 
 sys.path.append(str(PLUGINS / "registry-postgres"))
@@ -46,7 +47,7 @@ def running_example(data_dir: Path, packages: Path) -> Iterator[None]:
                     each.kill()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback")
+@needs_loopback_addresses
 @pytest.mark.skipif(bool(testing.missing()), reason=testing.missing())
 @pytest.mark.slow
 def test_data_survives_a_stop_and_a_start(tmp_path: Path) -> None:

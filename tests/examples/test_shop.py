@@ -24,6 +24,7 @@ import pytest
 from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster, loopback_address
 from registry.testing.process import START_LIMIT_S, wait_until
+from support.platforms.linux import needs_loopback_addresses
 from support.project.terminal import Step, Terminal, copy_demo, section, steps, terminal
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "shop"
@@ -31,7 +32,7 @@ CANARY, *OTHERS = INSTANCES = ["pricing-8001", "pricing-8002", "pricing-8003"]
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
+    needs_loopback_addresses,
     pytest.mark.skipif(not shutil.which("curl"), reason="needs curl"),
     # A stalled agent does not fail its instances.
     pytest.mark.cluster(clients=1, config={"gossip_lan": {"suspicion_mult": 1000}}),

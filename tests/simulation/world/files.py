@@ -198,4 +198,4 @@ class FileSystem:
     def disk_usage(self, path: object) -> SimpleNamespace:
         return SimpleNamespace(used=0, free=1 << 40)
 
-    fdatasync, fstat, replace, unlink = fsync, stat, rename, rmtree
+    fstat, replace, unlink = stat, rename, rmtree

@@ -46,7 +46,7 @@ _CLOCKS: dict[str, Callable[[Host], float]] = {
 
 FILE_CALLS: dict[object, list[str]] = {
     os: [
-        *("open", "close", "pread", "pwrite", "fsync", "fdatasync", "fstat"),
+        *("open", "close", "pread", "pwrite", "fsync", "fstat"),
         *("stat", "mkdir", "rename", "replace", "unlink"),
     ],
     shutil: ["rmtree", "disk_usage"],

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import psutil
+
 from registry.testing.process import wait_until
 
 _DETACH = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
@@ -17,10 +19,9 @@ _DETACH = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
 def is_running(pid: int) -> bool:
     """Return whether the process exists and is not a zombie."""
     try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
         return False
-    return stat.rpartition(")")[2].split()[0] != "Z"
 
 
 class Family:
@@ -48,11 +49,15 @@ class Family:
     def running(self) -> set[str]:
         return {name for name, pid in self.pids().items() if is_running(pid)}
 
+    def left_behind(self) -> set[str]:
+        """Return the running processes that a guardian can end. Only on Linux it adopts daemons."""
+        return self.running() if sys.platform == "linux" else self.running() - {"daemon"}
+
     def wait_for_start(self) -> None:
         wait_until(lambda: len(self.pids()) == 3, "three processes")
 
     def wait_for_end(self) -> None:
-        wait_until(lambda: not self.running(), lambda: f"the end of {self.running()}")
+        wait_until(lambda: not self.left_behind(), lambda: f"the end of {self.left_behind()}")
 
 
 @contextmanager

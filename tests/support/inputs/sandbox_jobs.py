@@ -33,7 +33,7 @@ def allocate(size_bytes: int) -> int:
 
 
 def surroundings() -> tuple[list[str], list[str], int]:
-    files = [str(each.resolve()) for each in Path("/proc/self/fd").iterdir()]
+    files = [str(each.resolve()) for each in Path("/dev/fd").iterdir()]
     return list(os.environ), files, resource.getrlimit(resource.RLIMIT_CORE)[1]
 
 

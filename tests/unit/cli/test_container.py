@@ -25,6 +25,7 @@ from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.config.flags import agent_help
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
+from support.platforms.linux import needs_linux
 
 AGENT = ["registry", "agent", "-data-dir=/consul/data", "-config-dir=/consul/config"]
 
@@ -149,6 +150,7 @@ def test_commands_run_as_the_account() -> None:
 
 @needs_root
 @pytest.mark.parametrize(("variable", "mask"), [("CONSUL_ALLOW_PRIVILEGED_PORTS", 0x400), ("A", 0)])
+@needs_linux("capabilities")
 def test_only_the_capability_for_low_ports_is_passed_on(variable: str, mask: int) -> None:
     script = (
         "from registry.cli import container as c; c.PROGRAMS = ('grep',)\n"

@@ -15,6 +15,7 @@ import pytest
 from registry.testing.command_line import command_process
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.stubborn import family
+from support.platforms.linux import needs_linux
 
 HUP, QUIT, TERM, KILL = signal.SIGHUP, signal.SIGQUIT, signal.SIGTERM, signal.SIGKILL
 
@@ -46,6 +47,7 @@ def test_a_signal_ends_the_whole_program(
 
 
 @pytest.mark.slow
+@needs_linux("adopting orphans")
 def test_children_that_ignore_sigterm_are_killed(agent: AgentProcess, tmp_path: Path) -> None:
     """All cases run together, because each takes the grace time."""
     cases = [(each, n) for each in ("lock", "lock-stdin", "watch") for n in (HUP, TERM, KILL)]
@@ -65,6 +67,7 @@ def test_children_that_ignore_sigterm_are_killed(agent: AgentProcess, tmp_path: 
             started.wait_for_end()
 
 
+@needs_linux("adopting orphans")
 def test_the_lock_is_held_until_the_children_have_ended(
     agent: AgentProcess, tmp_path: Path
 ) -> None:
@@ -73,6 +76,7 @@ def test_the_lock_is_held_until_the_children_have_ended(
         assert started.running() == set()
 
 
+@needs_linux("adopting orphans")
 def test_a_program_reads_the_terminal_and_ends_with_it(agent: AgentProcess, tmp_path: Path) -> None:
     master, terminal = pty.openpty()
     login = "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"

@@ -24,6 +24,7 @@ from registry.testing.serving import make_facade
 from support.access.authorities import FileAuthority
 from support.access.secure_agents import config_of
 from support.http_api.wire import Wire, connect
+from support.platforms.linux import needs_loopback_addresses
 from support.timing.waiting import until
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -59,6 +60,7 @@ async def started(clients: Clients, tmp_path: Path, *addresses: ListenAddress) -
 
 
 @pytest.mark.parametrize("kind", ["http", "https", "unix"])
+@needs_loopback_addresses
 async def test_silent_connections_displace_each_other(
     kind: str, clients: Clients, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,6 +93,7 @@ async def test_silent_connections_do_not_lock_out_their_address(
         assert (await wire.request(GET)).status == 404
 
 
+@needs_loopback_addresses
 async def test_established_connections_are_taken_from_the_largest_network(
     serve: Any, clients: Clients, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,6 +137,7 @@ async def test_accept_pauses_while_the_process_has_no_files(
 @pytest.mark.parametrize(
     "beginning", [PUT + bytes(7000), b"GET / HTTP/1.1\r\nX: " + b"x" * 7000], ids=["body", "head"]
 )
+@needs_loopback_addresses
 async def test_unfinished_requests_share_a_memory_limit(
     beginning: bytes, serve: Any, clients: Clients, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,7 @@ from registry.programs.guardian import now
 from registry.programs.program import Program
 from registry.testing.process import wait_until
 from support.agents.stubborn import family, is_running
+from support.platforms.linux import needs_linux
 
 
 def output_of(tmp_path: Path, *words: str, **environment: str) -> str:
@@ -23,6 +24,7 @@ def output_of(tmp_path: Path, *words: str, **environment: str) -> str:
     return (tmp_path / "out").read_text()
 
 
+@needs_linux("adopting orphans")
 def test_stop_ends_descendants_that_ignore_sigterm(tmp_path: Path) -> None:
     with family(tmp_path) as started:
         with Program([str(started.script)], grace_s=0.2) as program:
@@ -31,12 +33,14 @@ def test_stop_ends_descendants_that_ignore_sigterm(tmp_path: Path) -> None:
         assert not program.has_expired
 
 
+@needs_linux("adopting orphans")
 def test_children_end_before_the_end_of_the_program_is_reported(tmp_path: Path) -> None:
     with family(tmp_path, then="exit 3") as started:
         assert Program([str(started.script)], grace_s=0.1).wait() == 3
         assert started.running() == set()
 
 
+@needs_linux("adopting orphans")
 def test_background_children_stay_until_the_stop_and_daemons_for_ever(tmp_path: Path) -> None:
     with family(tmp_path, then="exit 0") as started:
         program = Program([str(started.script)], grace_s=0, keeps_background=True)
@@ -47,6 +51,7 @@ def test_background_children_stay_until_the_stop_and_daemons_for_ever(tmp_path: 
         assert started.running() == {"daemon"}
 
 
+@needs_linux("adopting orphans")
 def test_a_deadline_stops_the_program(tmp_path: Path) -> None:
     with family(tmp_path) as started:
         program = Program([str(started.script)], grace_s=300, deadline=(now() + 300, now() + 300))
@@ -74,6 +79,7 @@ def test_a_killed_spawner_is_replaced() -> None:
     assert Program(["true"]).wait() == 0
 
 
+@needs_linux("/proc")
 def test_the_usage_of_a_program_counts_for_the_spawner() -> None:
     def page_faults_of_children() -> int:
         stat = Path(f"/proc/{module._spawner._pid}/stat").read_text()
@@ -83,6 +89,7 @@ def test_the_usage_of_a_program_counts_for_the_spawner() -> None:
     wait_until(lambda: page_faults_of_children() > 0, "the collection of the guardian")
 
 
+@needs_linux("/proc")
 def test_the_program_inherits_nothing_from_the_guardian(tmp_path: Path) -> None:
     assert output_of(tmp_path, "env", A="ä") == f"PATH={os.environ['PATH']}\nA=ä\n"
     assert output_of(tmp_path, "ls", "/proc/self/fd").split() == ["0", "1", "2", "3"]

@@ -25,6 +25,7 @@ from registry.testing.serving import make_facade
 from registry.values.recorder import NullRecorder
 from support.access.authorities import FileAuthority
 from support.access.secure_agents import config_of, security_of
+from support.platforms.linux import needs_loopback_addresses
 
 _CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _CLIENT.check_hostname = False
@@ -86,6 +87,7 @@ async def is_answered(client: socket.socket) -> bool:
         return False
 
 
+@needs_loopback_addresses
 async def test_addresses_take_turns_with_few_in_an_iteration(
     arrive: Arrive, begun: list[None]
 ) -> None:

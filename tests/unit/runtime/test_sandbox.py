@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 
 from registry.errors import InvalidInput, LocalProtocolError, OverLimit, Overloaded, Unavailable
@@ -19,6 +21,7 @@ from registry.rpc.faults import error_of, fault_of
 from registry.runtime import memory, sandbox
 from registry.runtime.sandbox import in_sandbox
 from registry.testing.process import wait_until
+from support.agents.stubborn import is_running
 from support.inputs import sandbox_jobs as jobs
 from support.inputs.sandbox_jobs import Point
 
@@ -38,13 +41,6 @@ async def long_job(team: str, directory: Path) -> AsyncIterator[asyncio.Task[str
             yield job
 
 
-def has_ended(pid: int) -> bool:
-    try:
-        return ") Z " in Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return True
-
-
 async def test_arguments_and_results_have_their_annotated_types() -> None:
     data = os.urandom(1 << 20)
     assert await in_sandbox("a", jobs.moved, (Point(1, data),)) == [Point(2, data)]
@@ -55,7 +51,7 @@ def test_event_loops_share_a_child_and_replace_a_dead_one() -> None:
     child = asyncio.run(in_sandbox("a", jobs.pid))
     assert asyncio.run(in_sandbox("b", jobs.pid)) == child != os.getpid()
     os.kill(child, signal.SIGKILL)
-    wait_until(lambda: has_ended(child), "the end of the child")
+    wait_until(lambda: not is_running(child), "the end of the child")
     assert asyncio.run(in_sandbox("a", jobs.pid)) != child
 
 
@@ -103,11 +99,11 @@ async def test_a_child_inherits_nothing(monkeypatch: pytest.MonkeyPatch, tmp_pat
 @pytest.mark.usefixtures("no_idle_children")
 def test_an_idle_child_ends_and_is_collected() -> None:
     child = asyncio.run(in_sandbox("a", jobs.pid))
-    wait_until(lambda: not Path(f"/proc/{child}").exists(), "the end of the child")
+    wait_until(lambda: not psutil.pid_exists(child), "the end of the child")
 
 
 @pytest.mark.usefixtures("no_idle_children")
-@pytest.mark.parametrize("program", ["/bin/false", "/missing"])
+@pytest.mark.parametrize("program", [shutil.which("false"), "/missing"])
 async def test_a_failed_start_is_not_blamed_on_the_input(
     program: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,7 +126,7 @@ def test_a_busy_child_dies_with_its_parent(tmp_path: Path) -> None:
         child = int(parent.stdout.readline())
         with path.open("w"):
             parent.kill()
-            wait_until(lambda: has_ended(child), "the end of the child")
+            wait_until(lambda: not is_running(child), "the end of the child")
 
 
 @pytest.mark.parametrize("cancels", [False, True])

@@ -22,6 +22,7 @@ from registry.errors import Overloaded
 from registry.runtime import open_files
 from registry.testing.process import wait_until
 from support.agents.stubborn import family, is_running
+from support.platforms.linux import needs_linux
 from support.timing.waiting import until
 
 #: The members of a `Family` that stay in the process group of its script.
@@ -60,6 +61,7 @@ async def test_a_script_has_no_ignored_or_blocked_signal(scripts: Scripts, numbe
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
+@needs_linux("/proc")
 async def test_a_script_inherits_only_its_streams_and_the_original_limit_of_files(
     scripts: Scripts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,6 +92,7 @@ async def test_no_file_descriptor_leaks(scripts: Scripts) -> None:
     assert reaper.num_fds() == before
 
 
+@needs_linux("adopting orphans")
 async def test_the_group_ends_with_its_script_and_leaves_no_zombie(
     scripts: Scripts, tmp_path: Path
 ) -> None:
@@ -100,7 +103,11 @@ async def test_the_group_ends_with_its_script_and_leaves_no_zombie(
         assert psutil.Process(started.pids()["daemon"]).parent() == await reaper_of(scripts)
 
 
-@pytest.mark.parametrize("with_reaper", [False, True], ids=["alone", "with its reaper"])
+@pytest.mark.parametrize(
+    "with_reaper",
+    [False, pytest.param(True, marks=needs_linux("F_SETSIG"))],
+    ids=["alone", "with its reaper"],
+)
 def test_a_killed_agent_leaves_no_script(tmp_path: Path, with_reaper: bool) -> None:
     with family(tmp_path) as started:
         words = [sys.executable, "-c", AGENT, str(started.script)]
@@ -118,6 +125,7 @@ def test_a_killed_agent_leaves_no_script(tmp_path: Path, with_reaper: bool) -> N
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["dead", "hanging"])
+@needs_linux("F_SETSIG")
 async def test_a_broken_reaper_is_replaced_and_its_scripts_end_without_a_result(
     scripts: Scripts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:

@@ -13,6 +13,7 @@ from registry.agent.local import record_file
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
 from registry.errors import Corrupt
 from registry.runtime.checksummed_files import crc_path
+from support.platforms.linux import needs_linux
 
 
 @pytest.fixture
@@ -74,6 +75,7 @@ def test_the_file_stays_small(path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         assert len(path.read_bytes().rstrip(b"\0")) < 200
 
 
+@needs_linux("/dev/full")
 def test_removals_succeed_on_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record_file, "RESERVE_BYTES", 100)
     file, write = opened(path), os.pwrite

@@ -17,6 +17,7 @@ from registry.hooks import Origin
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.in_process import agent_in_process
 from support.access.guarded import AS_ROOT, ROOT, guarded_agent
+from support.platforms.linux import needs_linux
 
 
 def section(path: Path | str, **sink: Any) -> dict[str, Any]:
@@ -96,6 +97,7 @@ async def test_filters_exclude_lines(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("guarantee", "write", "read"), [("best-effort", 200, 200), ("enforced", 503, 404)]
 )
+@needs_linux("/dev/full")
 async def test_a_full_disk_is_reported(
     guarantee: str, write: int, read: int, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -7,7 +7,6 @@ import logging
 import os
 import random
 import socket
-import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -37,6 +36,7 @@ from registry.state.catalog.commands import Register
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import make_facade
 from registry.values.catalog import Service
+from support.platforms.linux import needs_loopback_addresses
 
 HOST = "127.0.0.1"
 WEB = "web.service.consul."
@@ -250,7 +250,7 @@ async def test_ipv6() -> None:
         assert answer.rcode() == Rcode.NOERROR
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback")
+@needs_loopback_addresses
 @pytest.mark.parametrize("address", ["0.0.0.0", "::"])
 @pytest.mark.parametrize("over_tcp", [False, True], ids=["udp", "tcp"])
 async def test_an_answer_comes_from_the_address_of_the_question(

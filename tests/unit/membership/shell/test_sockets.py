@@ -21,7 +21,7 @@ def test_udp_and_tcp_use_the_same_port() -> None:
 def test_a_port_in_use_gives_a_clear_error(kind: socket.SocketKind) -> None:
     with socket.socket(socket.AF_INET, kind) as taken:
         # An address that only this test uses: elsewhere an outgoing connection may have the port.
-        taken.bind(("127.77.0.1", 0))
+        taken.bind(("127.0.0.1", 0))
         if kind is socket.SOCK_STREAM:
             taken.listen()
         address = taken.getsockname()
@@ -29,7 +29,7 @@ def test_a_port_in_use_gives_a_clear_error(kind: socket.SocketKind) -> None:
             bind(address)
     name = "TCP" if kind is socket.SOCK_STREAM else "UDP"
     assert str(raised.value) == (
-        f"gossip cannot listen on {name} 127.77.0.1:{address[1]}:"
+        f"gossip cannot listen on {name} 127.0.0.1:{address[1]}:"
         " the port is in use by another process"
     )
 
