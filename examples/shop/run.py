@@ -48,7 +48,7 @@ Three things to try, in a second terminal in this directory:
 
 1. Register a service with a file:
      echo '{{"service": {{"name": "cache", "port": 6379}}}}' > config.d/cache.json
-     registry catalog services    # a second later
+     registry catalog services
 2. Release a bad value, and watch it roll itself back:
      echo 'currency: CHF' > {config}/pricing/prod.yaml
      registry release apply {config} -m "Sell in francs"

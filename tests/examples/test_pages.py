@@ -9,7 +9,7 @@ import pytest
 
 from support.project.manual import DOCS
 from support.project.requirements import REPOSITORY
-from support.project.terminal import Step, copy_demo, follow, steps
+from support.project.terminal import SHELLS, Step, copy_demo, follow, steps
 
 README = REPOSITORY / "README.md"
 PAGES = [
@@ -69,9 +69,10 @@ def test_each_block_is_run_or_says_why_not(page: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_reader_can_follow_the_readme(tmp_path: Path) -> None:
+@pytest.mark.parametrize("shell", SHELLS)
+def test_a_reader_can_follow_the_readme(shell: str, tmp_path: Path) -> None:
     copy_demo(tmp_path)
-    follow(README, tmp_path, {"MAKEFLAGS": ""})
+    follow(README, tmp_path, {"MAKEFLAGS": ""}, shell)
     screen = (tmp_path / "terminal.log").read_text()
     suggested = re.findall(r"(?m)^     ((?:\.|echo|registry) .*)", screen)
     typed = [step.command for step in steps(README.read_text())]
@@ -94,7 +95,7 @@ def test_the_commands_in_the_sentences_of_the_readme_work(tmp_path: Path) -> Non
 def test_each_command_of_the_readme_is_typed() -> None:
     text = README.read_text()
     typed = "\n".join(step.command for step in steps(text + IN_SENTENCES))
-    named = re.findall(r"(?m)^\$ (.*?)(?: +#.*)?$", text)
+    named = re.findall(r"(?m)^\$ (.*)", text)
     named += re.findall(r"`((?:make|registry|pip|curl) [^`]*)`", text)
     assert [each for each in named if each not in typed] == ["make test"]  # which runs this test
 
@@ -160,3 +161,10 @@ def test_a_command_that_fails_is_noticed(tmp_path: Path) -> None:
     page.write_text("```console\n$ ls missing\n```")
     with pytest.raises(AssertionError, match="ls missing"):
         follow(page, tmp_path)
+
+
+@pytest.mark.slow
+def test_zsh_takes_a_comment_for_arguments_as_it_does_for_a_reader(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text("```console\n$ echo a # b\na # b\n```")
+    follow(page, tmp_path, shell_name="zsh")

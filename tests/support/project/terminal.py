@@ -37,15 +37,22 @@ from support.project.requirements import REPOSITORY
 
 LIMIT_S = 90.0
 
+#: zsh is interactive, because only then does it treat `#` and `!` as it does for a reader. It has
+#: the default options, except that it draws no prompt and keeps its jobs in its process group.
+SHELLS = {
+    "bash": ["bash"],
+    "zsh": ["env", "PS1=", "PS2=", "zsh", "-fis", "--no-monitor", "--no-zle", "--no-promptcr"],
+}
+
 #: The languages of blocks that are not programs.
 DATA = {"", "text", "json", "hcl", "yaml", "toml", "ini", "properties", "xml"}
 
-_BLOCK = re.compile(
+BLOCK = re.compile(
     r"^(?P<marks>(?: *<!--[^\n]*-->\n+)*)"
     r"(?P<indent> *)```(?P<language>\w*)\n(?P<text>.*?)^(?P=indent)```",
     re.M | re.S,
 )
-_STEP = re.compile(
+STEP = re.compile(
     r"^\$ (?P<command>.*<<'?(?P<end>\w+).*\n(?:.*\n)*?(?P=end)$"
     r"""|(?:\\\n|"[^"\n]*"| #.*|'[^']*'|.)*)\n"""
     r"(?P<shown>(?:(?!\$ ).*\n)*)",
@@ -72,7 +79,7 @@ def steps(text: str) -> list[Step]:
     """Return what the reader of a text types. Raises `ValueError` for a block that is left out."""
     found: list[Step] = []
     start = 0
-    for block in _BLOCK.finditer(text):
+    for block in BLOCK.finditer(text):
         paragraph = text[start : block.start()].strip().rpartition("\n\n")[2]
         found += _steps_of(block, " ".join(paragraph.split()))
         start = block.end()
@@ -97,7 +104,7 @@ def _steps_of(block: re.Match[str], paragraph: str) -> list[Step]:
     repeats = "repeat" in marks
     *first, last = (
         Step(each["command"], each["shown"].splitlines(), repeats=repeats and bool(each["shown"]))
-        for each in _STEP.finditer(text)
+        for each in STEP.finditer(text)
     )
     if "keeps running" in marks:
         last = last._replace(command=f"{{ {last.command}\n}} &")
@@ -162,7 +169,10 @@ class Terminal:
 
 @contextmanager
 def terminal(
-    directory: Path, variables: Mapping[str, str], prefix: Sequence[str] = ()
+    directory: Path,
+    variables: Mapping[str, str],
+    prefix: Sequence[str] = (),
+    shell_name: str = "bash",
 ) -> Iterator[Terminal]:
     """Open a shell in `directory`, with our programs on its path. Its jobs end with it."""
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
@@ -171,7 +181,7 @@ def terminal(
     with (
         screen.open("ab") as output,
         subprocess.Popen(
-            [*prefix, "bash"],
+            [*prefix, *SHELLS[shell_name]],
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=output,
@@ -179,6 +189,7 @@ def terminal(
             env={
                 **os.environ,
                 "PATH": path,
+                "VIRTUAL_ENV_DISABLE_PROMPT": "1",
                 "no_proxy": "*",
                 "CURL_HOME": str(directory),
                 **variables,
@@ -206,12 +217,14 @@ def copy_demo(home: Path) -> None:
     (home / ".venv/.run").touch()
 
 
-def follow(page: Path, home: Path, variables: Mapping[str, str] | None = None) -> None:
+def follow(
+    page: Path, home: Path, variables: Mapping[str, str] | None = None, shell_name: str = "bash"
+) -> None:
     """Do what a page says, in the directory `home`. All ports on loopback are free there.
 
     Skips the test on a machine that has no network namespaces for this user.
     """
-    for program in ("curl", "dig", "ip"):
+    for program in ("curl", "dig", "ip", shell_name):
         need(program)
     unshare = [need("unshare"), "--net", *(["--map-root-user"] if os.geteuid() else [])]
     if subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
@@ -235,7 +248,7 @@ def follow(page: Path, home: Path, variables: Mapping[str, str] | None = None) -
         "PIP_NO_DEPS": "1",
         "PIP_NO_BUILD_ISOLATION": "0",  # pip reads this one inverted
     }
-    with terminal(home, {**own, **(variables or {})}, unshare) as reader:
+    with terminal(home, {**own, **(variables or {})}, unshare, shell_name) as reader:
         reader.run("ip link set lo up", [])
         for step in steps(page.read_text()):
             reader.run(*step)
