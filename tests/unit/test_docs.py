@@ -153,7 +153,10 @@ def test_commands_and_make_targets_exist(document: Path) -> None:
     words = re.findall(r"(?m)^ *\$ registry ([a-z].*)", text)
     words += re.findall(r"`registry ([a-z][^`]*)`", text)
     known = {*COMMANDS, *(each.name for each in registry_consul_move.registry_cli_commands())}
-    unknown = [each for each in words if not longest_name(each.split(), known)]
+    groups = {name.split()[0] for name in known}
+    unknown = [
+        each for each in words if each not in groups and not longest_name(each.split(), known)
+    ]
     targets = set(re.findall(r"(?m)^([a-z-]+):", (REPOSITORY / "Makefile").read_text()))
     unknown += set(re.findall(r"(?:^ *\$ |`)make ([a-z-]+)", text, re.MULTILINE)) - targets
     assert not unknown

@@ -29,9 +29,12 @@ append_to() {
     mount -t tmpfs none "$(dirname "$source")/__pycache__"
 }
 
-# Only 127.0.0.1.
+# Only 127.0.0.1 on loopback, and a private address like that of a home network.
 ip link set lo up
 ip route del local 127.0.0.0/8 dev lo table local
+ip link add en0 up type veth peer name router
+ip link set router up
+ip address add 192.168.1.2/24 dev en0
 
 # psutil and /dev/fd work on a Mac, so they get a hidden /proc. There is no /dev/full.
 mkdir "$scratch"/{proc,dev,dev/pts,dev/shm,T}

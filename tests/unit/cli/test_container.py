@@ -256,6 +256,7 @@ def test_orphans_are_reaped(tmp_path: Path) -> None:
         assert ended(process) == (0, "reaped\n")
 
 
+@needs_linux("the interface lo")
 def test_an_agent_started_like_in_compose_files(tmp_path: Path) -> None:
     names = ("http", "dns", "serf_lan", "serf_wan", "server")
     ports = dict(zip(names, free_ports(len(names)), strict=True))

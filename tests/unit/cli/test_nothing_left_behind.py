@@ -31,7 +31,13 @@ def words_of(command: str, name: str) -> list[str]:
 
 @pytest.mark.parametrize(
     ("command", "number"),
-    [("lock", HUP), ("lock", KILL), ("lock-stdin", QUIT), ("watch", KILL), ("exec", HUP)],
+    [
+        ("lock", HUP),
+        ("lock", KILL),
+        pytest.param("lock-stdin", QUIT, marks=needs_linux("adopting orphans")),
+        pytest.param("watch", KILL, marks=needs_linux("adopting orphans")),
+        ("exec", HUP),
+    ],
 )
 def test_a_signal_ends_the_whole_program(
     agent: AgentProcess, tmp_path: Path, command: str, number: int

@@ -24,6 +24,7 @@ from registry.testing.process import wait_until
 from support.agents.stubborn import is_running
 from support.inputs import sandbox_jobs as jobs
 from support.inputs.sandbox_jobs import Point
+from support.platforms.linux import needs_linux
 
 
 @pytest.fixture
@@ -59,7 +60,7 @@ def test_event_loops_share_a_child_and_replace_a_dead_one() -> None:
     ("how", "text"),
     [
         ("cpu", "CPU time"),
-        ("memory", "memory"),
+        pytest.param("memory", "memory", marks=needs_linux("limits on memory")),
         ("stack", "nesting"),
         ("crash", "nesting"),
         ("result", "64 MiB"),
@@ -142,6 +143,7 @@ async def test_a_team_waits_only_for_its_own_jobs(cancels: bool, tmp_path: Path)
         assert not any(each.done() for each in more)
 
 
+@needs_linux("limits on memory")
 async def test_costly_teams_together_leave_a_child_to_the_others(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -157,6 +159,7 @@ async def test_costly_teams_together_leave_a_child_to_the_others(
         assert not second.done()
 
 
+@needs_linux("limits on memory")
 async def test_a_small_agent_has_one_child_that_all_teams_can_use(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

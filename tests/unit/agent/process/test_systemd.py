@@ -16,6 +16,7 @@ import pytest
 from registry.agent.process.systemd import Systemd
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
+from support.platforms.linux import needs_linux
 from support.timing.waiting import until
 
 
@@ -28,6 +29,7 @@ def manager() -> Iterator[socket.socket]:
         yield sock
 
 
+@needs_linux("the socket of systemd")
 def test_the_life_of_an_agent_whose_servers_are_away(
     tmp_path: Path, manager: socket.socket
 ) -> None:
@@ -68,6 +70,7 @@ def test_the_life_of_an_agent_whose_servers_are_away(
         agent.kill()
 
 
+@needs_linux("the socket of systemd")
 async def test_states_wait_for_a_busy_systemd_and_keep_their_order(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(path := str(tmp_path / "n"))
