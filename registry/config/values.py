@@ -331,7 +331,7 @@ class RequestLimitsConfig(Struct, frozen=True):
 
 class LimitsConfig(Struct, frozen=True):
     #: The most connections from one address, HTTP and HTTPS together. Further connections get 429.
-    http_max_conns_per_client: Annotated[int, RELOADS] = 200
+    http_max_conns_per_client: Annotated[int, RELOADS] = 2048
     #: The time limit for a TLS handshake of the HTTPS API.
     https_handshake_timeout_ns: int = 5 * SECOND
     #: Rate limits for the requests that one server accepts.

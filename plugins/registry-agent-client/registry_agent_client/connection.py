@@ -31,7 +31,7 @@ WAIT_S = 30.0
 #: The time limit for the cleanup at the end of a `with` block. If the cleanup fails, the session or
 #: check expires by its TTL.
 CLEANUP_S = 5.0
-#: The most concurrent calls of `request`. Each needs a connection, and an agent allows 200 per
+#: The most concurrent calls of `request`. Each needs a connection, and an agent limits them per
 #: address.
 REQUESTS_MAX = 16
 

@@ -18,7 +18,7 @@ from .tasks import Latest, Tasks
 from .timing import Duration, seconds
 
 #: The maximum number of services watched at once. Each watch needs a connection, and an agent
-#: allows 200 per address.
+#: limits the connections per address.
 FOLLOWED_MAX = 64
 #: The `wait` parameter of a blocking read. It is short so that an outage shows early. The agent's
 #: cache answers, so the servers get no extra load.

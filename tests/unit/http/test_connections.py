@@ -5,6 +5,7 @@ import itertools
 import socket
 import ssl
 import subprocess
+from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -419,6 +420,20 @@ async def test_a_client_over_its_connection_limit_gets_429(serve: Any) -> None:
     await until(lambda: server.limit.counts["127.0.0.1"] == 0, seconds=5)
     async with connect(server.port) as again:
         assert (await again.request(GET)).status == 404
+
+
+async def test_one_program_may_have_hundreds_of_blocking_reads(server: HttpServer) -> None:
+    async with AsyncExitStack() as stack:
+        writer, *readers = [
+            await stack.enter_async_context(connect(server.port)) for _ in range(251)
+        ]
+        await writer.request(PUT + b"Content-Length: 3\r\n\r\nold")
+        index = (await writer.request(GET)).header("X-Consul-Index")
+        blocking = GET.replace(b"?raw", f"?raw&index={index}".encode())
+        answers = asyncio.gather(*(reader.request(blocking) for reader in readers))
+        await until(lambda: server.limit.counts["127.0.0.1"] == 251, seconds=30)
+        await writer.request(PUT + b"Content-Length: 3\r\n\r\nnew")
+        assert {answer.body for answer in await answers} == {b"new"}
 
 
 def test_connections_are_counted_by_address() -> None:

@@ -108,8 +108,8 @@ async def backing_off(queue: FairQueue, monkeypatch: pytest.MonkeyPatch) -> None
     ("sent", "connections", "refusal"),
     [
         pytest.param(PUT, 0, b"overloaded", id="the flow that backs off"),
-        pytest.param(GET, 200, b"201 are open", id="too many connections"),
-        pytest.param(GET, 199, b"", id="another endpoint"),
+        pytest.param(GET, 2048, b"2049 are open", id="too many connections"),
+        pytest.param(GET, 2047, b"", id="another endpoint"),
         pytest.param(PUT.replace(b"Host", b"X-Consul-Token"), 0, b"", id="another token"),
         pytest.param(PUT[:-1], 0, b"", id="not complete"),
         pytest.param(PUT + GET, 0, b"", id="pipelined"),
