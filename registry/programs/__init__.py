@@ -9,6 +9,6 @@ closes or a deadline passes.
 
 Start with `program.Program`, the command's side. `guardian.py` has the spawner and the guardian.
 
-Health checks run too often to have a guardian each. Their scripts share one parent, `reaper.py`,
-which can kill only each script's process group.
+An agent's check scripts and watch handlers have no guardian, because they may leave programs
+running. They share one parent, `reaper.py`. `start_errors.py` explains why a program cannot start.
 """

@@ -61,7 +61,7 @@ class Guardian:
         self._channel = channel
         self._received = b""
         self._is_connected = True
-        self._pid = self._session = 0
+        self._pid = 0
         self._status: int | None = None
         self._term_at = self._kill_at = inf
         self._is_stopping = self._has_expired = False
@@ -97,14 +97,12 @@ class Guardian:
     def _start(self, streams: list[int]) -> None:
         if _prctl:
             _prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
-        session = os.getsid(0)
         errors, errors_in_child = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
             _exec(self._job, streams, errors_in_child)
         # Leave the command's process group, so that a SIGKILL or SIGSTOP for that group misses us.
         os.setsid()
-        self._session = session if self._job["shares_terminal"] else self._pid
         for descriptor in (errors_in_child, *streams):
             os.close(descriptor)
         if number := os.read(errors, 16):
@@ -121,8 +119,9 @@ class Guardian:
                 send(self._channel, "ended", self._status, False)
             else:
                 self._stop()
-        if self._lingers and not self._targets():
-            return False
+        if self._lingers:  # stay only to reap the orphans
+            self._term_at = inf
+            return not self._is_stopping
         if not self._is_stopping and now() >= self._term_at:
             self._has_expired = True
             self._stop()
@@ -168,7 +167,7 @@ class Guardian:
             return
         self._is_stopping = True
         self._kill_at = min(self._kill_at, now() + self._job["grace_s"])
-        if now() < self._kill_at:
+        if now() < self._kill_at and not self._lingers:
             # SIGCONT lets a paused process handle the SIGTERM.
             self._signal_all(signal.SIGTERM, signal.SIGCONT)
 
@@ -193,21 +192,20 @@ class Guardian:
             if self._job["shares_terminal"]:
                 return [self._pid] if self._status is None else []
             return [-self._pid]
-        found = _descendants()
-        return [pid for pid in found if not self._lingers or found[pid] == self._session]
+        return _descendants()
 
 
-def _descendants() -> dict[int, int]:
-    """The session of each descendant of this process, by process id. Parents come first."""
-    children: dict[int, list[tuple[int, int]]] = {}
+def _descendants() -> list[int]:
+    """The process ids of the descendants of this process. Parents come first."""
+    children: dict[int, list[int]] = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
-            _, parent, _, session, *_ = file.read().rpartition(b")")[2].split()
-            children.setdefault(int(parent), []).append((int(name), int(session)))
+            _, parent, *_ = file.read().rpartition(b")")[2].split()
+            children.setdefault(int(parent), []).append(int(name))
     found = children.pop(os.getpid(), [])
-    for pid, _ in found:
+    for pid in found:
         found.extend(children.pop(pid, ()))
-    return dict(found)
+    return found
 
 
 def _signal_pipe(*numbers: int) -> int:

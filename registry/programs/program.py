@@ -34,7 +34,7 @@ class Program:
     - `on_start` and `on_end` are called from another thread.
 
     When the program exits by itself, its remaining children are stopped. With `keeps_background`
-    they may run until this process ends, and daemons (which have a session of their own) for ever.
+    they run on, even after this process has ended.
     """
 
     def __init__(
@@ -182,13 +182,6 @@ class Program:
     def _close_descriptors(self) -> None:
         while self._descriptors:
             os.close(self._descriptors.pop())
-
-
-def start_error(words: Sequence[str], error: OSError) -> str:
-    """Return the message for a program that cannot start, worded as existing scripts expect."""
-    if "/" not in words[0] and isinstance(error, FileNotFoundError):
-        return f'exec: "{words[0]}": executable file not found in $PATH'
-    return f"fork/exec {words[0]}: {(error.strerror or str(error)).lower()}"
 
 
 def _directory() -> str:

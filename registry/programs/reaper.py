@@ -1,9 +1,11 @@
-"""The helper process that runs an agent's check scripts.
+"""The helper process that runs an agent's scripts: those of checks, and watch handlers.
 
 This file is itself run as a script, so it may import only the standard library.
 
-Each script has a process group of its own. The reaper kills that group when the script exits, when
-the agent asks for it, and when the agent's socket closes.
+Each script has a process group of its own. While a check's script runs, the reaper kills that group
+when the agent asks for it or ends. It never kills a handler, or what a finished script has left
+running. A process dies if it writes to a pipe without a reader, so the reaper reads each output
+until it closes, even after the agent has ended.
 
 The agent does not start scripts itself, for three reasons. Its event loop would wait for each
 `exec`. It could be killed before another process knows of the new script. And the script would
@@ -11,9 +13,9 @@ inherit the agent's raised limit of open files.
 
 Each message is a kind, the number of the run, and a value:
 
-    to the reaper   "start" with the words of the command; "kill"
-    to the agent    "failed" with an errno; or "started", "output" with bytes, and "ended" with the
-                    exit status
+    to the reaper   "start" with the fields of a `Job`; "kill"; "discard" the further output
+    to the agent    "failed" with an errno; or "started", "output" and "errors" with bytes,
+                    "ended" with the exit status, and last "closed", when the output has closed
 """
 
 from __future__ import annotations
@@ -24,9 +26,10 @@ import os
 import select
 import signal
 import sys
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
-from typing import Any
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple
 
 if sys.platform != "win32":  # this module is also imported on Windows
     import fcntl
@@ -34,6 +37,8 @@ if sys.platform != "win32":  # this module is also imported on Windows
 
 #: The size of each read. One read empties a pipe, because Linux limits pipes to this size.
 READ_BYTES = 1 << 20
+#: Most finished scripts whose output is still read. Each takes up to three file descriptors.
+DRAINED_MAX = 256
 
 _LENGTH_BYTES = 4
 _PR_SET_CHILD_SUBREAPER = 36
@@ -53,56 +58,98 @@ def take_messages(received: bytearray) -> Iterator[tuple[str, int, Any]]:
         yield message
 
 
-class Script:
-    """A running script. Its standard output and standard error share one pipe."""
+class Job(NamedTuple):
+    """What to run. Only a handler has `stdin`, and a pipe of its own for standard error."""
 
-    def __init__(self, words: list[str], environment: dict[bytes, bytes], files_max: int) -> None:
+    words: tuple[str, ...]
+    variables: dict[bytes, bytes]  # added to the environment
+    is_handler: bool = False
+    stdin: bytes = b""
+
+
+class Script:
+    """A script, from its start until it has exited and its output has closed."""
+
+    def __init__(self, run: int, job: Job, environment: dict[bytes, bytes], files_max: int) -> None:
         """Start the script. Raises `OSError`, or `ValueError` for invalid arguments."""
-        self._descriptors: list[int] = []
+        self.run = run
+        self.words = job.words
+        self.is_handler = job.is_handler
+        self.is_running = True
+        self.is_discarded = False
+        self.unwritten = memoryview(job.stdin)
+        #: Our open ends of the script's pipes, each with its kind: "input", "output" or "errors".
+        self.pipes: dict[int, str] = {}
+        # The script's ends stay open here while it runs, so that its exit wakes the reaper once.
+        self._held: list[int] = []
+        self._lifeline: tuple[int, ...] = ()
         try:
-            # The write end stays open here too, so that the end of file does not wake the reaper.
-            self.output, writing = self._open_pipe()
-            lifeline = self._open_pipe()
-            self.pid = _spawn(words, environment, files_max, writing)
+            streams = {1: self._open_pipe("output")}
+            if job.is_handler:
+                streams[0] = self._open_pipe("input")
+                streams[2] = self._open_pipe("errors")
+            else:
+                streams[2] = streams[1]
+                self._lifeline = os.pipe()
+                self._held += self._lifeline
+            with _redirected(streams):
+                self.pid = _spawn(job.words, environment | job.variables, files_max)
         except BaseException:
-            self._close()
+            for descriptor in (*self._held, *self.pipes):
+                os.close(descriptor)
             raise
-        os.set_blocking(self.output, False)
-        _kill_on_close(lifeline, self.pid)
+        _kill_on_close(self._lifeline, self.pid)
 
     def kill(self) -> None:
         with suppress(OSError):
             os.killpg(self.pid, signal.SIGKILL)
-        self._close()
 
-    def _open_pipe(self) -> tuple[int, int]:
-        self._descriptors += (ends := os.pipe())
-        return ends
+    def release(self) -> None:
+        """Record the script's end. The rest of its process group may run on."""
+        self.is_running = False
+        for end in self._lifeline:
+            fcntl.fcntl(end, fcntl.F_SETFL, 0)  # undoes `_kill_on_close`
+        for descriptor in self._held:
+            os.close(descriptor)
 
-    def _close(self) -> None:
-        for descriptor in self._descriptors:
+    def _open_pipe(self, kind: str) -> int:
+        """Open a pipe, and return the script's end."""
+        reading, writing = os.pipe()
+        ours, theirs = (writing, reading) if kind == "input" else (reading, writing)
+        self.pipes[ours] = kind
+        self._held.append(theirs)
+        os.set_blocking(ours, False)
+        return theirs
+
+
+@contextmanager
+def _redirected(streams: dict[int, int]) -> Iterator[None]:
+    """Replace our standard streams, by number, so that a script inherits them.
+
+    `posix_spawn` itself cannot copy a descriptor that lies above the script's limit of open files.
+    """
+    saved: dict[int, int] = {}
+    try:
+        for number, descriptor in streams.items():
+            saved[number] = os.dup(number)
+            os.dup2(descriptor, number)
+        yield
+    finally:
+        for number, descriptor in saved.items():
+            os.dup2(descriptor, number)
             os.close(descriptor)
 
 
-def _spawn(words: list[str], environment: dict[bytes, bytes], files_max: int, output: int) -> int:
-    # Redirect before lowering the file limit: `posix_spawn` cannot copy a descriptor above it.
-    os.dup2(output, 1)
+def _spawn(words: tuple[str, ...], environment: dict[bytes, bytes], files_max: int) -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max or soft, hard))
     try:
-        return os.posix_spawnp(
-            words[0],
-            words,
-            environment,
-            file_actions=[(os.POSIX_SPAWN_DUP2, 1, 2)],
-            setpgroup=0,
-            setsigdef=_SIGNALS,
-        )
+        return os.posix_spawnp(words[0], words, environment, setpgroup=0, setsigdef=_SIGNALS)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def _kill_on_close(pipe: tuple[int, int], group: int) -> None:
+def _kill_on_close(pipe: tuple[int, ...], group: int) -> None:
     """Let Linux kill a process group when this pipe closes, even if the reaper itself is killed.
 
     When one end closes, the kernel signals the owner of the other end (fcntl(2), "Managing
@@ -125,74 +172,131 @@ class Reaper:
         self._poll = select.poll()
         self._received, self._unsent = bytearray(), bytearray()
         self._scripts: dict[int, Script] = {}  # by run number
-        self._runs_by_pid: dict[int, int] = {}  # kept until the script is reaped
-        self._runs_by_output: dict[int, int] = {}
-
-    def serve(self) -> None:
-        """Run scripts until the agent ends, then raise `ConnectionError`."""
-        exits, wakeup = os.pipe()
+        self._by_pid: dict[int, Script] = {}  # kept until the script is reaped
+        self._by_pipe: dict[int, Script] = {}
+        self._drained: dict[int, Script] = {}  # finished, with open pipes; oldest first
+        self._exits, wakeup = os.pipe()
         os.set_blocking(wakeup, False)
         signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda number, frame: None)
-        self._poll.register(exits, select.POLLIN)
-        self._poll.register(self._channel, select.POLLIN)
+        self._poll.register(self._exits, select.POLLIN)
+        self._poll.register(channel, select.POLLIN)
+
+    def serve(self) -> None:
+        """Run scripts until the agent ends, then raise `ConnectionError`."""
         try:
             while True:
-                for descriptor, _ in self._poll.poll():
-                    if descriptor == self._channel:
-                        self._obey()
-                    elif descriptor == exits:
-                        os.read(exits, 4096)
-                        self._collect()
-                    elif descriptor in self._runs_by_output:
-                        self._forward_output(self._runs_by_output[descriptor])
+                self._step()
                 while self._unsent:
                     del self._unsent[: os.write(self._channel, self._unsent)]
         finally:
-            for script in self._scripts.values():
-                script.kill()
+            self._poll.unregister(self._channel)
+            for script in list(self._scripts.values()):
+                script.is_discarded = True
+                if not script.is_handler:
+                    self._kill(script)
+
+    def drain(self) -> None:
+        """Serve the pipes of the remaining processes until all are closed."""
+        while self._scripts:
+            self._step()
+
+    def _step(self) -> None:
+        for descriptor, _ in self._poll.poll():
+            if descriptor == self._channel:
+                self._obey()
+            elif descriptor == self._exits:
+                os.read(self._exits, 4096)
+                self._collect()
+            else:
+                self._transfer(descriptor)
 
     def _obey(self) -> None:
         if not (data := os.read(self._channel, READ_BYTES)):
             raise ConnectionError
         self._received += data
-        for kind, run, words in take_messages(self._received):
+        for kind, run, fields in take_messages(self._received):
             if kind == "start":
-                self._start(run, words)
-            else:
-                self._end(run, -signal.SIGKILL)
+                self._start(run, Job(*fields))
+            elif script := self._scripts.get(run):
+                if kind == "kill":
+                    self._kill(script)
+                script.is_discarded = True
 
-    def _start(self, run: int, words: list[str]) -> None:
+    def _start(self, run: int, job: Job) -> None:
         try:
-            script = Script(words, self._environment, self._files_max)
+            script = Script(run, job, self._environment, self._files_max)
         except (OSError, ValueError) as error:
             self._unsent += encode("failed", run, getattr(error, "errno", errno.EINVAL))
             return
         self._scripts[run] = script
-        self._runs_by_pid[script.pid] = self._runs_by_output[script.output] = run
-        self._poll.register(script.output, select.POLLIN)
+        self._by_pid[script.pid] = script
+        for pipe, kind in script.pipes.items():
+            self._by_pipe[pipe] = script
+            self._poll.register(pipe, select.POLLOUT if kind == "input" else select.POLLIN)
         self._unsent += encode("started", run)
 
-    def _forward_output(self, run: int) -> None:
-        with suppress(BlockingIOError):
-            self._unsent += encode("output", run, os.read(self._scripts[run].output, READ_BYTES))
+    def _transfer(self, pipe: int) -> None:
+        """Read or write a script's pipe once, if it is open and ready. Close it at its end."""
+        if (script := self._by_pipe.get(pipe)) is None:
+            return
+        kind = script.pipes[pipe]
+        try:
+            if kind == "input":
+                script.unwritten = script.unwritten[os.write(pipe, script.unwritten) :]
+                if not script.unwritten:
+                    self._close(pipe)
+            elif not (data := os.read(pipe, READ_BYTES)):
+                self._close(pipe)
+            elif not script.is_discarded:
+                self._unsent += encode(kind, script.run, data)
+        except BlockingIOError:
+            return
+        except BrokenPipeError:  # a handler need not read its input
+            self._close(pipe)
+
+    def _close(self, pipe: int) -> None:
+        script = self._by_pipe.pop(pipe)
+        self._poll.unregister(pipe)
+        os.close(pipe)
+        if script.pipes.pop(pipe) == "input":
+            script.unwritten.release()
+        if not script.pipes:
+            del self._scripts[script.run]
+            del self._drained[script.run]
+            self._unsent += encode("closed", script.run)
 
     def _collect(self) -> None:
         """Collect the scripts that have exited, and the orphans that this process has adopted."""
         with suppress(ChildProcessError):
             while (exited := os.waitpid(-1, os.WNOHANG))[0]:
                 pid, status = exited
-                if pid in self._runs_by_pid:
-                    self._end(self._runs_by_pid.pop(pid), os.waitstatus_to_exitcode(status))
+                if (script := self._by_pid.pop(pid, None)) and script.is_running:
+                    self._end(script, os.waitstatus_to_exitcode(status))
 
-    def _end(self, run: int, status: int) -> None:
-        if run in self._scripts:
-            self._forward_output(run)
-            script = self._scripts.pop(run)
-            del self._runs_by_output[script.output]
-            self._poll.unregister(script.output)
+    def _kill(self, script: Script) -> None:
+        self._collect()  # the script may just have finished
+        if script.is_running:
             script.kill()
-            self._unsent += encode("ended", run, status)
+            self._end(script, -signal.SIGKILL)
+
+    def _end(self, script: Script, status: int) -> None:
+        for pipe in list(script.pipes):
+            self._transfer(pipe)  # the rest of the output
+        self._unsent += encode("ended", script.run, status)
+        script.release()
+        self._drained[script.run] = script
+        for pipe in list(script.pipes):
+            self._transfer(pipe)  # usually the end of file
+        if len(self._drained) > DRAINED_MAX:
+            self._evict()
+
+    def _evict(self) -> None:
+        """Close the oldest output of the command that has left the most outputs open."""
+        counts = Counter(script.words for script in self._drained.values())
+        oldest = max(self._drained.values(), key=lambda script: counts[script.words])
+        for pipe in list(oldest.pipes):
+            self._close(pipe)
 
 
 def main() -> None:
@@ -207,8 +311,16 @@ def main() -> None:
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+    # A signal for the agent may reach this process too, as with `pkill -HUP -f registry`.
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR2):
+        signal.signal(number, signal.SIG_IGN)
+    reaper = Reaper(os.dup(1), int(sys.argv[1]))
     with suppress(ConnectionError):
-        Reaper(os.dup(1), int(sys.argv[1])).serve()
+        reaper.serve()
+    # Release the agent's log and working directory. Standard input is the null device.
+    os.dup2(0, 2)
+    os.chdir("/")
+    reaper.drain()
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from typing import cast
@@ -37,8 +38,9 @@ START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
 #: Runs begin at multiples of this time, so that the process wakes once for several runs. A wake-up
 #: costs as much as a probe.
 TICK_S = 1 / 16
-#: A longer wait in the `StartQueue` means that many checks are starting together.
-CROWD_WAIT_S = 0.2
+#: A check starts in a crowd if `CROWD_SIZE` other checks have started within `CROWD_S` before it.
+CROWD_SIZE = 3
+CROWD_S = 3.0
 #: How often a check with neither an interval nor a TTL, such as an alias, records that its state is
 #: still current. After a restart, this tells how old the stored state is.
 CONFIRM_S = 30.0
@@ -89,13 +91,20 @@ class StartQueue:
     def __init__(self, clock: Clock, rng: random.Random) -> None:
         self._clock, self._rng = clock, rng
         self._free_at = 0.0
+        self._latest: deque[float] = deque(maxlen=CROWD_SIZE + 1)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether the check that called `wait_s` last starts in a crowd."""
+        return len(self._latest) > CROWD_SIZE and self._latest[-1] - self._latest[0] < CROWD_S
 
     def wait_s(self) -> float:
         """Reserve the next start time, and return the seconds until then."""
         now = self._clock.monotonic()
+        self._latest.append(now)
         wait_s = max(0.0, self._free_at - now)
         if wait_s > START_WAIT_S_MAX:
-            return self._rng.uniform(CROWD_WAIT_S, START_WAIT_S_MAX)
+            return self._rng.uniform(0.0, START_WAIT_S_MAX)
         self._free_at = now + wait_s + START_GAP_S
         return wait_s
 
@@ -191,7 +200,7 @@ def _first_pause(
     if progress.ran_at is not None and (left_s := progress.ran_at + interval_s - now) > 0:
         return left_s, 0.0
     wait_s = starts.wait_s()
-    head_start_s = interval_s * rng.random() if wait_s > CROWD_WAIT_S else 0.0
+    head_start_s = interval_s * rng.random() if starts.is_crowded else 0.0
     if progress.ran_at is None:
         wait_s += rng.uniform(*FIRST_RUN_S)
     return min(wait_s, interval_s * rng.uniform(*FIRST_RUN_PART)), head_start_s

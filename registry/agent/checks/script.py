@@ -13,6 +13,11 @@ from registry.values.catalog import CRITICAL, PASSING, WARNING
 #: States by exit status; any other status, or an exit by a signal, is critical.
 EXIT_STATUSES = {0: PASSING, 1: WARNING}
 
+_STILL_OPEN = (
+    "The script was killed, but a process that it started still has its output open. "
+    "The check runs again when that process has ended."
+)
+
 
 class ScriptRunner(BoundRunner):
     """Runs the program without a shell."""
@@ -23,12 +28,16 @@ class ScriptRunner(BoundRunner):
         super().__init__(definition)
         self._args = definition.args
         self._output = OutputTail(definition.output_max_size)
+        self._is_waiting = False
 
     async def run(self) -> CheckResult:
         """Run the program. Cancelling this call kills its process group."""
+        self._is_waiting = True
+        await self.context.scripts.wait_for_killed_run(self._args, self.definition.id)
+        self._is_waiting = False
         self._output = OutputTail(self.context.output_bytes_max)
         try:
-            status = await self.context.scripts.run(self._args, self._output)
+            status = await self.context.scripts.run(self._args, self._output, self.definition.id)
         except CannotStart as error:
             return CheckResult(CRITICAL, str(error))
         return CheckResult(EXIT_STATUSES.get(status, CRITICAL), self._output.marked_text())
@@ -36,6 +45,8 @@ class ScriptRunner(BoundRunner):
     def timed_out(self, timeout_ns: int) -> CheckResult:
         """Include the output up to the timeout: it usually shows where the script hangs."""
         parts = [timed_out_text(timeout_ns), self._output.marked_text()]
+        if self._is_waiting:
+            parts.insert(1, _STILL_OPEN)
         return CheckResult(CRITICAL, "\n\n".join(filter(None, parts)))
 
 

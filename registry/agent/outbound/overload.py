@@ -91,6 +91,9 @@ class TargetTimeout:
                 self.lost_s += self._clock.monotonic() - self._due
                 self._begin_step()
 
+    def restart(self) -> None:
+        self._steps = 0
+
     def _begin_step(self) -> None:
         step_s = self._step_s if self._steps < STEPS else LAST_STEP_S
         self._due = self._clock.monotonic() + step_s
@@ -113,6 +116,12 @@ def own_time() -> Iterator[None]:
     else:
         with timeout.paused():
             yield
+
+
+def restart_timeout() -> None:
+    """Give the task's `TargetTimeout`, if any, all its steps again."""
+    if (timeout := _current.get()) is not None:
+        timeout.restart()
 
 
 def raise_if_exhausted(error: BaseException | None) -> None:

@@ -1,4 +1,4 @@
-"""Runs programs for watch handlers and remote execution (`registry.programs`).
+"""Runs programs for remote execution and trial starts (`registry.programs`).
 
 Standard output and standard error share one pipe, which the event loop reads.
 """
@@ -8,14 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from registry.programs.program import Program, start_error
+from registry.programs.program import Program
+from registry.programs.start_errors import start_error
 from registry.runtime.tasks import is_set_within
 
-#: The time that a cancelled handler has between SIGTERM and SIGKILL. The agent's exit waits for it.
-HANDLER_GRACE_SECONDS = 2.0
+#: The time that a cancelled program has between SIGTERM and SIGKILL. The agent's exit waits for it.
+GRACE_SECONDS = 2.0
 #: How long to wait for the rest of the output after a program has exited. The pipe stays open as
 #: long as a background child of the program holds it.
 DRAIN_SECONDS = 0.25
@@ -39,7 +40,6 @@ async def run_process(
     output: Sink,
     *,
     stdin: bytes = b"",
-    environment: Mapping[str, str] | None = None,
 ) -> int:
     """Run a program and return its exit status; negative: the signal that ended it.
 
@@ -57,11 +57,10 @@ async def run_process(
             try:
                 program = Program(
                     args,
-                    environment=environment,
                     stdin=stdin,
                     output=write_fd,
                     keeps_background=True,
-                    grace_s=HANDLER_GRACE_SECONDS,
+                    grace_s=GRACE_SECONDS,
                     on_end=report_exit,
                 )
             finally:
@@ -75,7 +74,7 @@ async def run_process(
             await is_set_within(drained, DRAIN_SECONDS)
             return program.wait()
     except OSError as error:
-        raise CannotStart(start_error(args, error)) from error
+        raise CannotStart(await asyncio.to_thread(start_error, args, error)) from error
 
 
 @contextlib.contextmanager

@@ -1,21 +1,25 @@
-"""Runs the programs of script checks, as children of one helper: `registry.programs.reaper`."""
+"""Runs check scripts and watch handlers, as children of one helper: `registry.programs.reaper`."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
 import os
+import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import cast
 
-from registry.agent.outbound.overload import own_time, raise_if_exhausted
-from registry.agent.outbound.processes import REAP_SECONDS, CannotStart, Sink
+from registry.agent.outbound.overload import own_time, raise_if_exhausted, restart_timeout
+from registry.agent.outbound.processes import DRAIN_SECONDS, REAP_SECONDS, CannotStart, Sink
 from registry.errors import Overloaded
 from registry.programs import reaper
-from registry.programs.program import start_error
+from registry.programs.reaper import Job
+from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
 from registry.runtime import open_files
 from registry.runtime.tasks import is_set_within
 
@@ -29,40 +33,85 @@ class Scripts:
         self._reaper: _Reaper | None = None
         self._starting = asyncio.Lock()
 
-    async def run(self, args: Sequence[str], output: Sink) -> int:
-        """Run a program and return its exit status; negative: the signal that ended it.
+    async def run(self, args: Sequence[str], output: Sink, check_id: str = "") -> int:
+        """Run a check's program and return its exit status; negative: the signal that ended it.
 
-        Its process group is killed when it exits, when this call is cancelled, and when the agent
-        ends. Raises `CannotStart`, or `Overloaded` if the failure is not the program's fault.
+        Its process group is killed if this call is cancelled, or the agent ends, while it runs.
+        Raises `CannotStart`, or `Overloaded` if the failure is not the program's fault.
         """
-        async with self._starting:
-            if self._reaper is None or self._reaper.has_ended:
-                self._reaper = await _connect_to_new_reaper()
-        try:
-            return await self._reaper.run(args, output)
-        except BlockingIOError as error:  # EAGAIN of `fork`
-            raise Overloaded("cannot start any more processes") from error
-        except OSError as error:
-            raise_if_exhausted(error)
-            raise CannotStart(start_error(args, error)) from error
+        return await self._run(Job(tuple(args), {}), _Run(args, check_id, output))
+
+    async def run_handler(
+        self,
+        args: Sequence[str],
+        output: Sink,
+        errors: Sink,
+        *,
+        stdin: bytes,
+        variables: Mapping[str, str],
+    ) -> int:
+        """Like `run`, but the program is never killed. `variables` are added to its environment.
+
+        `output` gets both of its streams, and `errors` only standard error.
+        """
+        added = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
+        job = Job(tuple(args), added, is_handler=True, stdin=stdin)
+        return await self._run(job, _Run(args, "", output, errors))
+
+    async def wait_for_killed_run(self, args: Sequence[str], check_id: str) -> None:
+        """If this check's last run was killed, wait until its output has closed.
+
+        The wait can time out. If it does not, the check's timeout begins again.
+        """
+        if self._reaper and (killed := self._reaper.killed.get((check_id, *args))):
+            await killed.closed.wait()
+            restart_timeout()
 
     def close(self) -> None:
         if self._reaper is not None:
             self._reaper.close()
 
+    async def _run(self, job: Job, run: _Run) -> int:
+        async with self._starting:
+            if self._reaper is None or self._reaper.has_ended:
+                self._reaper = await _connect_to_new_reaper()
+        try:
+            status = await self._reaper.run(job, run)
+        except BlockingIOError as error:  # EAGAIN of `fork`
+            raise Overloaded("cannot start any more processes") from error
+        except OSError as error:
+            raise_if_exhausted(error)
+            raise CannotStart(await asyncio.to_thread(start_error, job.words, error)) from error
+        if status in NOT_STARTED_STATUSES:
+            cause = await asyncio.to_thread(indirect_start_error, job.words)
+            run.write_errors(cause.encode(errors="replace"))
+        return status
+
 
 class _Run:
-    """The state of one running script, as the reaper process reports it."""
+    """The state of one script, as the reaper process reports it."""
 
-    def __init__(self, output: Sink) -> None:
+    def __init__(
+        self, args: Sequence[str], check_id: str, output: Sink, errors: Sink | None = None
+    ) -> None:
+        self.key = (check_id, *args)
         self.output = output
-        self.started, self.ended = asyncio.Event(), asyncio.Event()
+        self._errors = errors
+        self.started = asyncio.Event()
+        self.ended = asyncio.Event()
+        self.closed = asyncio.Event()
         self.outcome: int | Exception = 0
 
+    def write_errors(self, data: bytes) -> None:
+        self.output.write(data)
+        if self._errors is not None:
+            self._errors.write(data)
+
     def end(self, outcome: int | Exception) -> None:
-        self.outcome = outcome
-        self.started.set()
-        self.ended.set()
+        if not self.ended.is_set():
+            self.outcome = outcome
+            self.started.set()
+            self.ended.set()
 
 
 class _Reaper(asyncio.Protocol):
@@ -75,30 +124,51 @@ class _Reaper(asyncio.Protocol):
         self._received = bytearray()
         self._numbers = itertools.count()
         self._runs: dict[int, _Run] = {}
+        #: The killed runs whose output is still open, by `_Run.key`.
+        self.killed: dict[tuple[str, ...], _Run] = {}
 
     @property
     def has_ended(self) -> bool:
         return self._transport.is_closing()
 
-    async def run(self, args: Sequence[str], output: Sink) -> int:
+    async def run(self, job: Job, run: _Run) -> int:
         if self.has_ended:
             raise Overloaded(_REAPER_ENDED)
         number = next(self._numbers)
-        self._transport.write(reaper.encode("start", number, list(args)))
-        run = self._runs[number] = _Run(output)
+        self._transport.write(reaper.encode("start", number, tuple(job)))
+        self._runs[number] = run
         try:
             # waiting for other scripts to start does not count towards the timeout
             with own_time():
                 await run.started.wait()
             await run.ended.wait()
+            if not run.closed.is_set():  # a child such as `tee` may still pass output on
+                with own_time():
+                    await is_set_within(run.closed, DRAIN_SECONDS)
         finally:
-            if not run.ended.is_set() and not self.has_ended:
-                self._transport.write(reaper.encode("kill", number))
-                if not await is_set_within(run.ended, REAP_SECONDS):
-                    self.close()  # the reaper hangs: end it, which kills all its scripts
+            if not run.closed.is_set() and not self.has_ended:
+                if job.is_handler or run.ended.is_set():
+                    self._transport.write(reaper.encode("discard", number))
+                else:
+                    await self._kill(number, run)
         if isinstance(run.outcome, Exception):
             raise run.outcome
         return run.outcome
+
+    async def _kill(self, number: int, run: _Run) -> None:
+        self.killed[run.key] = run
+        self._transport.write(reaper.encode("kill", number))
+        if not await is_set_within(run.ended, REAP_SECONDS):
+            self._process.kill()  # the reaper hangs; its end kills the scripts of all checks
+            self.close()
+        elif run.outcome != -signal.SIGKILL:  # the script had just finished
+            self.killed.pop(run.key, None)
+
+    def _forget(self, number: int) -> None:
+        run = self._runs.pop(number)
+        run.closed.set()
+        if self.killed.get(run.key) is run:
+            del self.killed[run.key]
 
     def close(self) -> None:
         self._transport.abort()
@@ -109,20 +179,28 @@ class _Reaper(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._received += data
         for kind, number, value in reaper.take_messages(self._received):
+            run = self._runs[number]
             if kind == "started":
-                self._runs[number].started.set()
+                run.started.set()
             elif kind == "output":
-                self._runs[number].output.write(value)
+                run.output.write(value)
+            elif kind == "errors":
+                run.write_errors(value)
+            elif kind == "ended":
+                run.end(value)
             elif kind == "failed":
-                self._runs.pop(number).end(OSError(value, os.strerror(value)))
+                run.end(OSError(value, os.strerror(value)))
+                self._forget(number)
             else:
-                self._runs.pop(number).end(value)
+                self._forget(number)
 
     def connection_lost(self, error: Exception | None) -> None:
-        for run in self._runs.values():
+        for number, run in list(self._runs.items()):
             run.end(Overloaded(_REAPER_ENDED))
-        self._process.kill()
-        asyncio.get_running_loop().run_in_executor(None, self._process.wait)
+            self._forget(number)
+        # A daemon thread, because the reaper may outlive the agent to drain an output.
+        with suppress(RuntimeError):  # no thread is available: `subprocess` collects it later
+            threading.Thread(target=self._process.wait, name="reaper", daemon=True).start()
 
 
 async def _connect_to_new_reaper() -> _Reaper:

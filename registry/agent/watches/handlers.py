@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
+from contextlib import closing
 from typing import Any
 
 from registry.agent.outbound.dialer import Dialer
 from registry.agent.outbound.http_client import RequestFailed, Response, make_request, send
 from registry.agent.outbound.output import OutputTail
-from registry.agent.outbound.processes import CannotStart, run_process
+from registry.agent.outbound.processes import CannotStart
+from registry.agent.outbound.scripts import Scripts
 from registry.config.definition_reader import WATCH_FIELDS
 from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError, Overloaded
@@ -31,16 +32,18 @@ class ExecHandler:
 
     def __init__(self, args: tuple[str, ...]) -> None:
         self._args = args
+        self.scripts: Scripts | None = None  # inside an agent, the agent's shared helper
 
     async def __call__(self, index: int, data: bytes) -> None:
         output = OutputTail(OUTPUT_BYTES_MAX)
-        number = str(index)
-        environment = {**os.environ, "CONSUL_INDEX": number, "REGISTRY_INDEX": number}
+        errors = OutputTail(OUTPUT_BYTES_MAX)
+        variables = {"CONSUL_INDEX": str(index), "REGISTRY_INDEX": str(index)}
         try:
-            status = await run_process(
-                self._args, output, stdin=data + b"\n", environment=environment
-            )
-        except CannotStart as error:
+            with closing(Scripts()) as own:
+                status = await (self.scripts or own).run_handler(
+                    self._args, output, errors, stdin=data + b"\n", variables=variables
+                )
+        except (CannotStart, Overloaded) as error:
             logger.error("Failed to run watch handler: handler=%s error=%s", self._args, error)
             return
         if status != 0:

@@ -19,13 +19,15 @@ import msgspec
 
 from registry.agent.clock import pause
 from registry.agent.facade import AgentFacade
+from registry.agent.watches.calls import HandlerCalls
 from registry.agent.watches.handled_events import HandledEvents
-from registry.agent.watches.handlers import HttpHandler, make_handler
+from registry.agent.watches.handlers import ExecHandler, HttpHandler, make_handler
 from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.keyed_tasks import KeyedTasks
+from registry.runtime.tasks import task_group
 from registry.values.watch_types import SeenEvents
 
 logger = logging.getLogger("registry.agent")
@@ -49,6 +51,8 @@ class Watches:
 
     Await `run` in a task. Pass the result of `prepare` to `replace` at any time, even before `run`.
     """
+
+    _calls: HandlerCalls  # exists during `run`
 
     def __init__(self, facade: AgentFacade, render: Render, data_dir: Path | None = None) -> None:
         self._facade = facade
@@ -114,15 +118,20 @@ class Watches:
                 continue
             if isinstance(handle, HttpHandler):
                 handle.dialer = self._facade.local.dialer
+            elif isinstance(handle, ExecHandler):
+                handle.scripts = self._facade.local.scripts
             made.append(Watch(each, handle))
         return made
 
     async def run(self) -> None:
         """Run the watches until cancelled."""
-        await self._tasks.run()
+        async with task_group() as group:
+            self._calls = HandlerCalls(group)
+            await self._tasks.run()
 
     async def _follow(self, watch: Watch) -> None:
         kind, local, failures, logged = watch.definition.type, self._facade.local, 0, ""
+        await self._calls.wait_for_earlier(watch.definition)
         while True:
             try:
                 if watch.definition.filter:  # report an invalid filter now, before the first read
@@ -148,6 +157,10 @@ class Watches:
             await self._call_handler(watch, index, await self._render(watch.definition, new))
 
     async def _call_handler(self, watch: Watch, index: int, data: bytes) -> None:
+        watch.last_data = data
+        await self._calls.finish(watch.definition, self._try_handler(watch, index, data))
+
+    async def _try_handler(self, watch: Watch, index: int, data: bytes) -> None:
         try:
             await watch.handle(index, data)
         # The handler may belong to a plugin; its failure must not stop the watch.
@@ -155,4 +168,3 @@ class Watches:
             logger.error("watch handler failed: type=%s error=%s", watch.definition.type, error)
         except Exception:
             logger.exception("watch handler failed: type=%s", watch.definition.type)
-        watch.last_data = data

@@ -40,7 +40,8 @@ from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals, ending_signals, exit_text, handled_by
 from registry.client import ApiError
 from registry.errors import RegistryError, Unavailable
-from registry.programs.program import Program, start_error
+from registry.programs.program import Program
+from registry.programs.start_errors import start_error
 from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import Flag, integer, switch
 

@@ -23,7 +23,8 @@ from registry.cli.output import say_now, warn
 from registry.cli.processes import ended_by_signals, exit_text
 from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
-from registry.programs.program import Program, start_error
+from registry.programs.program import Program
+from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
 from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import BOOLEANS, Flag, switch
 from registry.values.watch_types import (
@@ -204,5 +205,7 @@ def _run_child(call: Invocation, text: str, index: int) -> None:
             status = program.wait()
     except OSError as error:
         raise CommandError(f"Error starting handler: {start_error(words, error)}") from error
+    if status in NOT_STARTED_STATUSES and (cause := indirect_start_error(words)):
+        raise CommandError(f"Error executing handler: {exit_text(status)} ({cause})")
     if status:
         raise CommandError(f"Error executing handler: {exit_text(status)}")

@@ -73,3 +73,14 @@ def family(
         for name in made.running():
             with suppress(ProcessLookupError):
                 os.kill(made.pids()[name], signal.SIGKILL)
+
+
+@contextmanager
+def gate(directory: Path) -> Iterator[str]:
+    """Yield a shell command that waits until the block has ended."""
+    path = directory / "gate"
+    path.touch()
+    try:
+        yield f"while [ -e {path} ]; do sleep 0.02; done"
+    finally:
+        path.unlink()

@@ -1,4 +1,4 @@
-"""No command and no agent leaves a process behind, however it ends."""
+"""A running program ends with its command, and a running check with its agent."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_a_program_reads_the_terminal_and_ends_with_it(agent: AgentProcess, tmp_
 
 
 @pytest.mark.slow
-def test_a_killed_agent_leaves_no_check_or_handler(tmp_path: Path) -> None:
+def test_a_killed_agent_ends_its_check_but_not_its_handler(tmp_path: Path) -> None:
     with family(tmp_path / "check") as check, family(tmp_path / "watch") as handler:
         config: dict[str, object] = {
             "data_dir": "",
@@ -115,4 +115,4 @@ def test_a_killed_agent_leaves_no_check_or_handler(tmp_path: Path) -> None:
             check.wait_for_start()
             handler.wait_for_start()
         wait_until(lambda: check.running() <= {"daemon"}, "the end of the process group")
-        handler.wait_for_end()
+        assert handler.running() == {"program", "child", "daemon"}

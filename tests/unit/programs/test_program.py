@@ -41,14 +41,14 @@ def test_children_end_before_the_end_of_the_program_is_reported(tmp_path: Path) 
 
 
 @needs_linux("adopting orphans")
-def test_background_children_stay_until_the_stop_and_daemons_for_ever(tmp_path: Path) -> None:
+def test_background_children_outlive_the_guardian(tmp_path: Path) -> None:
     with family(tmp_path, then="exit 0") as started:
         program = Program([str(started.script)], grace_s=0, keeps_background=True)
         assert program.wait() == 0
         assert started.running() == {"child", "daemon"}
         program.stop()
         wait_until(lambda: program not in module._running, "the end of the guardian")
-        assert started.running() == {"daemon"}
+        assert started.running() == {"child", "daemon"}
 
 
 @needs_linux("adopting orphans")

@@ -1,4 +1,4 @@
-"""The reaper, with real processes: what a script inherits, and that none is left behind."""
+"""The reaper, with real processes: what a script inherits, and which processes are killed."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ from registry.agent.outbound import scripts as module
 from registry.agent.outbound.processes import CannotStart
 from registry.agent.outbound.scripts import Scripts
 from registry.errors import Overloaded
+from registry.programs.reaper import DRAINED_MAX
 from registry.runtime import open_files
 from registry.testing.process import wait_until
-from support.agents.stubborn import family, is_running
+from support.agents.stubborn import family, gate, is_running
 from support.platforms.linux import needs_linux
 from support.timing.waiting import until
 
@@ -93,14 +94,69 @@ async def test_no_file_descriptor_leaks(scripts: Scripts) -> None:
 
 
 @needs_linux("adopting orphans")
-async def test_the_group_ends_with_its_script_and_leaves_no_zombie(
+async def test_what_a_script_leaves_runs_on_and_becomes_no_zombie(
     scripts: Scripts, tmp_path: Path
 ) -> None:
     with family(tmp_path, then="exit 0") as started:
         await output_of(scripts, str(started.script))
-        await until(lambda: not any(psutil.pid_exists(started.pids()[each]) for each in GROUP))
-        assert started.running() == {"daemon"}
-        assert psutil.Process(started.pids()["daemon"]).parent() == await reaper_of(scripts)
+        reaper = await reaper_of(scripts)
+        assert psutil.Process(started.pids()["daemon"]).parent() == reaper
+        os.kill(started.pids()["daemon"], signal.SIGKILL)
+        await until(lambda: not psutil.pid_exists(started.pids()["daemon"]))
+        scripts.close()
+        await until(lambda: not reaper.is_running())
+        assert started.running() == {"child"}
+
+
+async def test_a_background_program_can_print_after_the_agent_has_ended(
+    scripts: Scripts, tmp_path: Path
+) -> None:
+    reaper = await reaper_of(scripts)
+    with gate(tmp_path) as wait:
+        await output_of(scripts, "sh", "-c", f"({wait}; seq 99999 && : > {tmp_path}/done) &")
+        reaper.terminate()
+        scripts.close()
+        await until(lambda: reaper.cwd() == "/")
+    await until(lambda: (tmp_path / "done").exists() and not reaper.is_running())
+
+
+async def test_a_handler_gets_all_its_input_after_the_agent_has_ended(
+    scripts: Scripts, tmp_path: Path
+) -> None:
+    reaper = await reaper_of(scripts)
+    output = io.BytesIO()
+    errors = io.BytesIO()
+    with gate(tmp_path) as wait:
+        words = ["sh", "-c", f"echo a; echo b >&2; {wait}; tee {tmp_path}/got"]
+        async with asyncio.TaskGroup() as group:
+            call = scripts.run_handler(words, output, errors, stdin=bytes(10**6), variables={})
+            task = group.create_task(call)
+            await until(lambda: output.tell() == 4)
+            task.cancel()
+        scripts.close()
+        await until(lambda: reaper.cwd() == "/")
+    await until(lambda: not reaper.is_running())
+    assert errors.getvalue() == b"b\n"
+    assert (tmp_path / "got").stat().st_size == 10**6
+
+
+@pytest.mark.slow
+async def test_a_script_that_leaks_programs_costs_no_other_program_its_output(
+    scripts: Scripts, tmp_path: Path
+) -> None:
+    reaper = await reaper_of(scripts)
+    before = reaper.num_fds()
+    with gate(tmp_path) as wait:
+        await output_of(scripts, "sh", "-c", f"({wait}; echo && : > {tmp_path}/done) &")
+        leaks = [
+            output_of(scripts, "sh", "-c", "sleep 120 & echo $!") for _ in range(DRAINED_MAX + 5)
+        ]
+        pids = await asyncio.gather(*leaks[:130]) + await asyncio.gather(*leaks[130:])
+        used = reaper.num_fds() - before
+        for pid in pids:
+            os.kill(int(pid), signal.SIGKILL)
+    assert used == DRAINED_MAX
+    await until((tmp_path / "done").exists)
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ import os
 import shlex
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,7 @@ from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
 from support.agents.probes import run_once, with_reaper
-from support.agents.stubborn import is_running
+from support.agents.stubborn import gate, is_running
 from support.runs.campaign import assert_in_time
 from support.timing.manual_clock import ManualClock
 from support.timing.waiting import until
@@ -94,12 +95,77 @@ async def test_long_output_keeps_its_end() -> None:
             'exec: "no-such-program-here": executable file not found in $PATH',
         ),
         ("/no/such", "fork/exec /no/such: no such file or directory"),
-        ("/etc/passwd", "fork/exec /etc/passwd: permission denied"),
+        ("/etc", "fork/exec /etc: permission denied (it is a directory)"),
     ],
 )
 async def test_a_program_that_cannot_be_started(program: str, text: str) -> None:
     runner = script.ScriptRunner(CheckDefinition(id="s", args=(program,)))
     assert await result_of(runner) == CheckResult("critical", text)
+
+
+@pytest.mark.parametrize(
+    ("args", "content", "cause"),
+    [
+        (["bin/probe"], b"#!/no/python\n", "interpreter '/no/python', which does not exist"),
+        (["probe"], b"#!/no/python\n", "interpreter '/no/python', which does not exist"),
+        (["sh", "-c", "probe -v"], b"#!/no/python\n", "interpreter '/no/python'"),
+        (["probe"], b"#!/etc/passwd\n", "which is not executable"),
+        (["probe"], b"#!/bin/sh\r\n", "CRLF"),
+        (["probe"], b"#!/usr/bin/env sh\r\n", "CRLF"),
+        (["probe"], b"\xef\xbb\xbf#!/bin/sh\n", "byte order mark"),
+        (["probe"], b"exit 0\n", "such as #!/bin/sh"),
+        (["probe"], b"\x7fELF\0", "no program for this processor"),
+        (["probe"], b"", "it is empty"),
+        (["/etc/passwd"], b"", "chmod +x /etc/passwd"),
+        (["probe -f 'a b' http://c/"], b"", '["probe", "-f", "a b", "http://c/"]'),
+        (["~/probe"], b"", '["sh", "-c", "~/probe"]'),
+        (["./probe"], b"", "relative to the working directory"),
+        (["echo", "\0"], b"", "NUL"),
+    ],
+)
+async def test_the_output_says_why_a_script_cannot_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, args: list[str], content: bytes, cause: str
+) -> None:
+    path = tmp_path / "bin" / "probe"
+    path.parent.mkdir()
+    path.write_bytes(content)
+    path.chmod(0o755)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(path.parent), prepend=":")
+    result = await result_of(script.ScriptRunner(CheckDefinition(id="s", args=tuple(args))))
+    assert result.status == "critical"
+    assert cause in result.output
+
+
+async def test_a_deleted_working_directory_stops_only_relative_paths(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "gone").mkdir()
+    monkeypatch.chdir(tmp_path / "gone")
+    (tmp_path / "gone").rmdir()
+    assert (await run("true")).status == "passing"
+    result = await result_of(script.ScriptRunner(CheckDefinition(id="s", args=("./probe",))))
+    assert "working directory was deleted" in result.output
+
+
+async def test_a_killed_check_runs_again_when_its_output_has_closed(tmp_path: Path) -> None:
+    runs = tmp_path / "runs"
+    with ExitStack() as stack:
+        with gate(tmp_path) as wait:
+            definition = shell(f"timeout 100 sh -c 'echo >> {runs}; {wait}'; echo fine")
+            first = stack.enter_context(with_reaper(script.ScriptRunner(definition)))
+            async with asyncio.TaskGroup() as group:
+                task = group.create_task(first.run())
+                await until(runs.exists)
+                task.cancel()
+            registered_again = script.ScriptRunner(definition)
+            registered_again.bind(first.context)
+            for runner in (first, registered_again):
+                result = await run_once(runner, 20 * MILLISECOND)
+                assert result.status == "critical"
+                assert "still has its output open" in result.output
+        assert await run_once(first) == CheckResult("passing", "fine\n")
+    assert runs.read_text() == "\n\n"
 
 
 async def test_a_timeout_is_reported() -> None:
@@ -142,9 +208,10 @@ async def test_cancelling_a_check_kills_it(tmp_path: Path) -> None:
         await until(lambda: not is_running(int(pid_file.read_text())), seconds=5)
 
 
-async def test_a_background_child_does_not_delay_the_check() -> None:
+async def test_a_background_child_does_not_delay_the_check(tmp_path: Path) -> None:
     started = time.monotonic()
-    result = await run("sleep 60 & echo done")  # longer than the timeout
+    with gate(tmp_path) as wait:
+        result = await run(f"{wait} & echo done")
     assert result == CheckResult("passing", "done\n")
     assert_in_time(time.monotonic() - started, 2, "the check")
 

@@ -241,6 +241,17 @@ async def test_damaged_states_are_skipped(host: Host, tmp_path: Path) -> None:
         assert host.state[0] == "critical"
 
 
+@pytest.mark.parametrize("count", [12, 30])
+async def test_a_few_new_checks_spread_over_their_interval(host: Host, count: int) -> None:
+    async with started(host):
+        await host.define(*(probe(20, id=f"c{number}") for number in range(count)))
+        await host.clock.advance(25)
+        host.runs.clear()
+        await host.clock.advance(20)
+    assert len(host.runs) == count
+    assert len({round(at) for at in host.runs}) > 3
+
+
 async def test_many_new_checks_run_soon_but_not_together(
     tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -229,6 +229,24 @@ async def test_a_reload_runs_only_new_watches(
         assert len(recorder.calls) == 4
 
 
+async def test_an_edited_watch_waits_for_its_handler_and_others_do_not(
+    watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
+) -> None:
+    recorder.gate.clear()
+    watches.replace(await watches.prepare([watch("key", key="a")]))
+    async with running(watches):
+        await clock.settle()
+        for token in ("second", "third"):
+            edited = watch("key", key="a", token=token)
+            watches.replace(await watches.prepare([edited, watch("nodes")]))
+            await clock.settle()
+        await put(backend, "a", b"latest")
+        assert (recorder.data, recorder.at_once) == ([None, []], 2)
+        recorder.gate.set()
+        await clock.settle()
+    assert [b64decode(each["Value"]) for each in recorder.data[2:]] == [b"latest"]
+
+
 async def test_a_bad_reload_leaves_the_watches_running(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
