@@ -82,7 +82,7 @@ class Lifespan(Generic[T]):
                 if self._into is not None:
                     self._registry._expect(self.service)
                     self._config = await self._registry.config(
-                        name,
+                        self.service.app,
                         into=self._into,
                         profile=self._profile,
                         instance=self.service.id,

@@ -62,7 +62,7 @@ class Registry:
         self._cache_dir = Path(cache_dir) if cache_dir else None
         self._tasks, self._turns = Tasks(), Turns()
         self._catalog = Catalog(self._connection, self._tasks)
-        self._instances: dict[str, str] = {}  # the id of our own instance, by service name
+        self._instances: dict[str, str] = {}  # the id of our own instance, by application
         self._expected: set[str] = set()  # ids of instances that are not registered yet
         self._followers: dict[tuple[Wanted, type[Any], bool], Follower[Any]] = {}
         self._checked: set[Registration] = set()  # registrations with a `check` function
@@ -86,9 +86,9 @@ class Registry:
         for part in (self._connection, self._tasks, self._catalog):
             part.after_fork()
         self._turns, self._checked = Turns(), set()
-        # Send no release reports for the inherited instances: the parent process sends them.
-        self._expected.update(self._instances.values())
-        if reads := [each.after_fork(self._expected) for each in self._followers.values()]:
+        # The parent reports the releases of the configurations that it follows for its instances.
+        # A configuration that only the child reads is reported by the child.
+        if reads := [each.after_fork(self._instances) for each in self._followers.values()]:
             await asyncio.wait(reads, timeout=CATCH_UP_S)
 
     @asynccontextmanager
@@ -111,7 +111,7 @@ class Registry:
     @asynccontextmanager
     async def _kept(self, registration: Registration) -> AsyncIterator[Service]:
         service = registration.service
-        self._instances[service.name] = service.id
+        self._instances[service.app] = service.id
         async with registration.kept():
             if service.check:
                 self._checked.add(registration)
@@ -144,7 +144,7 @@ class Registry:
     def _on_registered(self, service: Service) -> None:
         self._expected.discard(service.id)
         for (wanted, _, _), follower in self._followers.items():
-            if wanted.instance == service.id or (wanted.app, wanted.instance) == (service.name, ""):
+            if wanted.instance == service.id or (wanted.app, wanted.instance) == (service.app, ""):
                 follower.follow_as(service.id)
 
     @overload

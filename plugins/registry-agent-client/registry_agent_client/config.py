@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Container
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
+from weakref import WeakSet
 
 import httpx
 
-from .connection import Connection, Freshness, Outage, Watch, path_of, status_error
+from . import threads
+from .connection import Connection, Freshness, Outage, Parameters, Watch, path_of, status_error
 from .conversion import convert, name_of, validate_type
 from .errors import ConfigRejected, Refused, RegistryError, Unavailable
 from .last_good import Document, LastGood
@@ -32,6 +34,9 @@ LAST_REPORT_S = 5.0
 #: A function that starts the application's health checks. It returns an event for each check, which
 #: is set once the result was sent to the agent.
 StartChecks = Callable[[], list[asyncio.Event]]
+
+#: The followers of all clients in this process, so that a test can wait for them.
+followers: WeakSet[Follower[Any]] = WeakSet()
 
 
 class Wanted(NamedTuple):
@@ -114,10 +119,13 @@ class Source(Generic[T]):
         self.path = path_of("/v1/appconfig", wanted.app)
         self._into, self._last_good, self._follows = into, last_good, follows
 
-    def watch(self, instance: str) -> Watch:
+    def parameters(self, instance: str) -> Parameters:
         parameters = {"profile": ",".join(self.wanted.profiles) or None}
         # Keep the agent from inferring our release from this read: `report` sends it explicitly.
-        parameters |= {"instance": instance or None, "report": "false"}
+        return parameters | {"instance": instance or None, "report": "false"}
+
+    def watch(self, instance: str) -> Watch:
+        parameters = self.parameters(instance)
         return Watch(self.connection, self.path, parameters, [_BROKEN], self.freshness)
 
     def accept(self, document: Document) -> T:
@@ -227,6 +235,7 @@ class Follower(Generic[T]):
         self._checks: list[asyncio.Event] = []  # set as each health check has run on the new value
         self._document, self._instance = document, source.wanted.instance
         self._value = Latest(value)
+        self._seen = document.body  # the last answer that was used or rejected
         self._sending = asyncio.Lock()  # keeps the reports in order
         self._status = Latest(
             Status(document.release, digest=document.digest).with_problem(problem)
@@ -238,6 +247,20 @@ class Follower(Generic[T]):
         )
         self.config = Config(source.connection, self._value, self._status, source.freshness)
         self._running = self._start(watch, source.wanted.instance if reports else "")
+        self._thread = threads.current_id()
+        followers.add(self)
+
+    async def is_behind(self, connection: Connection, waiting_thread: int) -> bool:
+        """Whether the agent of `connection` has a configuration that is yet to be used or rejected.
+
+        Any event loop may ask. A follower in `waiting_thread` cannot catch up, so it never counts.
+        """
+        own = self._source.connection
+        if own.is_closed or own.address != connection.address or self._thread == waiting_thread:
+            return False
+        parameters = self._source.parameters(self._instance)
+        response = await connection.request("GET", self._source.path, parameters, accept=[_BROKEN])
+        return response.content != self._seen
 
     def follow_as(self, instance: str) -> None:
         """Restart the watch and the release reports, on behalf of the service instance given."""
@@ -246,8 +269,14 @@ class Follower(Generic[T]):
         self._instance = instance
         self._running = self._start(self._source.watch(instance), instance)
 
-    def after_fork(self, unreported: Container[str]) -> asyncio.Task[None]:
-        """Resume following in a forked child. The returned task ends after the first read."""
+    def after_fork(self, instances: Mapping[str, str]) -> asyncio.Task[None]:
+        """Resume following in a forked child. The returned task ends after the first read.
+
+        `instances` has the ids of the parent's instances, by application.
+        """
+        self._instance = self._instance or instances.get(self._source.wanted.app, "")
+        unreported = instances.values()
+        self._thread = threads.current_id()
         self._value.after_fork()
         self._status.after_fork()
         self._checks, self._reportable = [], Latest(None)
@@ -274,6 +303,7 @@ class Follower(Generic[T]):
     async def _follow(self, watch: Watch) -> None:
         while True:
             problem, offered = None, None
+            response = None
             try:
                 offered = _release_of(response := await watch.next())
                 await self._take(_document_of(response))
@@ -284,6 +314,7 @@ class Follower(Generic[T]):
             if isinstance(problem, ConfigRejected) and status != self._status.value:
                 logger.error("keeping the last good configuration: %s", problem)
             self._status.set(status)
+            self._seen = response.content if response else self._seen
             reportable = None if isinstance(problem, Unavailable) else status
             if reportable != self._reportable.value:
                 self._reportable.set(reportable)

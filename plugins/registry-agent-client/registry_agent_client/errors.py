@@ -51,10 +51,10 @@ class LockLost(RegistryError):
 
 
 class Closed(RuntimeError):
-    """The client was used outside its `with` block."""
+    """The client was used after it was closed."""
 
     def __str__(self) -> str:
-        return "the client is not open: use it inside its `with` block"
+        return "the client is closed: use it before `close()`, or inside its `with` block"
 
 
 class Forked(Closed):

@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures.thread  # noqa: F401  # its own hook takes a mutex, and must run after ours
 import os
-import threading
 from contextlib import suppress
+
+from . import threads
 
 #: How long a fork waits for each client's event loop to pause.
 PAUSE_S = 1.0
@@ -24,7 +25,8 @@ inherited: list[object] = []
 #: The event loops of the clients' threads, by thread id.
 loops: dict[int, asyncio.AbstractEventLoop] = {}
 
-_forking = threading.local()
+#: For each thread that is forking, the event that ends the pause.
+_forking: dict[int, threads.Event] = {}
 
 
 def _pause_loops() -> None:
@@ -33,21 +35,22 @@ def _pause_loops() -> None:
     Inside a callback it may hold a mutex, such as the import lock, which would stay locked forever
     in the child.
     """
-    forked = _forking.ended = threading.Event()
+    forked = threads.Event()
+    _forking[threads.current_id()] = forked
 
-    def pause(paused: threading.Event) -> None:
+    def pause(paused: threads.Event) -> None:
         paused.set()
-        forked.wait()
+        forked.block()
 
     for thread, loop in loops.copy().items():
-        if thread != threading.get_ident():
+        if thread != threads.current_id():
             with suppress(RuntimeError):  # the loop has just closed
-                loop.call_soon_threadsafe(pause, paused := threading.Event())
-                paused.wait(PAUSE_S)
+                loop.call_soon_threadsafe(pause, paused := threads.Event())
+                paused.block(PAUSE_S)
 
 
 def _resume_loops() -> None:
-    _forking.ended.set()
+    _forking.pop(threads.current_id()).set()
 
 
 if hasattr(os, "register_at_fork"):

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
-from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager
+from functools import partial
 from typing import ParamSpec, TypeVar
 
-from . import forks
+from . import forks, threads, uwsgi_server
 from .connection import CLEANUP_S
 from .errors import Closed
 
@@ -22,27 +21,39 @@ class _LoopThread:
     """A running event loop in a new thread."""
 
     def __init__(self) -> None:
-        self._started: Future[asyncio.AbstractEventLoop] = Future()
+        uwsgi_server.validate_threads()
+        threads.validate_no_eventlet()
+        self.pid = os.getpid()
+        self._started = threads.Event()
+        self._ended = threads.Event()
         self._stop = asyncio.Event()
-        self._thread = threading.Thread(
-            target=lambda: asyncio.run(self._run()), name="registry-client", daemon=True
-        )
-        self._thread.start()
-        self.loop, self.pid = self._started.result(), os.getpid()
+        self._error: Exception | None = None
+        threads.start(self._run)
+        self._started.block()
+        if self._error:
+            raise self._error
 
-    async def _run(self) -> None:
-        loop = forks.loops[threading.get_ident()] = asyncio.get_running_loop()
-        self._started.set_result(loop)
-        await self._stop.wait()
-        del forks.loops[threading.get_ident()]
+    def _run(self) -> None:
+        try:
+            with asyncio.Runner(loop_factory=threads.EventLoop) as runner:
+                self.loop = runner.get_loop()
+                forks.loops[threads.current_id()] = self.loop
+                self._started.set()
+                self.loop.run_until_complete(self._stop.wait())
+        except Exception as error:  # for example, the process is out of file descriptors
+            self._error = error
+        finally:
+            forks.loops.pop(threads.current_id(), None)
+            self._started.set()
+            self._ended.set()
 
     def stop(self) -> None:
         self.loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join()
+        self._ended.wait()
 
 
 class Portal:
-    """Runs coroutines for any thread, between `open` and `close`.
+    """Runs coroutines for any thread, until `close`. Its own thread starts at the first call.
 
     In the child of a fork, it starts a new thread at its first use, and runs `after_fork` first.
     """
@@ -50,27 +61,33 @@ class Portal:
     def __init__(self, after_fork: Callable[[], Coroutine[None, None, None]]) -> None:
         self._after_fork = after_fork
         self._thread: _LoopThread | None = None
-        self._mutexes: dict[int, threading.Lock] = {}
-        self._resuming: Future[None] | None = None
+        self._mutexes: dict[int, threads.Mutex] = {}
+        self._resuming: threads.Call[None] | None = None
+        self._is_closed = False
 
     @property
-    def _mutex(self) -> threading.Lock:
+    def _mutex(self) -> threads.Mutex:
         """Return this process's mutex. The parent's may have been locked during the fork."""
-        return self._mutexes.setdefault(os.getpid(), threading.Lock())
+        return self._mutexes.setdefault(os.getpid(), threads.Mutex())
 
     @property
     def is_inherited(self) -> bool:
-        """Whether the portal was opened by the parent process, before a fork."""
+        """Whether the thread was started by the parent process, before a fork."""
         thread = self._thread
         return thread is not None and thread.pid != os.getpid()
 
-    def open(self) -> None:
-        self._thread = _LoopThread()
+    @property
+    def is_running(self) -> bool:
+        """Whether the thread runs in this process."""
+        return self._thread is not None and not self.is_inherited
 
     def close(self) -> None:
         """End the thread. Calls that still wait raise `Closed`."""
         with self._mutex:
-            thread, self._thread, self._resuming = self._thread, None, None
+            thread = self._thread
+            self._thread = None
+            self._resuming = None
+            self._is_closed = True
         if thread and thread.pid == os.getpid():
             thread.stop()
 
@@ -81,36 +98,30 @@ class Portal:
                 if self.is_inherited:
                     forks.inherited.append(self._thread)
                     new = _LoopThread()
-                    self._resuming = asyncio.run_coroutine_threadsafe(self._after_fork(), new.loop)
+                    self._resuming = threads.Call(new.loop, self._after_fork)
                     self._thread = new
         # Do not wait on the loop's own thread, which would deadlock. That happens if a log handler
         # reads the configuration.
-        if (resuming := self._resuming) and threading.get_ident() not in forks.loops:
+        if (resuming := self._resuming) and threads.current_id() not in forks.loops:
             resuming.result()
             self._resuming = None
 
     def call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call an async function, and wait for its result. Ctrl-C cancels it."""
-        ended = threading.Event()
-
-        async def run() -> T:
-            try:
-                return await function(*args, **kwargs)
-            finally:
-                ended.set()
-
         self.resume()
         with self._mutex:
-            if not self._thread or self._thread.loop.is_closed():
+            if self._is_closed or (self._thread and self._thread.loop.is_closed()):
                 raise Closed
-            future = asyncio.run_coroutine_threadsafe(run(), self._thread.loop)
+            self._thread = self._thread or _LoopThread()
+            call = threads.Call(self._thread.loop, partial(function, *args, **kwargs))
         try:
-            return future.result()
-        except CancelledError:
+            return call.result()
+        except asyncio.CancelledError:
             raise Closed from None
         finally:
-            if not future.done() and future.cancel():
-                ended.wait(CLEANUP_S)
+            if not call.ended.is_set:
+                call.cancel()
+                call.ended.wait(CLEANUP_S)
 
     @contextmanager
     def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:

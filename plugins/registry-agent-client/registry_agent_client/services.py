@@ -8,7 +8,6 @@ import itertools
 import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,7 +15,7 @@ from typing import TypedDict
 
 import msgspec
 
-from . import ports
+from . import ports, threads
 from .connection import ANSWER_S, CLEANUP_S, Connection, Outage, decode, path_of
 from .errors import RegistryError, Unavailable
 from .signals import Leaver, leaving_first
@@ -53,6 +52,7 @@ class ServiceOptions(TypedDict, total=False):
     deregister_after: Duration
     drain: Duration | None
     wait_for_port: bool
+    app: str
 
 
 @dataclass
@@ -79,6 +79,8 @@ class Service:
     drain: Duration | None = "2s"
     #: Whether the instance is critical until this process listens on `port`.
     wait_for_port: bool = False
+    #: The application whose configuration this instance runs; by default the name of the service.
+    app: str = ""
 
     def __post_init__(self) -> None:
         if not self.name:
@@ -88,6 +90,7 @@ class Service:
         seconds(self.drain or 0)
         if isinstance(self.tags, str):
             raise ValueError(f"tags must be a list: write tags=[{self.tags!r}]")
+        self.app = self.app or self.name
         self.id = self.id or f"{self.name}-{socket.gethostname()}-{self.port}"
 
 
@@ -136,10 +139,10 @@ class Registration:
             return nullcontext()
         return leaving_first(Leaver(self._start_draining, CLEANUP_S + seconds(self.service.drain)))
 
-    def _start_draining(self) -> Future[None] | None:
+    def _start_draining(self) -> threads.Call[None] | None:
         if self._heartbeats is None:
             return None
-        return asyncio.run_coroutine_threadsafe(self._drain(), self._heartbeats.get_loop())
+        return threads.Call(self._heartbeats.get_loop(), self._drain)
 
     async def _drain(self) -> None:
         await self._tasks.clean_up(self._leave(retries=True))

@@ -7,16 +7,17 @@ stuck.
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from types import FrameType
 from typing import NamedTuple
+
+from . import threads, uwsgi_server
+from .timing import now
 
 
 class Leaver(NamedTuple):
@@ -25,7 +26,7 @@ class Leaver(NamedTuple):
     `start` begins the deregistration, from any thread. SIGTERM is delayed by at most `limit_s`.
     """
 
-    start: Callable[[], Future[None] | None]
+    start: Callable[[], threads.Call[None] | None]
     limit_s: float
 
 
@@ -42,9 +43,12 @@ def is_under_server() -> bool:
 
 @contextmanager
 def leaving_first(leaver: Leaver) -> Iterator[None]:
-    """Run `leaver` before SIGTERM takes effect. It does nothing outside the main thread."""
+    """Run `leaver` before SIGTERM takes effect.
+
+    It does nothing outside the main thread, nor under uWSGI, which runs no handler of Python.
+    """
     found = signal.getsignal(signal.SIGTERM)
-    if not _is_main_thread() or found in (None, signal.SIG_IGN):
+    if not _is_main_thread() or found in (None, signal.SIG_IGN) or uwsgi_server.is_running():
         yield
         return
     handler = found if isinstance(found, _Handler) else _Handler()
@@ -84,8 +88,7 @@ class _Handler:
         if is_own and not self._has_begun:
             self._has_begun, can_hold = True, not _is_event_loop(self.former)
             self._held = number if can_hold else None
-            # Use `_thread`, because `threading` takes locks, which a signal handler must not do.
-            _thread.start_new_thread(self._leave, ())
+            threads.start(self._leave)
             if can_hold:
                 return
         elif is_own and self._held and number == signal.SIGTERM:
@@ -97,8 +100,9 @@ class _Handler:
     def _leave(self) -> None:
         try:
             if leavers := list(self.leavers):
-                started = [future for each in leavers if (future := each.start())]
-                wait(started, max(each.limit_s for each in leavers))
+                deadline = now() + max(each.limit_s for each in leavers)
+                for call in [call for each in leavers if (call := each.start())]:
+                    call.ended.block(deadline - now())
         finally:
             self._release()
 

@@ -6,19 +6,21 @@ changes go on in the client's thread, whatever the application does.
 
 from __future__ import annotations
 
+import atexit
 import builtins
-import threading
+import os
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
+from . import threads
 from .client import ClientOptions, ConfigOptions, Registry
 from .config import Config
 from .discovery import Discovery, Instance
 from .keys import Entry, Keys, KeyWatch
 from .locks import DEFAULT_TTL, Lock
 from .portal import Portal
-from .services import Service, ServiceOptions
+from .services import Registration, Service, ServiceOptions
 from .timing import Duration, seconds
 
 T = TypeVar("T")
@@ -112,7 +114,7 @@ class SyncDiscovery:
 class SyncLock(Lock):
     """A lock of synchronous code. A thread cannot be cancelled, so its block must call `check`."""
 
-    def __init__(self, lock: Lock, lost: threading.Event) -> None:
+    def __init__(self, lock: Lock, lost: threads.Event) -> None:
         super().__init__(lock.name, lock.fence, lock._why_lost)
         self._lost = lost
 
@@ -124,31 +126,75 @@ class SyncLock(Lock):
 
 
 class SyncRegistry:
-    """`Registry` for synchronous code. Use it in `with`; threads and forks may share it."""
+    """`Registry` for synchronous code. A program makes one, anywhere; threads and forks share it.
+
+    It connects at its first use. It closes when the program exits, or at the end of a `with` block.
+    """
 
     def __init__(self, address: str = "", **options: Unpack[ClientOptions]) -> None:
         self._registry = Registry(address, **options)
         self._portal = Portal(self._registry._after_fork)
+        self._has_default_address = not address
+        self._blocks: list[ExitStack] = []  # closing one deregisters its service
+        self._registered: dict[tuple[int, str], Registration] = {}  # by process and instance id
         self.kv = SyncKeys(self._portal, self._registry.kv)
+        open_clients.add(self)
 
     def __enter__(self) -> Self:
-        self._portal.open()
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Deregister the services of this process, and disconnect. It may be called again."""
+        open_clients.discard(self)
         try:
-            if self._portal.is_inherited:
-                self._registry._connection.abandon()
-            else:
+            for block in self._blocks[::-1]:
+                block.close()
+            if self._portal.is_running:
                 self._portal.call(self._registry.__aexit__)
+            else:
+                self._registry._connection.abandon()
         finally:
             self._portal.close()
+
+    def register(self, name: str, **options: Unpack[ServiceOptions]) -> Service:
+        """Keep an instance registered until SIGTERM, or until the client closes. Raises `Refused`.
+
+        A further call for the same id keeps the instance as it is, and handles SIGTERM again, in
+        case that a server has replaced the signal's handler.
+        """
+        service = Service(name, **options)
+        key = os.getpid(), service.id
+        if key in self._registered:
+            self._new_block().enter_context(self._registered[key].leaving_first())
+        else:
+            registration = self._registry._registration(service)
+            self._keep(registration)
+            self._registered[key] = registration
+        return self._registered[key].service
 
     @contextmanager
     def service(self, name: str, **options: Unpack[ServiceOptions]) -> Iterator[Service]:
         registration = self._registry._registration(Service(name, **options))
-        with registration.leaving_first(), self._portal.enter(self._registry._kept(registration)):
+        with self._keep(registration):
             yield registration.service
+
+    def _keep(self, registration: Registration) -> ExitStack:
+        """Register an instance, and return the block at whose end it leaves."""
+        with ExitStack() as entered:
+            entered.enter_context(registration.leaving_first())
+            entered.enter_context(self._portal.enter(self._registry._kept(registration)))
+            block = self._new_block()
+            block.push(entered.pop_all())
+        return block
+
+    def _new_block(self) -> ExitStack:
+        block = ExitStack()
+        self._blocks.append(block)
+        block.callback(self._blocks.remove, block)
+        return block
 
     @overload
     def config(
@@ -173,8 +219,19 @@ class SyncRegistry:
         self, name: str, *, ttl: Duration = DEFAULT_TTL, wait: Duration | None = None
     ) -> Iterator[SyncLock]:
         """Hold a lock during the block, and raise `LockLost` at its end if it was lost."""
-        lost = threading.Event()
+        lost = threads.Event()
         holding = self._registry._lock_without_cancelling(name, ttl, wait, lost.set)
         with self._portal.enter(holding) as lock:
             yield SyncLock(lock, lost)
             lock.check()  # a forked child never exits `holding`, so check here too
+
+
+#: The clients that are not closed yet.
+open_clients: set[SyncRegistry] = set()
+
+
+@atexit.register  # at the import, so that the application's own exit handlers run before it
+def _close_clients() -> None:
+    with ExitStack() as stack:
+        for client in open_clients.copy():
+            stack.callback(client.close)

@@ -1,41 +1,184 @@
-"""A pytest fixture with a real agent. Enable it in the `conftest.py` beside your `pyproject.toml`:
+"""A pytest plugin with a real agent. It has no entry point, so installing it changes no test run.
 
-pytest_plugins = ["registry_agent_client.testing"]
+This line in pytest's configuration starts one agent for all tests, before anything is imported:
+
+    addopts = -p registry_agent_client.testing --registry-config=config
+
+With this line in `conftest.py` instead, each test that uses `local_registry` gets a new agent:
+
+    pytest_plugins = ["registry_agent_client.testing"]
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import shutil
 import socket
 import subprocess
 import sysconfig
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from . import threads
+from .config import followers
+from .connection import path_of
 from .environment import PREFIXES
-from .errors import Unavailable
-from .sync import SyncRegistry
-from .timing import now
+from .errors import Refused, Unavailable
+from .sync import SyncRegistry, open_clients
+from .timing import now, pause
 
 #: The environment variable that names the agent's program. The default is `registry` on the PATH.
 PROGRAM_VARIABLE = "REGISTRY_TEST_PROGRAM"
 
 START_LIMIT_S = 90.0
 
-_CONNECTION_VARIABLES = ("HTTP_TOKEN", "HTTP_TOKEN_FILE", "HTTP_AUTH", "NAMESPACE", "PARTITION")
+_CONNECTION_VARIABLES = (
+    "HTTP_TOKEN",
+    "HTTP_TOKEN_FILE",
+    "HTTP_AUTH",
+    "HTTP_SSL",
+    "NAMESPACE",
+    "PARTITION",
+)
+
+_HAS_SHARED_AGENT = pytest.StashKey[bool]()
+
+
+class LocalRegistry(SyncRegistry):
+    """The client of a test agent, which can also change the configuration."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._connection = self._registry._connection
+        self._changed: set[tuple[str, str]] = set()  # applications, and names of their values
+
+    def set_config(self, app: str, values: Mapping[str, object]) -> None:
+        """Set values such as `{"db.pool": 5}` for all profiles, until the end of the test.
+
+        Returns when the clients of this process use the values, or have rejected them. Raises
+        `Refused` if the agent does not release them.
+        """
+        path = path_of("/v1/appconfig", app)
+        found = self._portal.call(self._connection.request, "GET", path, accept=[404, 422])
+        if found.status_code == 404:
+            self._release(Repository=app, Files={f"{app}/default.json": "{}"})
+        overrides = [
+            {"Application": app, "Name": name, "Value": json.dumps(value), "Type": "json"}
+            for name, value in values.items()
+        ]
+        self._release(Set=overrides)
+        self._changed.update((app, name) for name in values)
+
+    def _release(self, **body: object) -> None:
+        body |= {"Now": True, "Message": "Test"}
+        response = self._portal.call(
+            self._connection.request, "PUT", "/v1/release/apply", body=body
+        )
+        if stopped := response.json().get("Stopped"):
+            raise Refused(f"the agent did not release the values: {stopped}", 422)
+        self._portal.call(self._wait_for_followers, threads.current_id())
+
+    async def _wait_for_followers(self, waiting_thread: int) -> None:
+        deadline = now() + self._connection.timeout_s
+        attempts = itertools.count(1)
+        for follower in list(followers):
+            while await follower.is_behind(self._connection, waiting_thread):
+                if now() > deadline:
+                    raise Unavailable(
+                        "a client did not read the change: is its event loop running?"
+                    )
+                await pause(next(attempts), 0.02)
+
+    @contextmanager
+    def _restoring(self) -> Iterator[None]:
+        """Undo `set_config` and the changes of keys after the block. Held locks stay."""
+        before = {each.key: each for each in self.kv.list() if not each.session}
+        yield
+        for entry in self.kv.list():
+            if entry.session or entry == before.get(entry.key):
+                before.pop(entry.key, None)
+            elif entry.key not in before:
+                self.kv.delete(entry.key)
+        for entry in before.values():
+            self.kv.put(entry.key, entry.value, flags=entry.flags)
+        if unset := [{"Application": app, "Name": name} for app, name in self._changed]:
+            self._release(Unset=unset)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--registry-config",
+        metavar="DIRECTORY",
+        help="release this directory, relative to the rootdir, to the registry's test agent",
+    )
+
+
+@pytest.hookimpl(tryfirst=True)  # pytest-django imports the settings in the same hook
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Start the agent that all tests share. pytest calls this only for a plugin named with `-p`."""
+    stack = ExitStack()
+    early_config.add_cleanup(stack.close)
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="registry-")))
+    _prepare(directory, stack.enter_context(pytest.MonkeyPatch.context()))
+    try:
+        stack.enter_context(_agent(directory))
+        _release_files(early_config.rootpath, early_config.known_args_namespace.registry_config)
+    except pytest.fail.Exception as error:
+        raise pytest.UsageError(error.msg) from None
+    stack.callback(_close_clients, os.environ["REGISTRY_HTTP_ADDR"])
+    early_config.stash[_HAS_SHARED_AGENT] = True
 
 
 @pytest.fixture
 def local_registry(
-    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[SyncRegistry]:
-    """A client of a new, empty development agent. Every client made during the test uses it too."""
+    pytestconfig: pytest.Config,
+    tmp_path_factory: pytest.TempPathFactory,
+    monkeypatch: pytest.MonkeyPatch,
+) -> Iterator[LocalRegistry]:
+    """A client of the test agent, which the application's clients use too."""
+    if _HAS_SHARED_AGENT in pytestconfig.stash:
+        with LocalRegistry() as registry, registry._restoring():
+            yield registry
+        return
+    if any(each._has_default_address for each in open_clients):
+        pytest.fail(
+            "a SyncRegistry was made before this test, so it uses another agent; add this line to "
+            "pytest's configuration: addopts = -p registry_agent_client.testing",
+            pytrace=False,
+        )
     directory = tmp_path_factory.mktemp("registry")
+    _prepare(directory, monkeypatch)
+    with _agent(directory):
+        _release_files(pytestconfig.rootpath, pytestconfig.getoption("registry_config", None))
+        registry = LocalRegistry()
+        yield registry
+        _close_clients(registry._connection.address)
+
+
+def _close_clients(address: str) -> None:
+    """Close the clients of an agent that is about to stop, so that they log no outage."""
+    for client in open_clients.copy():
+        if client._registry._connection.address == address:
+            client.close()
+
+
+def _release_files(root: Path, directory: str | None) -> None:
+    if directory:
+        command = [_program(), "release", "apply", str(root / directory), "-now", "-m", "Test"]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        if done.returncode:
+            output = (done.stdout + done.stderr).strip()
+            pytest.fail(f"cannot release --registry-config={directory}: {output}", pytrace=False)
+
+
+def _prepare(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Write the settings of a new agent, and point the environment at it."""
     http, server, serf_lan, serf_wan = _free_ports(4)
     ports = {"http": http, "server": server, "serf_lan": serf_lan, "serf_wan": serf_wan}
     settings = {"bind_addr": "127.0.0.1", "ports": {**ports, "dns": -1, "grpc": -1}}
@@ -45,8 +188,6 @@ def local_registry(
         for name in _CONNECTION_VARIABLES:
             monkeypatch.delenv(prefix + name, raising=False)
     monkeypatch.setenv("REGISTRY_CACHE_DIR", str(directory / "cache"))
-    with _agent(directory), SyncRegistry() as registry:
-        yield registry
 
 
 @contextmanager

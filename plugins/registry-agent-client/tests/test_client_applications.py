@@ -106,7 +106,6 @@ def test_the_test_of_the_readme_passes(examples: Path, monkeypatch: pytest.Monke
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     monkeypatch.setenv("CONSUL_HTTP_ADDR", "production.invalid:8500")
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    subprocess.run(re.findall(r"(?m)^    (mkdir .*)", README)[0], shell=True, check=True)
     done = subprocess.run([sys.executable, "-m", "pytest"], capture_output=True, text=True)
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 

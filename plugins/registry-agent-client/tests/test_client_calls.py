@@ -21,6 +21,7 @@ from registry_agent_client import (
     Unavailable,
     connection,
     discovery,
+    forks,
     locks,
 )
 
@@ -462,6 +463,6 @@ def test_synchronous_code_has_the_same_calls(agent: Client, name: str) -> None:
         waiting = threading.Thread(target=list, args=[watch])
         waiting.start()
     waiting.join()
-    assert "registry-client" not in [each.name for each in threading.enumerate()]
+    assert not forks.loops
     with pytest.raises(RuntimeError, match="inside its `with` block"):
         registry.kv.get(name)

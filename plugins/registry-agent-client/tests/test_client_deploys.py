@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -27,8 +26,13 @@ from registry.testing.process import wait_until
 pytestmark = pytest.mark.slow
 
 PACKAGE = Path(__file__).resolve().parents[1]
-(HOOKS,) = re.findall(r"(?ms)^# hooks.py\n(.*?)^```", (PACKAGE / "README.md").read_text())
 
+HOOKS = """
+from registry_agent_client import SyncRegistry
+
+def when_ready(server):
+    SyncRegistry().register(SERVICE)
+"""
 ASGI = """
 import asyncio, contextlib
 from fastapi import FastAPI
@@ -83,9 +87,7 @@ def serving(command: str, name: str, drain: str) -> Iterator[tuple[subprocess.Po
     """Run a server in a process group of its own, and yield it with its port."""
 
     def filled(text: str) -> str:
-        text = re.sub(
-            'SERVICE|"web", port=8000', '"NAME", port=PORT, ttl="1h", drain="DRAIN"', text
-        )
+        text = text.replace("SERVICE", '"NAME", port=PORT, ttl="1h", drain="DRAIN"')
         return text.replace("NAME", name).replace("PORT", str(port)).replace("DRAIN", drain)
 
     (port,) = free_ports(1)

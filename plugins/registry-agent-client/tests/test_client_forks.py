@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from textwrap import dedent
 
@@ -19,6 +20,7 @@ from registry.testing.process import wait_until
 PRELUDE = """
 import asyncio, gc, multiprocessing, os, signal, sys, threading, unittest
 from registry.client import Client
+from registry.testing.process import wait_until
 from registry_agent_client import LockLost, Registry, SyncRegistry, client, forks
 
 client.CATCH_UP_S = forks.PAUSE_S = 60  # the machine may be busy
@@ -70,18 +72,34 @@ SCENES = {
         ):
             settings = registry.config(name)
             for uses_it in (False, True):
-                if not os.fork():
+                if not (child := os.fork()):
                     with raises(LockLost, "parent process"):
                         lock.sleep("1h")
                     if uses_it:
                         with registry.service(name, id=name, ttl="1h"):
                             gc.collect()
                     sys.exit()
-                assert os.wait()[1] == 0
+                assert os.waitpid(child, 0)[1] == 0
                 assert name in agent.get("/v1/agent/services").json()
                 assert registry.kv.get(f"{name}/.lock").modify_index == lock.fence
             release(2)
             assert {"port": 2} in settings.changes()
+        assert name not in agent.get("/v1/agent/services").json()
+    """,
+    "a client needs no block, and closes at the exit": """
+        registry = SyncRegistry(agent.settings.address.replace("127.0.0.1", "localhost"))
+        assert not forks.loops
+        if not os.fork():
+            registry.register(name, id=name, ttl="1h")
+            if not os.fork():
+                assert registry.config(name).value == {"port": 1}
+                status = lambda: agent.get(f"/v1/release/status/{name}").json()["Instances"]
+                wait_until(lambda: any(it.get("Release") for it in status()), "the child's report")
+                sys.exit()
+            assert os.wait()[1] == 0
+            assert name in agent.get("/v1/agent/services").json()
+            sys.exit()
+        assert os.wait()[1] == 0
         assert name not in agent.get("/v1/agent/services").json()
     """,
     "a child starts during an outage": """
@@ -143,7 +161,33 @@ def _reach_the_agent(
 
 @pytest.mark.parametrize("scene", SCENES)
 def test_after_a_fork(scene: str, name: str) -> None:
-    program = PRELUDE + dedent(SCENES[scene])
+    play(PRELUDE + dedent(SCENES[scene]), name)
+
+
+UNDER_GEVENT = """
+def check():
+    return asyncio._get_running_loop() is None  # as Django asks before each query
+
+registry = SyncRegistry()
+registry.register(f"{name}-checked", check=check)
+assert registry.discover(f"{name}-checked").pick(wait="60s") and check()
+entries = registry.kv.watch(name)
+assert next(entries) is None
+waiting = gevent.spawn(next, entries)  # it must not block the other greenlets
+gevent.joinall([gevent.spawn(registry.kv.put, name, "new") for _ in range(50)], raise_error=True)
+assert waiting.get().text == "new"
+"""
+
+
+@pytest.mark.slow
+def test_in_a_program_that_gevent_has_patched(name: str) -> None:
+    if not find_spec("gevent"):
+        pytest.skip("the extra `test-all` is not installed")
+    forking = dedent(SCENES["the exit of a child takes nothing from its parent"])
+    play("import gevent.monkey; gevent.monkey.patch_all()" + PRELUDE + UNDER_GEVENT + forking, name)
+
+
+def play(program: str, name: str) -> None:
     words = [sys.executable, "-Wignore::DeprecationWarning", "-c", program, name]
     done = subprocess.run(words, capture_output=True, text=True, timeout=100)
     assert (done.returncode, done.stderr) == (0, ""), done.stderr

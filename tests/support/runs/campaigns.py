@@ -101,6 +101,10 @@ CAMPAIGNS = {
         "a cluster moves as a whole, 20 times to new addresses and 20 times among its own",
         _tests("tests/cluster/test_addresses.py -s"),
     ),
+    "applications": Campaign(
+        "the manual's Python applications under gunicorn, uWSGI, uvicorn and Celery",
+        _tests("plugins/registry-agent-client/tests/test_client_servers.py"),
+    ),
     "cache": Campaign(
         "a client agent's cached answers follow 400 failovers, restores and changes of tokens",
         _tests("tests/cluster/test_cached_reads.py -s --timeout=3600"),

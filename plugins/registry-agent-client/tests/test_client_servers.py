@@ -1,0 +1,258 @@
+"""The files of the manual's page "Python applications", under real servers and under pytest."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+
+import httpx
+import psutil
+import pytest
+
+from registry.client import Client
+from registry.testing.agent_thread import agent_thread
+from registry.testing.ports import free_ports
+from registry.testing.process import wait_until
+from support.project.manual import DOCS
+
+pytestmark = pytest.mark.slow
+
+PAGE = (DOCS / "python.md").read_text()
+FILES = dict(re.findall(r"(?ms)^```\w+\n# (\S+)\n(.*?)^```", PAGE))
+(EARLY_PATCH,) = re.findall(r"(?ms)^(from gevent .*?)^```", PAGE)
+
+#: The programs of this folder run the application. Set it to try another Python's environment.
+PROGRAMS = os.environ.get("REGISTRY_TEST_APPLICATION_BIN") or str(Path(sys.executable).parent)
+
+CELERY_CONFIG = """
+broker_url = "filesystem://"
+broker_transport_options = {"data_folder_in": "queue", "data_folder_out": "queue"}
+worker_enable_remote_control = False
+worker_proc_alive_timeout = 90
+"""
+
+#: Wraps a view or a task, so that each worker leaves its last greeting in a file named by its pid.
+WITNESS = """
+import os, pathlib, time
+
+def noted(greeting):
+    pathlib.Path("seen", str(os.getpid())).write_text(greeting)
+    time.sleep(0.02)  # another worker gets the next request
+    return greeting
+"""
+
+
+@pytest.fixture
+def agent() -> Iterator[Client]:
+    with agent_thread() as agent:
+        yield agent.client
+
+
+@pytest.fixture
+def port() -> int:
+    return free_ports(1)[0]
+
+
+@pytest.fixture(autouse=True)
+def _project(
+    _own_environment: None,
+    agent: Client,
+    port: int,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    if not find_spec("django"):
+        pytest.skip("the extra `test-all` is not installed")
+    monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.settings.address)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).resolve().parents[1]))
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("PATH", PROGRAMS, prepend=os.pathsep)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("PYTEST_DEBUG_TEMPROOT", str(tmp_path))
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setenv("CELERY_CONFIG_MODULE", "celeryconfig")
+    monkeypatch.chdir(tmp_path)
+    run("django-admin startproject mysite .")
+    for folder in ("config/web", "seen", "queue"):
+        Path(folder).mkdir(parents=True)
+    for name, text in (FILES | {"witness.py": WITNESS, "celeryconfig.py": CELERY_CONFIG}).items():
+        text = text.replace(":8000", "127.0.0.1:8000").replace("8000", str(port))
+        text = re.sub(
+            r"(?m)^( +return .*?)([\w.]+\.greeting)", r'\1__import__("witness").noted(\2)', text
+        )
+        with Path(name).open("a") as file:
+            file.write(text)
+    Path("patched.py").write_text(EARLY_PATCH + Path("gunicorn.conf.py").read_text())
+    release(agent, FILES["config/web/default.yaml"])
+
+
+def run(command: str, *, fails: bool = False) -> str:
+    done = subprocess.run(command.split(), capture_output=True, text=True, timeout=200)
+    assert bool(done.returncode) == fails, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def release(agent: Client, text: str, bake: str = "1h") -> None:
+    files = {"web/default.yaml": text, "registry.yaml": FILES["config/registry.yaml"]}
+    agent.put("/v1/release/apply", json_body={"Files": files, "Rollout": {"Bake": bake}})
+
+
+@contextmanager
+def serving(command: str) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(command.split(), stdin=subprocess.DEVNULL, process_group=0) as server:
+        try:
+            yield server
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(server.pid, signal.SIGKILL)
+
+
+def send_requests(port: int) -> None:
+    def get(_: int) -> None:
+        with suppress(httpx.TransportError):
+            url = f"http://127.0.0.1:{port}"
+            httpx.get(url, timeout=60, trust_env=False, verify=False).raise_for_status()
+
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(get, range(4)))
+
+
+def send_tasks(_port: int) -> None:
+    program = "from tasks import greet\nfor _ in range(6): greet.delay()"
+    subprocess.run(["python", "-c", program], check=True, timeout=200)
+
+
+def workers_with(greeting: str, send: Callable[[], None]) -> list[int]:
+    """Send work until both workers have answered with `greeting`, and return their pids."""
+
+    def found() -> list[int]:
+        files = [each for each in Path("seen").iterdir() if each.read_text() == greeting]
+        return [int(each.name) for each in files]
+
+    def have_answered() -> bool:
+        send()
+        pids.update(found())
+        return len(pids) >= 2
+
+    pids: set[int] = set()
+    for file in Path("seen").iterdir():
+        file.unlink()
+    wait_until(have_answered, f"{greeting} from both workers", seconds=90)
+    return sorted(pids)
+
+
+COMMANDS = [
+    *(
+        f"gunicorn {module}{worker}{preload}"
+        for module in ("flask_app", "mysite.wsgi")
+        for worker in ("", " --threads 4", " -k gevent -c patched.py")
+        for preload in ("", " --preload")
+    ),
+    # The client also works if gevent patches only the workers.
+    "gunicorn mysite.wsgi -k gevent",
+    "gunicorn flask_app -k gevent --preload",
+    "uwsgi uwsgi.ini",
+    "uwsgi uwsgi.ini --threads 2",
+    "uvicorn fastapi_app:app --port 8000 --workers 2 --timeout-worker-healthcheck 90",
+    "celery -A tasks worker --concurrency 2",
+]
+#: These run in CI too.
+ONCE_BROKEN = ["gunicorn flask_app --preload", "gunicorn mysite.wsgi -k gevent", "uwsgi uwsgi.ini"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [pytest.param(it, marks=[] if it in ONCE_BROKEN else pytest.mark.campaign) for it in COMMANDS],
+)
+def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None:
+    def registrations() -> list[int]:
+        rows = agent.get(f"/v1/health/service/{service}", {"passing": True}).json()
+        return [row["Service"]["CreateIndex"] for row in rows]
+
+    def has_reported() -> bool:
+        assert server.poll() is None
+        instances = agent.get("/v1/release/status/web").json()["Instances"]
+        return [each.get("Release") for each in instances] == [1]
+
+    def state_of(number: int) -> str:
+        return agent.get(f"/v1/release/state/{number}").json()["Applications"][0]["State"]
+
+    is_celery = command.startswith("celery")
+    service = "web-worker" if is_celery else "web"
+    send = partial(send_tasks if is_celery else send_requests, port)
+    if "mysite" in command:
+        run("python manage.py migrate")
+    with serving(command.replace("8000", str(port))) as server:
+        wait_until(lambda: has_reported() and registrations(), "the instance", seconds=90)
+        workers_with("hello", send)
+        registered = registrations()
+
+        release(agent, "greeting: hi")  # it stays a canary, which only the instance's workers get
+        workers_with("hi", send)
+        release(agent, "greeting: hey", bake="1s")
+        wait_until(lambda: state_of(3) == "promoted", "the end of the rollout", seconds=90)
+
+        release(agent, "greting: misspelt")
+        wait_until(lambda: state_of(4) == "failed", "the release to be taken back", seconds=90)
+        recycled, _ = workers_with("hey", send)
+
+        os.kill(recycled, signal.SIGHUP if command.startswith("uwsgi") else signal.SIGTERM)
+        wait_until(lambda: not psutil.pid_exists(recycled), "the worker's end", seconds=90)
+        workers_with("hey", send)
+        assert registrations() == registered
+
+        server.terminate()
+        server.wait(90)
+        assert agent.get("/v1/agent/services").json() == {}
+
+
+@pytest.mark.parametrize("processes", ["--master -p2", "-p2"])
+def test_uwsgi_without_lazy_apps_names_the_remedy(agent: Client, port: int, processes: str) -> None:
+    options = f"--enable-threads --need-app --http-socket 127.0.0.1:{port} --module uwsgi_app"
+    assert "start uWSGI with --lazy-apps" in run(f"uwsgi {processes} {options}", fails=True)
+    assert agent.get("/v1/agent/services").json() == {}
+
+
+MORE_TESTS = """
+import pytest
+from registry_setup import config, registry
+
+@pytest.mark.parametrize("greeting", ["hi", "hello", "hi"])
+def test_nothing_is_left_of_the_test_before(local_registry, greeting):
+    assert (config.value.greeting, registry.kv.get("flag")) == ("hello", None)
+    local_registry.kv.put("flag", "on")
+    local_registry.set_config("web", {"greeting": greeting})
+    assert config.value.greeting == greeting
+
+@pytest.mark.parametrize("name", ["pool", "size"])
+def test_an_application_without_files(local_registry, name):
+    local_registry.set_config("other", {f"db.{name}": 5})
+    assert registry.config("other").value == {"db": {name: 5}}
+
+def test_a_value_that_does_not_fit(local_registry):
+    local_registry.set_config("web", {"greeting": [1]})
+    assert config.value.greeting == "hello" and "does not fit" in config.error
+"""
+
+
+def test_the_tests_of_the_page_leave_the_developers_agent_alone(agent: Client) -> None:
+    release(agent, "greeting: from the developer's agent")
+    Path("test_more.py").write_text(MORE_TESTS)
+    before = agent.get("/v1/catalog/services").index
+    assert "10 passed" in run("pytest -p pytest_django.plugin --ds=mysite.settings")
+    assert agent.get("/v1/catalog/services").index == before
+
+
+def test_the_fixture_alone_refuses_an_application_that_is_connected_already() -> None:
+    Path("pytest.ini").write_text("")
+    Path("conftest.py").write_text('pytest_plugins = ["registry_agent_client.testing"]')
+    assert "addopts = -p registry_agent_client.testing" in run("pytest test_flask.py", fails=True)
