@@ -1,6 +1,7 @@
 """JSON objects for the state of the log engine, used in several `/v1/operator` responses."""
 
-from __future__ import annotations
+# No postponed annotations here: on Python 3.14, the text of an inherited field of a TypedDict is
+# looked up in the module of the subclass, which lacks our names.
 
 from typing import TypedDict
 
