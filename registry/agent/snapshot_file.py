@@ -17,7 +17,7 @@ import tempfile
 import time
 import weakref
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import IO, Any
@@ -25,6 +25,7 @@ from typing import IO, Any
 import msgspec
 
 from registry.agent.protocols import Backend
+from registry.agent.storage_engine import has_rocksdb
 from registry.calls.cluster import FactsCall
 from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt
@@ -39,7 +40,8 @@ from registry.state.backup.rows import RowReader
 from registry.state.cluster import IDENTITY_KEY, ClusterIdentity
 from registry.state.machine import SCHEMA
 from registry.storage.keys import STATE
-from registry.storage.store import Batch
+from registry.storage.memory import MemoryStore
+from registry.storage.store import Batch, Store
 from registry.values.quote import quote
 
 #: Largest uncompressed `state.bin`, as a protection from zip bombs.
@@ -240,20 +242,35 @@ def inspect_archive(path: Path, throttle: Throttle, *, restore: bool) -> Snapsho
 
 
 def _restore_on_trial(state: IO[bytes], throttle: Throttle) -> None:
-    """Test a restore: write the dump to a temporary store, reopen the store, and compare."""
-    from registry.storage.rocks import RocksStore  # client agents do not load RocksDB
+    """Test a restore: write the dump to a temporary store, reopen the store, and compare.
+
+    Without RocksDB the store is in memory, and is not reopened.
+    """
 
     def pairs() -> Iterator[tuple[bytes, bytes]]:
         state.seek(0)
         return throttle.through(read_dump(pieces(state)))
 
+    with _temporary_store(pairs()) as store:
+        if any(a != b for a, b in zip_longest(pairs(), store.scan(STATE, STATE_STOP))):
+            raise Corrupt("the restored state differs from the snapshot")
+
+
+@contextmanager
+def _temporary_store(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[Store]:
+    if not has_rocksdb():
+        with closing(MemoryStore()) as memory:
+            memory.replace(Batch(), memory.stage(pairs))
+            yield memory
+        return
+    from registry.storage.rocks import RocksStore  # client agents do not load RocksDB
+
     with tempfile.TemporaryDirectory(prefix="registry-restore-") as scratch:
         with closing(RocksStore.open(Path(scratch))) as store:
-            store.replace(Batch(), store.stage(pairs()))
+            store.replace(Batch(), store.stage(pairs))
             store.sync()
         with closing(RocksStore.open(Path(scratch))) as store:
-            if any(a != b for a, b in zip_longest(pairs(), store.scan(STATE, STATE_STOP))):
-                raise Corrupt("the restored state differs from the snapshot")
+            yield store
 
 
 def unpack_archive(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> dict[str, Any]:

@@ -23,6 +23,7 @@ from registry.agent.process import crash_report
 from registry.agent.process.listening import early_sockets
 from registry.agent.process.signals import EarlySignals, ignore_reloads
 from registry.agent.process.startup import TRIAL_REPORT, AgentStartup, error_places, read_startup
+from registry.agent.storage_engine import has_rocksdb
 from registry.config.data_dir import awaits_move
 from registry.config.edits import wait_for_watching_threads
 from registry.errors import ConfigError, OtherFormat
@@ -32,7 +33,6 @@ _SERVER_MODULES = (
     "registry.agent.process.main",
     "registry.agent.roles.server",
     "registry.http.front_ends",
-    "registry.storage.rocks",
 )
 _REPORT_CHARACTERS_MAX = 1000
 
@@ -77,6 +77,8 @@ def try_start() -> NoReturn:
         read_startup(json.load(sys.stdin), builtins.load())
         for name in _SERVER_MODULES:
             import_module(name)
+        if has_rocksdb():  # otherwise `read_startup` has refused a server that needs it
+            import_module("registry.storage.rocks")
     except (ConfigError, OtherFormat) as error:
         reason = str(error)[:_REPORT_CHARACTERS_MAX]
         places = error_places(error) if isinstance(error, ConfigError) else "data_dir"
