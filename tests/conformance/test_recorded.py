@@ -43,7 +43,7 @@ KIT = Path(__file__).resolve().parent
 ROUNDS = size(1, 3)
 
 # The campaign starts a new interpreter for each command; the tests only fork one (`forked.py`).
-PROGRAM = f"env {sys.executable} -m registry" if IS_LONG else f"{sys.executable} -m registry"
+PROGRAM = ("env " if IS_LONG else "") + shlex.join([sys.executable, "-m", "registry"])
 MODES = {
     "dev": "agent -dev -config-dir {config_dir}",
     "server": "agent -server -bootstrap -data-dir {data_dir} -config-dir {config_dir}",
@@ -101,7 +101,7 @@ def assert_passed(output: str, count: int) -> None:
 def comparing(folder: Path) -> Iterator[str]:
     """Yield a program that answers each read with and without cached responses, and compares."""
     log = folder / "comparisons"
-    yield f"{sys.executable} -P {comparing_agent.__file__} {log}"
+    yield shlex.join([sys.executable, "-P", comparing_agent.__file__, str(log)])
     lines = log.read_text().splitlines()
     print(f"{len(lines)} answers compared")
     assert set(lines) == {"same"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -69,6 +70,7 @@ with SyncRegistry() as registry, registry.service("NAME", ttl="1h", drain="DRAIN
 
 UVICORN = "uvicorn asgi:app --port=PORT --log-level=warning --timeout-worker-healthcheck=600"
 GUNICORN = "gunicorn --bind=127.0.0.1:PORT --timeout=0 --graceful-timeout=600"
+PYTHON = shlex.quote(sys.executable)
 SIDECAR = "registry appconfig exec NAME -register -port=PORT -health-interval=1s -drain=DRAIN"
 
 
@@ -94,7 +96,7 @@ def serving(command: str, name: str, drain: str) -> Iterator[tuple[subprocess.Po
     (folder := Path(str(port))).mkdir()
     for module, text in {"asgi": ASGI, "wsgi": WSGI, "hooks": HOOKS, "worker": WORKER}.items():
         (folder / f"{module}.py").write_text(filled(text))
-    words = [sys.executable, "-m", *filled(command).split()]
+    words = [sys.executable, "-m", *shlex.split(filled(command))]
     with subprocess.Popen(words, cwd=folder, stdin=subprocess.DEVNULL, process_group=0) as server:
         try:
             yield server, port
@@ -152,9 +154,7 @@ def test_a_rolling_deploy_fails_no_request(name: str) -> None:
         pytest.param(f"{GUNICORN} wsgi:app", id="gunicorn-wsgi"),
         pytest.param(f"{GUNICORN} --preload -c hooks.py wsgiref.simple_server:demo_app", id="hook"),
         pytest.param("wsgi", id="no-handler"),
-        pytest.param(
-            f"{SIDECAR} -- {sys.executable} -m http.server -b 127.0.0.1 PORT", id="sidecar"
-        ),
+        pytest.param(f"{SIDECAR} -- {PYTHON} -m http.server -b 127.0.0.1 PORT", id="sidecar"),
     ],
 )
 def test_an_instance_leaves_before_its_port_closes(agent: Client, name: str, command: str) -> None:
@@ -194,7 +194,7 @@ def test_a_sidecar_leaves_its_successor_registered(agent: Client, name: str) -> 
         "/v1/release/apply",
         json_body={"Repository": name, "Files": {f"{name}/default.yaml": "a: 1"}},
     )
-    command = f"{SIDECAR} -instance=NAME -- {sys.executable} -m http.server -b 127.0.0.1 PORT"
+    command = f"{SIDECAR} -instance=NAME -- {PYTHON} -m http.server -b 127.0.0.1 PORT"
     with serving(command, name, "0s") as (old, old_port):
         wait_for_ports(agent, name, old_port)
         with SyncRegistry() as registry, registry.service(name, id=name, ttl="1h"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
@@ -28,7 +29,8 @@ def validate_installed(extra: str, package: str, *modules: str) -> None:
     except ModuleNotFoundError:
         pass
     raise DiscoveryFailed(
-        f"its library is not installed; run: {sys.executable} -m pip install '{package}' "
+        "its library is not installed; run: "
+        f"{shlex.quote(sys.executable)} -m pip install '{package}' "
         f"(or in the sources of the registry: pip install './plugins/registry-cloud-join[{extra}]')"
     )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import sys
 from collections.abc import Iterator
@@ -35,7 +36,7 @@ class Family:
         self.script.write_text(
             f"#!/bin/sh\necho $$ > {directory}/program\n"
             f"({trap}{member % 'child'} &)\n"
-            f"({trap}{sys.executable} -IS -c '{_DETACH}' {member % 'daemon'} &)\n"
+            f"({trap}{shlex.quote(sys.executable)} -IS -c '{_DETACH}' {member % 'daemon'} &)\n"
             f"until [ -s {directory}/child -a -s {directory}/daemon ]; do sleep 0.02; done\n"
             f"{then}\n"
         )

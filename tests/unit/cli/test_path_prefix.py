@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterator
 
@@ -30,7 +31,9 @@ def test_a_child_process_inherits_the_prefix(
     cli: RunCommand, proxy: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CONSUL_HTTP_ADDR", f"http://{proxy}/infra/consul")
-    outcome = cli("lock", "prefixed-lock", f"{sys.executable} -m registry catalog datacenters")
+    outcome = cli(
+        "lock", "prefixed-lock", f"{shlex.quote(sys.executable)} -m registry catalog datacenters"
+    )
     assert (outcome.status, outcome.out) == (0, "dc1\n")
 
 
