@@ -1,7 +1,10 @@
 # Everything a newcomer needs: `make run` starts the demo, `make test` the tests.
 # Only Python 3.11+ and make are expected; all else goes into a virtual environment.
 
-PYTHON ?= python3
+# The Python of the environment. If this is empty, make looks for a suitable one.
+PYTHON ?=
+# uv installs the packages if it is on the path. With `UV=`, pip does.
+UV ?= $(shell command -v uv)
 VENV ?= .venv
 BIN := $(VENV)/bin
 # With flags here, `make run` starts only an agent, with exactly these flags.
@@ -27,7 +30,8 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.p
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-all test-slow test-alone test-simulated test-lowest campaign constraints \
-	check lint types layers format clean ui ui-types ui-fresh screenshots bench docs docs-serve dist
+	check lint types layers format clean ui ui-types ui-fresh screenshots bench docs docs-serve dist \
+	coverage FORCE
 
 # Without compiled modules each command and each agent takes three times as long to start.
 unexport PYTHONDONTWRITEBYTECODE
@@ -35,44 +39,52 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-$(BIN)/python:
-	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --upgrade pip
+# The script changes this file only if the packages must be installed again.
+ENVIRONMENT := $(VENV)/pyvenv.cfg
+$(ENVIRONMENT): FORCE
+	@VENV="$(VENV)" PYTHON="$(PYTHON:~/%=$(HOME)/%)" UV="$(UV)" sh tests/support/project/venv.sh
 
 # Our own plugins. They share the environment's setuptools: one for each would take half a minute.
 PLUGINS := $(wildcard plugins/*/pyproject.toml)
 EDITABLE_PLUGINS := --no-build-isolation $(addprefix --editable ,$(dir $(PLUGINS)))
-INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt
+install_into = $(if $(UV),"$(UV)" pip install --python $(1)/python,\
+	$(1)/python -m pip install --disable-pip-version-check) --quiet
+INSTALL := $(call install_into,$(BIN)) --constraint constraints.txt
+# Ends an installation. With this list, the script above notices that a package has gone.
+INSTALLED = ls $$($(BIN)/python -c 'import sys; print("$(VENV)/lib/python3.%d" % sys.version_info[1])')/site-packages \
+	| grep 'dist-info$$' >$(VENV)/.packages && touch $@
 
 # setuptools warns at every editable installation, only to say that it is one.
 EDITABLE := PYTHONWARNINGS='ignore:Editable installation'
 
-$(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt | $(BIN)/python
+$(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt $(ENVIRONMENT)
 	@echo "Installing into $(VENV). This takes a minute or two, once."
-	@$(INSTALL) 'setuptools>=77'
+	@$(INSTALL) pip setuptools
 	@$(EDITABLE) $(INSTALL) --editable '.[demo]' $(EDITABLE_PLUGINS)
-	@touch $@
+	@$(INSTALLED)
 
 $(VENV)/.test: $(VENV)/.run
+	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15))' || { echo "The tests need RocksDB," \
+		"and so Python 3.11 to 3.14: install one with your package manager or \`uv python install 3.14\`" >&2; exit 1; }
 	@echo "Installing the tools for the tests into $(VENV), once."
 	@$(EDITABLE) $(INSTALL) --editable '.[test,check]'
-	@touch $@
+	@$(INSTALLED)
 
 $(VENV)/.docs: $(VENV)/.run
 	@echo "Installing the tools for the manual into $(VENV), once."
 	@$(EDITABLE) $(INSTALL) --editable '.[docs]'
-	@touch $@
+	@$(INSTALLED)
 
 $(VENV)/.test-all: $(VENV)/.test $(VENV)/.docs
 	@echo "Installing the tools for the slow tests into $(VENV), once."
 	@$(EDITABLE) $(INSTALL) --editable '.[test-all]'
-	@touch $@
+	@$(INSTALLED)
 
 # An environment of its own, with the lowest version of each dependency.
 $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
-	$(PYTHON) -m venv --clear $(VENV)/lowest
-	PYTHONPATH=tests $(BIN)/python -m support.project.requirements lowest >$(VENV)/lowest/constraints.txt
-	$(EDITABLE) $(VENV)/lowest/bin/python -m pip install --quiet \
+	$(BIN)/python -m venv --clear $(if $(UV),--without-pip) $(VENV)/lowest
+	PYTHONPATH=tests $(BIN)/python -m support.project.requirements >$(VENV)/lowest/constraints.txt
+	$(EDITABLE) $(call install_into,$(VENV)/lowest/bin) \
 		--constraint $(VENV)/lowest/constraints.txt \
 		--editable '.[grpc]' packaging pytest pytest-asyncio pytest-timeout pytest-xdist \
 		hypothesis pyyaml
@@ -81,8 +93,8 @@ $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 run: $(VENV)/.run  ## start the demo: an agent with config.d, and the example shop (stop it with Ctrl-C)
 	@exec $(if $(RUN_ARGS),$(BIN)/registry agent $(RUN_ARGS),$(BIN)/python examples/shop/run.py)
 
-dist: $(BIN)/python  ## build the wheels of the agent, the plugins and the client, in dist
-	$(INSTALL) 'setuptools>=77'
+dist: $(ENVIRONMENT)  ## build the wheels of the agent, the plugins and the client, in dist
+	$(INSTALL) pip setuptools
 	rm -rf dist && mkdir dist
 	@PYTHONPATH=tests $(BIN)/python -m support.project.dist dist
 
@@ -95,6 +107,9 @@ docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl
 
 test: $(VENV)/.test  ## all tests that need only Python; with FOR=drain, the tests of one feature
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
+
+coverage: $(VENV)/.test  ## `make test`, with a report of the lines that it ran, in build/coverage
+	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow" --cov --cov-report=term --cov-report=html
 
 test-all: $(VENV)/.test-all  ## also browsers, other languages' clients, engines and long cluster tests
 ifdef FOR
@@ -124,11 +139,10 @@ campaign: $(VENV)/.test  ## a long randomized test, with new seeds: NAME=crash S
 test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest versions that are allowed
 	$(VENV)/lowest/bin/python -m pytest $(PYTEST_ARGS) $(LOWEST_TESTS)
 
-constraints: $(BIN)/python  ## take the newest versions into use, here and for the image; then run the tests
-	$(BIN)/python -m pip install --quiet --upgrade setuptools
-	$(EDITABLE) $(BIN)/python -m pip install --quiet --upgrade --upgrade-strategy eager \
-		--editable '.[test,check]' $(EDITABLE_PLUGINS)
-	PYTHONPATH=tests $(BIN)/python -m support.project.requirements installed >constraints.txt
+constraints:  ## pin new dependencies, with uv; ARGS=--upgrade takes the newest of all; then run the tests
+	@[ -n "$(UV)" ] || { echo "This needs uv, which resolves for all platforms: pipx install uv" >&2; exit 1; }
+	"$(UV)" pip compile --quiet --universal --python-version 3.11 --all-extras --no-header --no-annotate \
+		--output-file constraints.txt $(ARGS) pyproject.toml $(PLUGINS)
 
 check: lint types layers ui-types  ## linters, types and layer contracts
 

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import re
 import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from registry import __version__
-from support.project.requirements import installed, lowest, of_image
+from support.project.requirements import installed, lowest, of_extras, of_image, pinned
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
@@ -77,9 +80,25 @@ def test_no_file_installs_the_other_distribution() -> None:
         assert not any(each.search(text) for each in _REQUIRES_FOREIGN), path
 
 
+@pytest.mark.skipif("MAKELEVEL" not in os.environ, reason="only make installs the pinned versions")
 def test_the_image_has_the_tested_versions() -> None:
-    listed = (REPOSITORY / "constraints.txt").read_text().splitlines()
-    assert listed == list(installed(of_image())), "run `make constraints` to update it"
+    assert set(installed(of_image())) <= set(pinned()), "run `make constraints`"
+
+
+def test_every_requirement_is_pinned() -> None:
+    versions = dict(each.split("==") for each in pinned())
+    for needed in map(Requirement, of_image() + of_extras()):
+        if not needed.marker or needed.marker.evaluate():
+            version = versions.get(canonicalize_name(needed.name))
+            assert version, f"run `make constraints` for {needed}"
+            assert version in needed.specifier
+
+
+def test_uv_sync_installs_every_plugin_from_its_folder() -> None:
+    project = tomllib.loads(PROJECTS[0].read_text())
+    plugins = {each.parent.name for each in REPOSITORY.glob("plugins/*/pyproject.toml")}
+    assert plugins <= set(project["dependency-groups"]["dev"])
+    assert project["tool"]["uv"]["sources"] == {name: {"workspace": True} for name in plugins}
 
 
 def test_the_lowest_versions() -> None:

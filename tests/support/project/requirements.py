@@ -1,16 +1,12 @@
 """Lists of exact versions: the lowest supported ones, and the ones that the tests use.
 
-    python -m support.project.requirements lowest     # `>=` of pyproject.toml becomes `==`
-    python -m support.project.requirements installed  # the versions that pip chose for the image
-
-`make test-lowest` installs the first list and runs tests with it. The container image and the test
-environment are installed with the second one, `constraints.txt`.
+`python -m support.project.requirements` prints the lowest ones for `make test-lowest`: each `>=` of
+pyproject.toml becomes `==`. Everything else is installed with the versions in `constraints.txt`.
 """
 
 from __future__ import annotations
 
 import re
-import sys
 import tomllib
 from collections.abc import Iterable, Iterator
 from importlib.metadata import distribution
@@ -26,10 +22,10 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 def lowest(dependencies: Iterable[str]) -> Iterator[str]:
     """Return each dependency at its lower bound. Raises `ValueError` if one has none."""
     for text in dependencies:
-        pinned, count = re.subn(">=", "==", text, count=1)
+        exact, count = re.subn(">=", "==", text, count=1)
         if not count:
             raise ValueError(f"{text} has no lower bound")
-        yield pinned
+        yield exact
 
 
 def installed(dependencies: Iterable[str]) -> Iterator[str]:
@@ -63,14 +59,21 @@ def of_image() -> list[str]:
     return of_registry() + [each for plugin in plugins for each in plugin["dependencies"]]
 
 
+def of_extras() -> list[str]:
+    """Return the requirements of all extras of the registry, such as the tools for the tests."""
+    extras = _project(REPOSITORY / "pyproject.toml")["optional-dependencies"]
+    return [each for extra in extras.values() for each in extra]
+
+
+def pinned() -> list[str]:
+    """Return the versions in `constraints.txt` that apply to this Python and platform."""
+    pins = map(Requirement, (REPOSITORY / "constraints.txt").read_text().splitlines())
+    return [f"{it.name}{it.specifier}" for it in pins if not it.marker or it.marker.evaluate()]
+
+
 def _project(path: Path) -> Any:
     return tomllib.loads(path.read_text("utf-8"))["project"]
 
 
-def main(which: str) -> None:
-    lists = {"lowest": lambda: lowest(of_registry()), "installed": lambda: installed(of_image())}
-    print("\n".join(lists[which]()))
-
-
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    print("\n".join(lowest(of_registry())))

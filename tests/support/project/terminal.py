@@ -204,17 +204,25 @@ def terminal(
                 os.killpg(shell.pid, signal.SIGKILL)
 
 
-def copy_demo(home: Path) -> None:
-    """Copy what `make run` needs. The environment of the tests stands in for its installation."""
-    for name in ("Makefile", "pyproject.toml", "constraints.txt", ".gitignore"):
-        shutil.copy2(REPOSITORY / name, home)
-    of_the_tour = shutil.ignore_patterns("cache.json")
-    for name in ("config.d", "examples/shop"):
-        shutil.copytree(REPOSITORY / name, home / name, ignore=of_the_tour)
+def copy_makefile(home: Path) -> None:
+    """Copy what make needs. The environment of the tests stands in for its installation."""
+    script = "tests/support/project/venv.sh"
+    (home / script).parent.mkdir(parents=True, exist_ok=True)
+    for name in ("Makefile", "pyproject.toml", "constraints.txt", ".gitignore", script):
+        shutil.copy2(REPOSITORY / name, home / name)
     (home / ".venv").mkdir()
     for path in Path(sys.prefix).glob("[!.]*"):
         (home / ".venv" / path.name).symlink_to(path)
-    (home / ".venv/.run").touch()
+    for stamp in (".run", ".test", ".docs", ".test-all"):
+        (home / ".venv" / stamp).touch()
+
+
+def copy_demo(home: Path) -> None:
+    """Copy what `make run` needs."""
+    copy_makefile(home)
+    of_the_tour = shutil.ignore_patterns("cache.json")
+    for name in ("config.d", "examples/shop"):
+        shutil.copytree(REPOSITORY / name, home / name, ignore=of_the_tour)
 
 
 def follow(

@@ -98,6 +98,7 @@ def test_data_directories_of_a_command_line() -> None:
     assert list(data_dirs(command)) == [Path("/a"), Path("/b"), Path("/c")]
 
 
+@pytest.mark.slow
 @needs_root
 def test_the_owner_of_volumes_is_changed(tmp_path: Path) -> None:
     """The owner changes for everything inside, but not for the target of a link."""
@@ -112,6 +113,7 @@ def test_the_owner_of_volumes_is_changed(tmp_path: Path) -> None:
     assert outside.stat().st_uid == 0
 
 
+@pytest.mark.slow
 @needs_root
 @pytest.mark.parametrize(
     ("environment", "account"),
@@ -128,6 +130,7 @@ def test_the_account_that_the_agent_runs_as(
     assert account_of(environment) == account
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_user_that_is_not_a_number_is_refused(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -138,6 +141,7 @@ def test_a_user_that_is_not_a_number_is_refused(
     assert capsys.readouterr().err == "==> CONSUL_UID must be a number, not 'app'\n"
 
 
+@pytest.mark.slow
 @needs_root
 def test_commands_run_as_the_account() -> None:
     script = (
@@ -148,6 +152,7 @@ def test_commands_run_as_the_account() -> None:
     assert (done.stdout, done.stderr) == ("12345\n23456\n/home\n", "")
 
 
+@pytest.mark.slow
 @needs_root
 @pytest.mark.parametrize(("variable", "mask"), [("CONSUL_ALLOW_PRIVILEGED_PORTS", 0x400), ("A", 0)])
 @needs_linux("capabilities")
@@ -239,6 +244,7 @@ def test_signals_reach_the_children_of_a_shell(tmp_path: Path) -> None:
         assert process.wait(20) == 7
 
 
+@pytest.mark.slow
 @needs_root
 def test_orphans_are_reaped(tmp_path: Path) -> None:
     """Process 1 of a PID namespace inherits orphans, like process 1 of a container."""

@@ -132,6 +132,7 @@ async def test_a_client_agent_waits_for_a_server_for_the_hold_time() -> None:
             await client(LimitsConfig(), hold_ms=20).backend.ask(FactsCall())
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may give a socket away")
 def test_the_owner_of_a_unix_socket(tmp_path: Path) -> None:
     path = tmp_path / "http.sock"

@@ -363,6 +363,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", str(mounted)], check=True)
 
 
+@pytest.mark.slow
 def test_full_disk_is_reported_and_loses_nothing(small_disk: Path) -> None:
     ballast, directory = small_disk / "ballast", small_disk / "store"
     ballast.write_bytes(b"b" * (4 << 20))
@@ -382,6 +383,7 @@ def test_full_disk_is_reported_and_loses_nothing(small_disk: Path) -> None:
     assert len(content(directory)) == acknowledged
 
 
+@pytest.mark.slow
 def test_new_directory_on_a_full_disk(small_disk: Path) -> None:
     with contextlib.suppress(OSError):
         (small_disk / "ballast").write_bytes(b"b" * (8 << 20))

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from support.project.terminal import copy_makefile
 from support.runs import campaigns
 from support.runs.campaign import SCALE_VARIABLE
 from support.runs.selection import REQUIRE_PROGRAMS
@@ -45,7 +46,8 @@ def ci(phases: str, tests: str, folder: Path) -> tuple[bool, str]:
     (folder / "bin").mkdir()
     (folder / "bin" / "id").write_text("#!/bin/sh\necho 1000\n")
     (folder / "bin" / "id").chmod(0o755)
-    given = dict.fromkeys(("PYTHON", "REGISTRY_TEST_CONSUL", "REGISTRY_TEST_KUBERNETES"), "unused")
+    given = dict.fromkeys(("REGISTRY_TEST_CONSUL", "REGISTRY_TEST_KUBERNETES"), "unused")
+    given |= {"PYTHON": sys.executable, "TEST_TOOLS": str(Path(sys.executable).parent)}
     given |= {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}", "PYTEST_ARGS": "-n 1"}
     return run(["bash", ".ci/run", *phases.split()], tests, folder, "test_planted.py", **given)
 
@@ -55,12 +57,8 @@ def run(
 ) -> tuple[bool, str]:
     """Run the repository's own recipes on planted tests; return success and the output."""
     (folder / ".ci").mkdir()
-    for name in ("Makefile", "pyproject.toml", "constraints.txt", ".ci/run"):
-        shutil.copy2(REPOSITORY / name, folder / name)
-    # The environment of this run is used as it is: the stamps keep make from installing.
-    (folder / ".venv").mkdir()
-    for stamp in (".run", ".test", ".docs", ".test-all"):
-        (folder / ".venv" / stamp).touch()
+    shutil.copy2(REPOSITORY / ".ci/run", folder / ".ci/run")
+    copy_makefile(folder)
     (folder / "tests" / "simulation").mkdir(parents=True)
     (folder / "plugins").mkdir()
     (folder / "tests" / "conftest.py").write_text(CONFTEST)
@@ -69,7 +67,7 @@ def run(
     environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
     environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
     environment["PYTEST_ADDOPTS"] = "-p no:hypothesispytest"  # a slow import
-    environment["MAKEFLAGS"] = f"BIN={Path(sys.executable).parent}"
+    environment["VENV"] = str(folder / ".venv")  # also for the copy that `.ci/run` makes
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
     return done.returncode == 0, done.stdout + done.stderr
 
