@@ -11,11 +11,16 @@ from typing import Any
 
 import msgspec
 
+from registry.config.check_types import BUILTIN
+from registry.config.definition_reader import WATCH_FIELDS, check_kind, service_kind
 from registry.config.dialects import FILE
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.key_table import KEYS, ROOT, Key
 from registry.errors import closest_name, did_you_mean
 from registry.values.decoding import ListKind, MapKind
+
+#: The key by which a file names its JSON Schema, for editors. The agent ignores it.
+SCHEMA_KEY = "$schema"
 
 
 class Decoded(msgspec.Struct):
@@ -51,8 +56,29 @@ def decode(mapping: Mapping[str, Any], errors: ErrorCollector) -> Decoded:
                 else:
                     decoded.ignored[member.path] = _key_value(member, member.path, item)
 
-    add(ROOT, mapping, decoded.values)
+    given = {name: value for name, value in mapping.items() if name != SCHEMA_KEY}
+    if wrapper := _missing_wrapper({name.casefold() for name in given}):
+        unknown = [name for name in given if name.casefold() not in ROOT.members]
+        reason = f"{', '.join(unknown)}: not valid at the top level; put the whole definition"
+        errors.add(InvalidKey(unknown[0], f"{reason} inside {wrapper}"))
+        given = {name: value for name, value in given.items() if name.casefold() in ROOT.members}
+    add(ROOT, given, decoded.values)
     return decoded
+
+
+def _missing_wrapper(names: set[str]) -> str:
+    """If these top-level keys are the fields of a definition, return what should enclose them."""
+    unknown = names - ROOT.members.keys()
+    if not unknown or names.isdisjoint(("name", "id", "type", "service", "check")):
+        return ""
+    fields = {
+        '{"service": {...}}': set(service_kind("file", BUILTIN).members),
+        '{"check": {...}}': set(check_kind("file", BUILTIN).members),
+        '{"watches": [{...}]}': set(WATCH_FIELDS),
+    }
+    wrapper = max(fields, key=lambda each: len(unknown & fields[each]))
+    settings = names - unknown - fields[wrapper] - {"service", "check"}
+    return wrapper if unknown & fields[wrapper] and not settings else ""
 
 
 def _keys_below(

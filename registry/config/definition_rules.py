@@ -44,6 +44,17 @@ STATUSES = ("passing", "warning", "critical")
 
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]+")
 
+#: What to write in a file, by a part of the API's error text. The API's texts are Consul's.
+_REMEDIES = {
+    "Missing service name": 'add "name"',
+    "Missing check name": 'add "name"',
+    "Invalid service address": "write the address that callers connect to, or leave it out",
+    "Bad check status": 'write "passing", "warning" or "critical"',
+    "Interval and TTL": 'keep "ttl" if the program reports by itself, and otherwise "interval"',
+    "Interval must be": 'add "interval": "10s"',
+    "TTL must be >": 'say what to check, with "http", "tcp", "grpc", "args" or "ttl"',
+}
+
 
 class DefinitionRefused(ConfigError):
     """A well-formed definition has invalid values; `status` is the HTTP status to return."""
@@ -51,6 +62,12 @@ class DefinitionRefused(ConfigError):
     def __init__(self, reason: str, *, status: int = 400) -> None:
         super().__init__(reason)
         self.status = status
+
+    @property
+    def reason_for_files(self) -> str:
+        """The reason, followed by what to write in a file instead."""
+        remedies = (remedy for part, remedy in _REMEDIES.items() if part in self.reason)
+        return "; ".join((self.reason, *remedies))
 
 
 def validate_service(service: ServiceDefinition) -> None:

@@ -1,44 +1,38 @@
 """How values are decoded in configuration files (`FILE`) and HTTP bodies (`DEFINITION_BODY`).
 
-An unknown member or a value of the wrong type is an `InvalidKey` with Consul's text, which differs
-between the two. The names of kinds are those of `registry.config.key_table` and `hooks.CheckField`.
+An unknown member or a value of the wrong type is an `InvalidKey`. For a file, its text says what to
+write instead. For a body it is Consul's text, which clients may compare. The names of kinds are
+those of `registry.config.key_table` and `hooks.CheckField`.
 """
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from registry.config.error_collector import InvalidKey
 from registry.errors import closest_name, did_you_mean
 from registry.values.absent_features import absence_reason
 from registry.values.decoding import Converted, Dialect, Leaf, ListKind, MapKind, ObjectKind
-from registry.values.durations import DURATION, parse_duration
+from registry.values.durations import DURATION, SECOND, parse_duration
 
 _GO_MAP: Final = "map[string]interface {}"
+_TEXT: Final = {"type": "string"}
 
 
-class _Names(NamedTuple):
-    """What Consul's errors call a value of one type."""
-
-    go_type: str
-    go_kind: str
-    json: str
-
-
-def _names(value: Any) -> _Names:
+def _json_type(value: Any) -> str:
     if isinstance(value, bool):
-        return _Names("bool", "bool", "bool")
+        return "bool"
     if isinstance(value, (int, float)):
-        return _Names("float64", "float64", "number")
+        return "number"
     if isinstance(value, str):
-        return _Names("string", "string", "string")
+        return "string"
     if isinstance(value, Mapping):
-        return _Names(_GO_MAP, "map", "object")
-    kind = "slice" if isinstance(value, (list, tuple)) else "[]interface {}"
-    return _Names("[]interface {}", kind, "null" if value is None else "array")
+        return "object"
+    return "null" if value is None else "array"
 
 
 def _is(value: Any, types: Any) -> bool:
@@ -68,44 +62,97 @@ _HEADER: Final = MapKind(Converted("strings", list), null_is="skipped")
 
 # Files
 
+_TYPE_WORDS: Final = {
+    "bool": "a boolean",
+    "number": "a number",
+    "string": "a string",
+    "object": "an object",
+    "array": "a list",
+    "null": "null",
+}
+_FILE_DURATION: Final = DURATION | {"pattern": r"^(0|([0-9]*\.?[0-9]+(ns|us|µs|ms|s|m|h))+)$"}
+_ARGS_EXAMPLE: Final = '"args": ["program", "argument"], or "args": ["sh", "-c", "command line"]'
 
-def _typed(types: Any, expected: str, value: Any, path: str) -> Any:
-    if not _is(value, types):
-        reason = f"expected type '{expected}', got unconvertible type '{_names(value).go_type}'"
-        raise InvalidKey(path, f"'{path}' {reason}")
+#: Names from the HTTP API, from old versions of Consul and from other tools, with our name.
+_SYNONYMS: Final = {
+    **dict.fromkeys(("script", "command", "cmd", "exec"), "args"),
+    **dict.fromkeys(("url", "path", "endpoint"), "http"),
+    **dict.fromkeys(("host", "hostname", "ip"), "address"),
+    **dict.fromkeys(("checkid", "serviceid"), "id"),
+    **dict.fromkeys(("service", "servicename"), "name"),
+    **dict.fromkeys(("health", "healthcheck"), "check"),
+    **dict.fromkeys(("labels", "metadata"), "meta"),
+    "description": "notes",
+    "retries": "failures_before_critical",
+}
+
+
+def _wrong_type(path: str, wanted: str, value: Any, remedy: str = "") -> InvalidKey:
+    """Return the error for a value of the wrong type. It omits the value, which may be a secret."""
+    reason = f"{path} must be {wanted}, not {_TYPE_WORDS[_json_type(value)]}"
+    return InvalidKey(path, f"{reason}; {remedy}" if remedy else reason)
+
+
+def _unquote_hint(value: Any) -> str:
+    return "write it without quotes" if isinstance(value, str) else ""
+
+
+def _string(value: Any, path: str) -> str:
+    if not isinstance(value, str):
+        remedy = "put it in quotes" if isinstance(value, (int, float)) else ""
+        raise _wrong_type(path, "a string", value, remedy)
     return value
 
 
-def _integer(expected: str, value: Any, path: str) -> int:
+def _bool(value: Any, path: str) -> bool:
+    if not isinstance(value, bool):
+        raise _wrong_type(path, "true or false", value, _unquote_hint(value))
+    return value
+
+
+def _integer(value: Any, path: str) -> int:
     """Return a 64-bit integer. Accepts 8500.0, because JSON has only one type of number."""
-    is_whole = isinstance(value, float) and value.is_integer()
-    number: int = _typed(int, expected, int(value) if is_whole else value, path)
-    if not _fits_64_bits(number):
-        raise InvalidKey(path, f"'{path}' is out of range: {_float(value, path):g}")
-    if number < 0 and expected == "uint":
-        raise InvalidKey(path, f"cannot parse '{path}', {number} overflows uint")
+    if not _float(value, path).is_integer():
+        raise InvalidKey(path, f"{path} must be a whole number")
+    if not _fits_64_bits(value):
+        raise InvalidKey(path, f"'{path}' is out of range: {value:g}")
+    return int(value)
+
+
+def _unsigned(value: Any, path: str) -> int:
+    if (number := _integer(value, path)) < 0:
+        raise InvalidKey(path, f"{path} must be 0 or more, not {number}")
     return number
 
 
 def _float(value: Any, path: str) -> float:
-    if not abs(_typed((int, float), "float64", value, path)) <= sys.float_info.max:
+    if not _is(value, (int, float)):
+        raise _wrong_type(path, "a number", value, _unquote_hint(value))
+    if not abs(value) <= sys.float_info.max:
         raise InvalidKey(path, f"'{path}' is out of range")
     return float(value)
 
 
 def _duration(value: Any, path: str) -> int:
     """Parse "10s" to nanoseconds. A bare number is rejected (compatibility.md, section 4.1)."""
-    text = _typed(str, "string", value, path)
+    if value != "0" and re.fullmatch(r"[0-9]{1,19}(\.[0-9]{1,9})?", str(value)):
+        # A very large number was copied from the HTTP API, which counts nanoseconds.
+        seconds = value if float(value) < SECOND else round(float(value) / SECOND)
+        raise InvalidKey(path, f'{path} needs a unit; write "{seconds}s" for seconds')
+    remedy = 'write a number with ms, s, m or h, such as "10s" or "1h30m"'
+    if not isinstance(value, str):
+        raise _wrong_type(path, "a duration", value, remedy)
     try:
-        return parse_duration(text)
-    except ValueError as error:
-        raise InvalidKey(path, f'{path}: invalid duration: "{text}": {error}') from None
+        return parse_duration(value)
+    except ValueError:
+        raise InvalidKey(path, f'{path}: invalid duration: "{value}"; {remedy}') from None
 
 
 def _list(value: Any, path: str) -> Sequence[Any]:
     if not isinstance(value, (list, tuple)):
-        got = _names(value).go_kind
-        raise InvalidKey(path, f"'{path}': source data must be an array or slice, got {got}")
+        is_command = path.casefold().endswith(".args")
+        remedy = f"write {_ARGS_EXAMPLE}" if is_command else "put it in [...]"
+        raise _wrong_type(path, "a list", value, remedy)
     return value
 
 
@@ -115,42 +162,54 @@ def _object(value: Any, path: str) -> Mapping[str, Any]:
         value = value[0] if value else {}
     if not isinstance(value, Mapping):
         is_repeated = isinstance(value, list) and len(value) > 1 and isinstance(value[0], Mapping)
-        hint = "; a file may have this block only once" if is_repeated else ""
-        if is_repeated and path.rpartition(".")[2] in ("service", "check"):
-            hint += f", but any number of `{path.rpartition('.')[2]}s` blocks"
-        raise InvalidKey(path, f"'{path}' expected a map, got '{_names(value).go_kind}'{hint}")
+        remedy = "a file may have this block only once" if is_repeated else 'write {"key": ...}'
+        if is_repeated and (name := path.rpartition(".")[2].casefold()) in ("service", "check"):
+            remedy = f'to define several, write "{name}s" in place of "{name}"'
+        raise _wrong_type(path, "an object", value, remedy)
     return value
 
 
-def _scalar(read: Callable[[Any, str], Any]) -> Leaf:
+def _scalar(read: Callable[[Any, str], Any], json_type: str) -> Leaf:
     """Wrap a scalar's reader so that it also accepts `[value]`, as Consul does."""
 
     def read_scalar(value: Any, path: str) -> Any:
         return read(value[0] if isinstance(value, list) and len(value) == 1 else value, path)
 
-    return Leaf(read_scalar)
+    return Leaf(read_scalar, {"type": json_type})
 
 
 def _unknown_key(name: str, path: str, kind: ObjectKind) -> InvalidKey:
-    alike = closest_name(name, kind.members)
-    hint = absence_reason(name) or did_you_mean(alike and kind.members[alike].name)
+    hint = absence_reason(name) or _member_hint(name.casefold(), kind)
     return InvalidKey(path, f"invalid config key {path}{hint}")
+
+
+def _member_hint(name: str, kind: ObjectKind) -> str:
+    """Suggest another name or another place for an unknown member."""
+    if (synonym := _SYNONYMS.get(name.replace("_", ""), "")) in kind.members:
+        return did_you_mean(synonym)
+    if name in ("watch", "watches"):
+        return '; "watches" belongs at the top level of the file'
+    for member in kind.members.values():
+        if isinstance(member.kind, ObjectKind) and name in member.kind.members:
+            return f'; it belongs inside "{member.name}": {{...}}'
+    alike = closest_name(name, kind.members)
+    return did_you_mean(alike and kind.members[alike].name)
 
 
 FILE: Final = Dialect(
     kinds={
-        "string": _scalar(partial(_typed, str, "string")),
-        "bool": _scalar(partial(_typed, bool, "bool")),
-        "int": _scalar(partial(_integer, "int")),
-        "uint": _scalar(partial(_integer, "uint")),
-        "float": _scalar(_float),
+        "string": _scalar(_string, "string"),
+        "bool": _scalar(_bool, "boolean"),
+        "int": _scalar(_integer, "integer"),
+        "uint": _scalar(_unsigned, "integer"),
+        "float": _scalar(_float, "number"),
         "ints": _INTS,
-        "duration": Leaf(_duration),
+        "duration": Leaf(_duration, _FILE_DURATION),
         "strings": Converted(ListKind("string", null_is="skipped"), tuple),
         "map": MapKind("string", null_is="skipped"),
         "header": _HEADER,
         "any": _ANY,
-        "object": Leaf(_object),
+        "object": Leaf(_object, {"type": "object"}),
         "open": Converted("object", _plain),
         "opens": ListKind("open"),
     },
@@ -167,7 +226,7 @@ FILE: Final = Dialect(
 def _http_typed(types: Any, expected: str, value: Any, path: str) -> Any:
     if _is(value, types) and (not isinstance(value, (int, float)) or _fits_64_bits(value)):
         return value
-    got, field = _names(value).json, path.partition(".")[2]
+    got, field = _json_type(value), path.partition(".")[2]
     target = f"Go struct field {field}" if field else "Go value"
     raise InvalidKey(path, f"json: cannot unmarshal {got} into {target} of type {expected}")
 
@@ -200,7 +259,6 @@ def _unknown_field(name: str, path: str, _kind: ObjectKind) -> InvalidKey:
     return InvalidKey(path, f'json: unknown field "{name}"{absence_reason(name)}')
 
 
-_TEXT: Final = {"type": "string"}
 _http_object: Final = partial(_http_typed, Mapping, _GO_MAP)
 
 DEFINITION_BODY: Final = Dialect(

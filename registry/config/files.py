@@ -12,6 +12,7 @@ from registry.config.decoding import Decoded, decode
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
+from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES
 from registry.errors import ConfigError, escape_bytes
 
 
@@ -103,6 +104,8 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
     if suffixes is not None and path.suffix not in suffixes:
         known = " or ".join(sorted(suffixes))
         reason = f"the file name must end in {known}, or -config-format be given"
+        if path.suffix in PLUGIN_SUFFIXES:
+            reason += f"; {PLUGIN_REMEDY}"
         raise ConfigError(reason, file=given)
     yield path
 

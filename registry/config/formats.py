@@ -31,8 +31,12 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
     except json.JSONDecodeError as error:
         if error.pos == len(text) and error.msg.startswith("Expecting ','"):
             error = json.JSONDecodeError("missing } or ] at the end", text, len(text.rstrip()))
+        before = text[: error.pos].rstrip()
+        if before.endswith(",") and text.startswith(("}", "]"), error.pos):
+            # Point at the comma, as Python does from 3.13 on.
+            error = json.JSONDecodeError("trailing comma", text, len(before) - 1)
         where = f"{path}:{error.lineno}:{error.colno}"
-        raise ConfigError(f"invalid JSON: {_lowered(error.msg)}", file=where) from None
+        raise ConfigError(f"invalid JSON: {_syntax_reason(error)}", file=where) from None
     except RecursionError:
         raise ConfigError("invalid JSON: nested too deeply", file=str(path)) from None
     except ValueError as error:
@@ -42,6 +46,25 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
             "invalid JSON: a configuration file holds one object, {...}", file=f"{path}:1"
         )
     return value
+
+
+def _syntax_reason(error: json.JSONDecodeError) -> str:
+    """Return what to change at the place of a syntax error, or else the parser's own text."""
+    before = error.doc[: error.pos].rstrip()
+    rest = error.doc[error.pos :]
+    if "trailing comma" in error.msg:
+        return "remove the comma after the last item"
+    if rest.startswith("\N{BYTE ORDER MARK}"):
+        return "save the file as UTF-8 without a byte order mark (BOM)"
+    if rest.startswith(("//", "/*", "#")):
+        return "JSON has no comments; remove the comment, or use HCL"
+    if rest.startswith(("'", "\N{LEFT DOUBLE QUOTATION MARK}")):
+        return 'write strings in straight double quotes, "..."'
+    if error.msg == "Extra data" and rest.startswith(("{", ",")):
+        return 'a file holds one object; list several services as {"services": [{...}, {...}]}'
+    if before[-1:].isdigit() and rest[:1].isalpha():
+        return 'put a value with a unit in quotes, such as "10s"'
+    return _lowered(error.msg)
 
 
 def load_hcl(path: Path, text: str) -> Mapping[str, Any]:

@@ -42,6 +42,7 @@ from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.rules import validate_host
+from registry.config.skipped_files import files_without_plugin
 from registry.config.tls import certificate_paths
 from registry.config.unsupported import no_effect_reason, refused_keys
 from registry.config.validation_report import Finding, Verdict, of_warning, warning_lines
@@ -337,6 +338,7 @@ class _Definitions:
 
     def __init__(self, loaded: LoadedConfig, plugins: Plugins | None) -> None:
         self._loaded = loaded
+        self._formats = file_formats(plugins)
         self._check_types = plugins.check_types() if plugins else []
         self._transforms = plugins.service_transforms() if plugins else []
         self._handlers = [kind.key for kind in plugins.watch_handlers()] if plugins else []
@@ -350,6 +352,8 @@ class _Definitions:
         """Return the configuration with the valid definitions. The others go to `errors`."""
         for source in sources:
             self._add(source, errors)
+        names = {source.name for source in sources}
+        self._findings += files_without_plugin(self._loaded.paths, self._formats, names)
         return replace(
             self._loaded,
             services=tuple(self._services.values()),
@@ -367,7 +371,7 @@ class _Definitions:
                     try:
                         add[kind](source, where, mapping)
                     except DefinitionRefused as refused:
-                        raise InvalidKey(where, f"{where}: {refused.reason}") from None
+                        raise InvalidKey(where, f"{where}: {refused.reason_for_files}") from None
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         service = read_service(mapping, source="file", where=where, check_types=self._check_types)

@@ -254,6 +254,6 @@ def test_an_invalid_reload_changes_nothing(agent: AgentProcess) -> None:
     path.write_text('{"service": {"name": "web",\n "port": "x"}}')
     status, text = send(agent, "PUT", "/v1/agent/reload")
     assert status == 500
-    assert f"{path}:2: 'service.port' expected type 'int'" in text
+    assert f"{path}:2: service.port must be a number" in text
     assert "\n" not in text
     assert port() == 1

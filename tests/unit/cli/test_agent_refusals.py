@@ -82,12 +82,12 @@ def test_an_invalid_command_line_is_rejected(
     [
         pytest.param(
             '{\n "ports": {"http": 1},\n}',
-            "a.json:3:1: invalid JSON: expecting property name enclosed in double quotes",
+            "a.json:2:22: invalid JSON: remove the comma after the last item",
             id="JSON",
         ),
         pytest.param(
             '{\n "ports": {"http": "x"}\n}',
-            "a.json:2: 'ports.http' expected type 'int', got unconvertible type 'string'",
+            "a.json:2: ports.http must be a number, not a string; write it without quotes",
             id="type",
         ),
         pytest.param(
@@ -97,14 +97,14 @@ def test_an_invalid_command_line_is_rejected(
         ),
         pytest.param(
             '{"check_update_interval": "5 minutes"}',
-            'a.json:1: check_update_interval: invalid duration: "5 minutes": '
-            'time: unknown unit " minutes" in duration "5 minutes"',
+            'a.json:1: check_update_interval: invalid duration: "5 minutes"; '
+            'write a number with ms, s, m or h, such as "10s" or "1h30m"',
             id="duration",
         ),
         pytest.param(
             '{"service": {"name": "a",\n "check": {"tcp": "x"}}}',
             "a.json:1: service: Invalid check: "
-            "Interval must be > 0 for Script, HTTP, or TCP checks",
+            'Interval must be > 0 for Script, HTTP, or TCP checks; add "interval": "10s"',
             id="check",
         ),
         pytest.param("\xff", "a.json:1: the file is not UTF-8 text", id="not text"),

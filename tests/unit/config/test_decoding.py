@@ -105,22 +105,22 @@ def test_values(mapping: dict[str, Any], values: dict[str, Any]) -> None:
         ),
         pytest.param(
             {"server": "true"},
-            "'server' expected type 'bool', got unconvertible type 'string'",
+            "server must be true or false, not a string; write it without quotes",
             id="bool",
         ),
         pytest.param(
             {"ports": {"http": "1"}},
-            "'ports.http' expected type 'int', got unconvertible type 'string'",
+            "ports.http must be a number, not a string; write it without quotes",
             id="int",
         ),
         pytest.param(
             {"ports": {"http": 1.5}},
-            "'ports.http' expected type 'int', got unconvertible type 'float64'",
+            "ports.http must be a whole number",
             id="fraction",
         ),
         pytest.param(
             {"ports": {"http": True}},
-            "'ports.http' expected type 'int', got unconvertible type 'bool'",
+            "ports.http must be a number, not a boolean",
             id="bool for int",
         ),
         pytest.param(
@@ -128,66 +128,73 @@ def test_values(mapping: dict[str, Any], values: dict[str, Any]) -> None:
         ),
         pytest.param(
             {"limits": {"kv_max_value_size": -1}},
-            "cannot parse 'limits.kv_max_value_size', -1 overflows uint",
+            "limits.kv_max_value_size must be 0 or more, not -1",
             id="negative",
         ),
         pytest.param(
             {"node_name": 1},
-            "'node_name' expected type 'string', got unconvertible type 'float64'",
+            "node_name must be a string, not a number; put it in quotes",
             id="string",
         ),
         pytest.param(
             {"retry_join": "a"},
-            "'retry_join': source data must be an array or slice, got string",
+            "retry_join must be a list, not a string; put it in [...]",
             id="string for a list",
         ),
         pytest.param(
             {"retry_join": ["a", 1]},
-            "'retry_join[1]' expected type 'string', got unconvertible type 'float64'",
+            "retry_join[1] must be a string, not a number; put it in quotes",
             id="element",
         ),
         pytest.param(
             {"node_meta": {"a": 1}},
-            "'node_meta[a]' expected type 'string', got unconvertible type 'float64'",
+            "node_meta[a] must be a string, not a number; put it in quotes",
             id="map value",
         ),
         pytest.param({"protocol": 16**300}, "'protocol' is out of range", id="beyond floats"),
-        pytest.param({"ports": "x"}, "'ports' expected a map, got 'string'", id="object"),
+        pytest.param(
+            {"ports": "x"}, 'ports must be an object, not a string; write {"key": ...}', id="object"
+        ),
         pytest.param(
             {"ports": [{}, {}]},
-            "'ports' expected a map, got 'slice'; a file may have this block only once",
+            "ports must be an object, not a list; a file may have this block only once",
             id="two blocks for one object",
         ),
         pytest.param(
             {"max_query_time": 5},
-            "'max_query_time' expected type 'string', got unconvertible type 'float64'",
+            'max_query_time needs a unit; write "5s" for seconds',
             id="number for a duration",
         ),
         pytest.param(
             {"max_query_time": "5"},
-            'max_query_time: invalid duration: "5": time: missing unit in duration "5"',
+            'max_query_time needs a unit; write "5s" for seconds',
             id="no unit",
         ),
         pytest.param(
             {"dns_config": {"service_ttl": {"*": "x"}}},
-            'dns_config.service_ttl[*]: invalid duration: "x": time: invalid duration "x"',
+            'dns_config.service_ttl[*]: invalid duration: "x"; '
+            'write a number with ms, s, m or h, such as "10s" or "1h30m"',
             id="map of durations",
         ),
         pytest.param(
             {"services": {}},
-            "'services': source data must be an array or slice, got map",
+            "services must be a list, not an object; put it in [...]",
             id="services",
         ),
         pytest.param(
             {"service": [{}, {}]},
-            "'service' expected a map, got 'slice'; a file may have this block only once, but any"
-            " number of `services` blocks",
+            "service must be an object, not a list; to define several,"
+            ' write "services" in place of "service"',
             id="service",
         ),
-        pytest.param({"checks": [1]}, "'checks[0]' expected a map, got 'float64'", id="check"),
+        pytest.param(
+            {"checks": [1]},
+            'checks[0] must be an object, not a number; write {"key": ...}',
+            id="check",
+        ),
         pytest.param(
             {"connect": {"enabled": 1}},
-            "'connect.enabled' expected type 'bool', got unconvertible type 'float64'",
+            "connect.enabled must be true or false, not a number",
             id="mesh key",
         ),
     ],

@@ -215,7 +215,7 @@ def test_checks_over_http(mapping: dict[str, Any], check: CheckDefinition) -> No
     [
         pytest.param(
             {"name": 1},
-            "'s.name' expected type 'string', got unconvertible type 'float64'",
+            "s.name must be a string, not a number; put it in quotes",
             id="type",
         ),
         pytest.param(
@@ -234,7 +234,9 @@ def test_checks_over_http(mapping: dict[str, Any], check: CheckDefinition) -> No
             id="not an old name",
         ),
         pytest.param(
-            {"check": {"CheckID": "x"}}, "invalid config key s.check.CheckID", id="the API's id"
+            {"check": {"CheckID": "x"}},
+            "invalid config key s.check.CheckID; did you mean id?",
+            id="the API's id",
         ),
         pytest.param(
             {"check": {"script_args": ["x"]}},
@@ -243,12 +245,12 @@ def test_checks_over_http(mapping: dict[str, Any], check: CheckDefinition) -> No
         ),
         pytest.param(
             {"checks": [{"ttl": 5}]},
-            "'s.checks[0].ttl' expected type 'string', got unconvertible type 'float64'",
+            's.checks[0].ttl needs a unit; write "5s" for seconds',
             id="number as duration",
         ),
         pytest.param(
             {"tags": "x"},
-            "'s.tags': source data must be an array or slice, got string",
+            "s.tags must be a list, not a string; put it in [...]",
             id="one tag",
         ),
         pytest.param({"proxy": {"x": 1}}, "invalid config key s.proxy.x", id="proxy"),
@@ -497,7 +499,7 @@ def test_watches(mapping: dict[str, Any], watch: WatchDefinition) -> None:
         pytest.param({"type": "nodes", "args": []}, "w.args must not be empty", id="empty handler"),
         pytest.param(
             {"type": "nodes", "args": "x"},
-            "'w.args': source data must be an array or slice, got string",
+            "w.args must be a list, not a string",
             id="handler type",
         ),
         pytest.param(

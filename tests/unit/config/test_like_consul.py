@@ -196,5 +196,5 @@ def test_a_key_like_no_other_has_no_suggestion() -> None:
 
 
 def test_a_repeated_block_names_the_way_out() -> None:
-    with pytest.raises(ConfigError, match="only once, but any number of `services` blocks"):
+    with pytest.raises(ConfigError, match='write "services" in place of "service"'):
         load('service { name = "a" } service { name = "b" }')

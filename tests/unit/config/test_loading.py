@@ -167,7 +167,7 @@ def test_the_later_of_two_services_with_one_id_wins(tmp_path: Path) -> None:
         pytest.param(
             "a.json",
             '{"service": {"name": "x",\n"port": "80"}}',
-            ":2: 'service.port' expected type 'int', got unconvertible type 'string'",
+            ":2: service.port must be a number, not a string; write it without quotes",
             id="type in a definition",
         ),
         pytest.param(
@@ -179,7 +179,7 @@ def test_the_later_of_two_services_with_one_id_wins(tmp_path: Path) -> None:
         pytest.param(
             "a.json",
             '{"service": {"name": "x", "check":\n{"interval": "5"}}}',
-            ':2: service.check.interval: invalid duration: "5": time: missing unit in duration "5"',
+            ':2: service.check.interval needs a unit; write "5s" for seconds',
             id="duration in a definition",
         ),
         pytest.param(
@@ -1059,13 +1059,13 @@ def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
     found = [str(error).removeprefix(f"{tmp_path}/") for error in caught.value.errors]
     assert [text.partition(": ")[::2] for text in found] == [
         ("a.json:2", "invalid config key ports.htp; did you mean ports.http?"),
-        ("a.json:3", "'ports.http' expected type 'int', got unconvertible type 'string'"),
+        ("a.json:3", "ports.http must be a number, not a string; write it without quotes"),
         ("b.json:1", "invalid config key nope"),
         ("command line", "ports.dns: invalid port 70000"),
         ("c.hcl:1", "ui_content_path cannot have 'v[0-9]/'. received: \"/v1/\""),
         ("c.hcl:2", "Protocol version '9' too high. Must be in range: [2, 3]"),
-        ("a.json:4", "'service.port' expected type 'int', got unconvertible type 'string'"),
-        ("c.hcl:3", 'check.ttl: invalid duration: "1": time: missing unit in duration "1"'),
+        ("a.json:4", "service.port must be a number, not a string; write it without quotes"),
+        ("c.hcl:3", 'check.ttl needs a unit; write "1s" for seconds'),
     ]
 
 
