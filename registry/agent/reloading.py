@@ -34,6 +34,7 @@ from registry.config.loading import (
 )
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
+from registry.config.skipped_files import PLUGIN_SUFFIXES
 from registry.errors import ConfigError, RegistryError
 from registry.plugins.lifecycle import Lifecycle
 from registry.runtime.keyed_tasks import KeyedTasks
@@ -100,9 +101,13 @@ class Reloader:
         # Request one reload, to catch edits made before the watcher starts. That reload runs only
         # once `edits` below is watching, so no edit is missed.
         self._edited.set()
-        async for names in edits(paths, lambda: file_formats(self._plugins).keys(), any_suffix):
+        async for names in edits(paths, self._watched_suffixes, any_suffix):
             logger.info("configuration was edited: files=[%s]", " ".join(sorted(names)))
             self._edited.set()
+
+    def _watched_suffixes(self) -> set[str]:
+        """Include formats without their plugin, so that a new file gets its warning at once."""
+        return {*file_formats(self._plugins), *PLUGIN_SUFFIXES}
 
     async def _reload_after_edits(self) -> None:
         while True:
@@ -139,7 +144,8 @@ class Reloader:
             new = await asyncio.to_thread(self._read, only_if_changed)
             self._accept_rotated(new.config.encrypt)
             report = plan_reload(self.loaded, new)
-            if only_if_changed and not report.items and new.watched == self.loaded.watched:
+            has_news = report.items or new.warnings != self.loaded.warnings
+            if only_if_changed and not has_news and new.watched == self.loaded.watched:
                 return report
             for warning in new.warnings:
                 logger.warning("%s", warning)

@@ -3,6 +3,7 @@
 The commands that do not send HTTP requests start here.
 
     agent              `registry agent`: reads the configuration, opens the ports and runs
+    lint               mistakes in definitions that do not stop an agent
     validation         `registry validate`
     plugins            loads the plugins with the built-in features, without an agent
     reference          `registry docs`: the references that are made from the code

@@ -13,10 +13,13 @@ from registry import builtins
 from registry.agent.consul_import import consul_import
 from registry.agent.local.preparing import service_checks
 from registry.agent.process.startup import load_plugins, start_errors
+from registry.app.lint import Linter
+from registry.config.definition_schema import Schema, definition_schema
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
+from registry.config.skipped_files import unread_definitions
 from registry.config.validation_report import Finding, Verdict
 from registry.errors import ConfigError
 from registry.http.watch_data import filter_error
@@ -61,18 +64,39 @@ def validate_paths(
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
             imported = _previewed_import(examination, plugins)
+            mistakes = list(_mistakes(examination, plugins))
     except ConfigError as error:  # usually a plugin that cannot be loaded
         if error.field == "config-format":
             raise
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
     findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
-    findings += _invalid_filters(loaded)
+    findings += [*_invalid_filters(loaded), *mistakes]
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
         ErrorCollector([each for each in errors.found if not isinstance(each, MissingOnHost)]),
     )
+
+
+def installed_schema(plugin_dirs: Sequence[str] = ()) -> Schema:
+    """Return the JSON Schema of a file of definitions, with the checks and handlers of plugins.
+
+    Raises `ConfigError` if a plugin cannot be loaded.
+    """
+    flags = AgentFlags(values={}, plugin_dirs=tuple(plugin_dirs))
+    with closing(load_plugins(flags, builtins.load())) as plugins:
+        handlers = [kind.key for kind in plugins.watch_handlers()]
+        return definition_schema(plugins.check_types(), handlers)
+
+
+def _mistakes(examination: Examination, plugins: Plugins) -> Iterator[Finding]:
+    """Report what the agent would accept, but drop or never make work."""
+    loaded = examination.loaded
+    linter = Linter(plugins, loaded.services)
+    for source in examination.sources:
+        yield from linter.findings(source)
+    yield from unread_definitions(loaded.paths, file_formats(plugins), loaded.sources)
 
 
 def _is_only_a_part(flags: AgentFlags, plugins: Plugins) -> bool:

@@ -252,8 +252,8 @@ def read_watch(
     if kind not in WATCH_TYPES:
         known = ", ".join(WATCH_TYPES)
         raise InvalidKey(where, f"{where}: unknown watch type {kind!r}; known: {known}")
-    _, required, optional = WATCH_TYPES[kind]
-    own = tuple(filter(None, ("datacenter", "token", required, *optional)))
+    required = WATCH_TYPES[kind].required
+    own = watch_parameters(kind)
     _reject_unknown(where, given, (*own, "handler_type", *_BUILT_IN_HANDLERS, *handlers))
     values = _watch_handler(where, given, handlers)
     if isinstance(given.get("tag"), str):
@@ -267,9 +267,16 @@ def read_watch(
     return WatchDefinition(type=kind, **values)
 
 
+def watch_parameters(kind: str) -> tuple[str, ...]:
+    """Return the keys that a watch of this type may have, apart from its type and handler."""
+    _, required, optional = WATCH_TYPES[kind]
+    return tuple(filter(None, ("datacenter", "token", required, *optional)))
+
+
 def _reject_unknown(where: str, given: Iterable[str], known: Collection[str]) -> None:
     if unknown := sorted(set(given) - {name.casefold() for name in known}):
         hint = did_you_mean(closest_name(unknown[0], known))
+        hint = hint or f"; this type of watch takes {', '.join(dict.fromkeys(known))}"
         reason = f"{where}: Invalid parameters: [{' '.join(unknown)}]{hint}"
         raise InvalidKey(f"{where}.{unknown[0]}", reason)
 

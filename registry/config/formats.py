@@ -115,6 +115,16 @@ def _lines_of(text: str) -> dict[str, int]:
     return reader.lines
 
 
+def repeated_keys(text: str) -> list[tuple[str, int]]:
+    """Return the path and line of each key in JSON or HCL that replaces an earlier one."""
+    try:
+        reader = HclReader(text, finds_lines=True)
+        reader.read()
+    except HclError:
+        return []
+    return reader.replaced
+
+
 def _no_constant(name: str) -> NoReturn:
     raise ValueError(f"not a JSON number: {name}")
 

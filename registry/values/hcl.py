@@ -79,18 +79,20 @@ class HclReader:
         value = string | number | true | false | "{" body "}" | "[" [ value { "," value } ] "]"
 
     Raises `HclError`. With `finds_lines`, `lines` maps the path of each key and element to its
-    line. With `joins_lists`, a repeated list is added to the earlier one and does not replace it.
+    line, and `replaced` lists the path and line of each key that replaces an earlier one.
+    With `joins_lists`, a repeated list is added to the earlier one and does not replace it.
     """
 
     def __init__(self, text: str, *, finds_lines: bool = False, joins_lists: bool = False) -> None:
         self.lines: dict[str, int] = {}
+        self.replaced: list[tuple[str, int]] = []
         self._finds_lines, self._joins_lists = finds_lines, joins_lists
         self._tokens = self._scan(text)
         self._ahead = next(self._tokens)
+        self._is_json = self._ahead.kind == "{"
 
     def read(self) -> dict[str, Any]:
-        is_json = self._ahead.kind == "{"
-        body: dict[str, Any] = self._value("", 0) if is_json else self._body("end", "", 0)
+        body: dict[str, Any] = self._value("", 0) if self._is_json else self._body("end", "", 0)
         self._expect("end")
         return body
 
@@ -120,6 +122,8 @@ class HclReader:
             repeats = isinstance(value, dict) or (self._joins_lists and isinstance(value, list))
             if isinstance(value, dict):
                 value = [value]
+            if self._finds_lines and key in body and (self._is_json or not repeats):
+                self.replaced.append((f"{path}.{key}" if path else key, first.line))
             if repeats and isinstance(blocks, list):
                 blocks.extend(value)
             else:

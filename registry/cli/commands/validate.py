@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 
-from registry.app.validation import validate_paths
+from registry.app.validation import installed_schema, validate_paths
 from registry.cli.command import FORMAT, CommandError, Invocation, command
 from registry.cli.findings_report import json_report, print_report
 from registry.cli.output import print_json
+from registry.config.validation_report import Verdict, warning_lines
 from registry.errors import ConfigError
 from registry.values.goflags import Flag, switch
 
@@ -17,6 +18,8 @@ from registry.values.goflags import Flag, switch
     Flag("config-format", "Read every file as hcl or json.", default=""),
     Flag("plugin-dir", "Load plugins from here too; repeatable.", repeat=True, metavar="path"),
     switch("quiet", "Print only errors."),
+    switch("schema", "Print the JSON Schema of a file of definitions, for editors."),
+    switch("strict", "Also fail for warnings, keys without effect, and what this host lacks."),
     FORMAT,
     http="",
 )
@@ -30,12 +33,20 @@ def validate(call: Invocation) -> int:
     it also says what the agent would take over, and fails if a service or a check would be lost.
     """
 
+    if call["schema"]:
+        if call.arguments:
+            raise CommandError("-schema checks no files; leave out the files or -schema")
+        print_json(installed_schema(call["plugin-dir"]))
+        return 0
     if not call.arguments:
         raise CommandError("Must specify at least one config file or directory")
     try:
         findings, errors = validate_paths(call.arguments, call["config-format"], call["plugin-dir"])
     except ConfigError as error:
         raise CommandError("-config-format must be either 'hcl' or 'json") from error
+    has_failures = any(each.verdict is Verdict.FAILS for each in findings)
+    if call["strict"] and not errors.found:
+        errors.found += map(ConfigError, warning_lines(findings))
     if call.wants_json:
         print_json(json_report(findings, errors.found))
         return 1 if errors.found else 0
@@ -44,7 +55,7 @@ def validate(call: Invocation) -> int:
     if errors.found:
         # On a terminal, the report above already shows the errors, so do not repeat them.
         is_shown = sys.stdout.isatty() and sys.stderr.isatty() and not call["quiet"]
-        details = 'see "Will fail" above' if is_shown else errors.error.text()
+        details = 'see "Will fail" above' if is_shown and has_failures else errors.error.text()
         sys.stdout.flush()
         raise CommandError(f"Config validation failed: {details}")
     if not call["quiet"]:

@@ -81,6 +81,17 @@ async def test_edits_within_the_interval_are_one_reload(
     assert "reload failed" not in caplog.text
 
 
+async def test_a_new_yaml_file_without_its_plugin_is_named(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level(logging.INFO, "registry.agent")
+    async with agent_in_process(config={"plugins": {"disable": ["yaml"]}}) as agent:
+        agent.write_config("db.json", {"service": {"name": "db"}})
+        await until(lambda: "service db: added" in caplog.text)
+        agent.write_config("web.yaml", {"service": {"name": "web"}})
+        await until(lambda: "web.yaml: this file is not read" in caplog.text)
+
+
 @pytest.mark.parametrize(
     ("arguments", "watched"),
     [

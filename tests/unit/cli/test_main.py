@@ -237,7 +237,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
                       "name-constraint", set()),
     "tls cert create": ("additional-dnsname additional-ipaddress ca cli client days dc domain key "
                         "node server", set()),
-    "validate": ("config-format format plugin-dir quiet", set()),
+    "validate": ("config-format format plugin-dir quiet schema strict", set()),
     "version": ("format", set()),
     "watch": ("filter key name passingonly prefix service shell state stream tag topic type",
               SERVER_FLAGS),

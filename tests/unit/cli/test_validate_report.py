@@ -23,7 +23,7 @@ connect { enabled = true }
 peering { enabled = false }
 """
 DEFINITIONS = """{"service": {"name": "a_b"},
-"watches": [{"type": "nodes", "args": ["x"]}]}"""
+"watches": [{"type": "nodes", "args": ["true"]}]}"""
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def test_errors_of_all_steps_hide_neither_each_other_nor_the_rest(
     cli: RunCommand, directory: Path
 ) -> None:
     (directory / "c.hcl").write_text(
-        'check { name = "script" args = ["x"] interval = "1s" }\n'
+        'check { name = "script" args = ["true"] interval = "1s" }\n'
         'checks = [{ name = "orphan" ttl = "1s" service_id = "none" }]\n'
         "auto_config { enabled = true }\n"
         "nonsense = 1\n"
@@ -78,7 +78,7 @@ def test_errors_of_all_steps_hide_neither_each_other_nor_the_rest(
 
 def test_a_broken_rule_does_not_hide_the_other_findings(cli: RunCommand, directory: Path) -> None:
     (directory / "c.hcl").write_text(
-        'protocol = 9\ncheck { id = "c" args = ["x"] interval = "1s" }'
+        'protocol = 9\ncheck { id = "c" args = ["true"] interval = "1s" }'
     )
     out = cli("validate", "d").out
     assert out.endswith("1 without effect, 1 with a warning, 2 failing\n")
@@ -161,7 +161,7 @@ def test_a_terminal_gets_colours_and_the_report_of_a_faultless_file(tmp_path: Pa
 def test_a_watch_with_an_invalid_filter_has_no_effect(
     cli: RunCommand, tmp_path: Path, text: str
 ) -> None:
-    watches = [{"type": "checks", "filter": each, "args": ["x"]} for each in ("Node == a", text)]
+    watches = [{"type": "checks", "filter": each, "args": ["true"]} for each in ("Node == a", text)]
     (tmp_path / "w.json").write_text(json.dumps({"watches": watches}, indent=1))
     report = cli("validate", "w.json").out
     assert f'w.json:10  watch checks: invalid filter "{text}"' in report
