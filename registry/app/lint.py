@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from registry.agent.checks.tcp import split_address
-from registry.config.check_types import BUILTIN, check_key, schedules
+from registry.config.check_types import check_key, schedules
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definition_rules import STATUSES, check_error
 from registry.config.definitions import CheckDefinition, ServiceDefinition
@@ -107,11 +107,10 @@ class Linter:
     def _unused_keys(self, check: CheckDefinition, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         """Yield the keys that belong to another type of check than the one that will run."""
         fields = {
-            kind.key: {kind.key, *(field.name for field in kind.fields)}
-            for kind in (*BUILTIN, *self._types)
+            kind.key: {kind.key, *(field.name for field in kind.fields)} for kind in self._types
         }
         key = check_key(check)
-        unused = set[str]().union(*fields.values()) - fields[key]
+        unused = set[str]().union(*fields.values()) - fields.get(key, set())
         if "interval" not in schedules(check):
             unused.update(_OF_INTERVAL_CHECKS)
         for name in sorted(unused.intersection(given)):

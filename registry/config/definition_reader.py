@@ -285,8 +285,9 @@ def _watch_field(name: str, path: str, value: Any) -> dict[str, Any]:
     """Decode one key of a watch into {`WatchDefinition` field: value}, or {} if it is null."""
     field = WATCH_FIELDS.get(name)
     if field is None:
-        of_http = (each.removeprefix("http_") for each in WATCH_FIELDS if each.startswith("http_"))
+        of_http = [each.removeprefix("http_") for each in WATCH_FIELDS if each.startswith("http_")]
         hint = did_you_mean(closest_name(name.removeprefix("http_"), of_http))
+        hint = hint or f"; an HTTP handler takes {', '.join(of_http)}"
         raise InvalidKey(path, f"invalid config key {path}{hint}")
     return {} if value is None else {field.name: FILE.read(kind_of(field), value, path)}
 

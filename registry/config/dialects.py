@@ -79,7 +79,7 @@ _SYNONYMS: Final = {
     **dict.fromkeys(("url", "path", "endpoint"), "http"),
     **dict.fromkeys(("host", "hostname", "ip"), "address"),
     **dict.fromkeys(("checkid", "serviceid"), "id"),
-    **dict.fromkeys(("service", "servicename"), "name"),
+    "servicename": "name",
     **dict.fromkeys(("health", "healthcheck"), "check"),
     **dict.fromkeys(("labels", "metadata"), "meta"),
     "description": "notes",
@@ -94,6 +94,8 @@ def _wrong_type(path: str, wanted: str, value: Any, remedy: str = "") -> Invalid
 
 
 def _unquote_hint(value: Any) -> str:
+    if isinstance(value, str) and value.startswith(("$", "{{")):
+        return "the agent does not fill in variables, so write the value itself"
     return "write it without quotes" if isinstance(value, str) else ""
 
 
@@ -187,8 +189,10 @@ def _member_hint(name: str, kind: ObjectKind) -> str:
     """Suggest another name or another place for an unknown member."""
     if (synonym := _SYNONYMS.get(name.replace("_", ""), "")) in kind.members:
         return did_you_mean(synonym)
-    if name in ("watch", "watches"):
-        return '; "watches" belongs at the top level of the file'
+    if name in ("service", "services", "watch", "watches"):
+        if "service_id" in kind.members and name == "service":
+            return did_you_mean("service_id")
+        return "; it belongs at the top level of the file"
     for member in kind.members.values():
         if isinstance(member.kind, ObjectKind) and name in member.kind.members:
             return f'; it belongs inside "{member.name}": {{...}}'

@@ -59,6 +59,8 @@ REFUSED = {
     service(interval="1s"): 'belongs inside "check"',
     service(watches=[]): "belongs at the top level",
     service(port="80"): "without quotes",
+    service(port="${PORT}"): "does not fill in variables",
+    watch("nodes", args=None, http_handler_config={"url": "http://a"}): "handler takes path",
     service(port=80000): "65535",
     service(meta={"version": 1}): "put it in quotes",
     watch("keyprefix", key="a"): "this type of watch takes",
