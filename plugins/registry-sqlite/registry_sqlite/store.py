@@ -275,12 +275,16 @@ class SqliteStore(_View):
 def _connect(path: Path) -> sqlite3.Connection:
     """Open a connection with manual transactions, for use by one thread at a time."""
     connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-    connection.execute("PRAGMA journal_mode=WAL")
-    connection.execute("PRAGMA synchronous=NORMAL")
-    connection.execute("PRAGMA wal_autocheckpoint=0")
-    # Shrink the log's file after a checkpoint. Otherwise its size makes every `sync` run another.
-    connection.execute(f"PRAGMA journal_size_limit={CHECKPOINT_BYTES}")
-    connection.execute("PRAGMA cache_size=-16384")
+    try:
+        connection.execute("PRAGMA journal_mode=WAL")
+        connection.execute("PRAGMA synchronous=NORMAL")
+        connection.execute("PRAGMA wal_autocheckpoint=0")
+        # Shrink the log after a checkpoint. Otherwise its size makes every `sync` run another.
+        connection.execute(f"PRAGMA journal_size_limit={CHECKPOINT_BYTES}")
+        connection.execute("PRAGMA cache_size=-16384")
+    except sqlite3.Error:
+        connection.close()
+        raise
     return connection
 
 
