@@ -143,6 +143,7 @@ COMMANDS = {
     "validate": ("validate", "Check configuration files"),
     "version": ("local", "Show the version"),
     "watch": ("watch", "Print a view once, or run a program on each change"),
+    "watches": ("watch", "List an agent's watches, with their last run and result"),
     "weight": ("on_call.steering", "Set the weight of instances, or list the weights"),
     "why": ("on_call.why", "Explain why an instance is or is not in DNS and health results"),
 }

@@ -270,7 +270,7 @@ def read_watch(
 def watch_parameters(kind: str) -> tuple[str, ...]:
     """Return the keys that a watch of this type may have, apart from its type and handler."""
     _, required, optional = WATCH_TYPES[kind]
-    return tuple(filter(None, ("datacenter", "token", required, *optional)))
+    return tuple(filter(None, ("datacenter", "token", "always_retry", required, *optional)))
 
 
 def _reject_unknown(where: str, given: Iterable[str], known: Collection[str]) -> None:

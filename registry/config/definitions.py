@@ -114,3 +114,16 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     #: For handlers of plugins: the name of the handler and its settings.
     plugin_handler: str = ""
     plugin_settings: dict[str, object] = msgspec.field(default_factory=dict)
+    #: Whether to call the handler again after any failure, until it succeeds.
+    always_retry: bool = False
+
+    @property
+    def subject(self) -> str:
+        """The watched key, prefix, service or event; "" if the watch covers all names."""
+        key = (self.key or self.prefix).removeprefix("/")  # as in Consul
+        return key or self.service or self.name or self.service_id
+
+    @property
+    def label(self) -> str:
+        """The watch's name in messages, such as "keyprefix flags/"."""
+        return f"{self.type} {self.subject or self.state}".rstrip()

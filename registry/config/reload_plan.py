@@ -101,8 +101,7 @@ def _watches(watches: Sequence[WatchDefinition]) -> dict[str, WatchDefinition]:
     """Key the watches by their type and subject. Duplicates get a number."""
     named: dict[str, WatchDefinition] = {}
     for watch in watches:
-        subject = watch.key or watch.prefix or watch.service or watch.name or watch.service_id
-        base = name = f"{watch.type} {subject}".rstrip()
+        base = name = watch.label
         number = 1
         while name in named:
             number += 1

@@ -46,6 +46,18 @@ WATCH_TYPES: Final = {
 }
 PARAMETERS: Final = {name for _, one, more in WATCH_TYPES.values() for name in (one, *more) if name}
 
+#: Watch type -> the ACL resource to which the watch's subject belongs.
+RESOURCES: Final = {
+    "key": "key",
+    "keyprefix": "key",
+    "services": "service",
+    "nodes": "node",
+    "service": "service",
+    "checks": "service",
+    "event": "event",
+    "agent_service": "service",
+}
+
 #: The fields of a check definition in the Go client, with their values if a check has none.
 NO_DEFINITION: Final = {
     "Interval": "0s",
@@ -75,6 +87,11 @@ def watch_error(kind: str, given: Mapping[str, Any]) -> str | None:
     if foreign := sorted(given.keys() - {required, *optional}):
         return f"Invalid parameters: [{' '.join(foreign)}]"
     return None
+
+
+def needs_nodes(kind: str, expression: str) -> bool:
+    """Whether a watch with this filter needs `node:read` besides its entry in `RESOURCES`."""
+    return kind in ("service", "checks") or (kind == "services" and bool(expression))
 
 
 def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:

@@ -94,7 +94,7 @@ def test_checks_that_others_report(agent: AgentThread) -> None:
 def test_a_watch_handler(agent: AgentThread, caplog: pytest.LogCaptureFixture) -> None:
     watch = {"type": "nodes", "handler_type": "http", "http_handler_config": {"path": CLOSED}}
     agent.write_config("watch.json", {"watches": [watch]})
-    wait_until(lambda: "watch HTTP handler" in caplog.text, lambda: "the handler's failure")
+    wait_until(lambda: "watch handler failed" in caplog.text, lambda: "the handler's failure")
     assert SECRET not in caplog.text
 
 

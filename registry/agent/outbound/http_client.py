@@ -58,6 +58,10 @@ class RequestFailed(Exception):
     """A failed request. The message has Consul's wording, and contains no credentials."""
 
 
+class ConnectionFailed(RequestFailed):
+    """The connection could not be opened, or broke."""
+
+
 class Url(msgspec.Struct, frozen=True):
     """The parts of a URL, in ASCII."""
 
@@ -103,6 +107,8 @@ class Response(msgspec.Struct):
     body: OutputTail
     code: int = 0
     phrase: str = ""
+    #: Whether a connection was opened, so that a server may have received the request.
+    was_requested: bool = False
 
 
 def make_request(
@@ -150,6 +156,7 @@ async def send(
             raise _failure(error, url, f"dial tcp {url.address}: connect") from error
         try:
             await exchange.send(tls, server_name or url.host)
+            response.was_requested = True
             await exchange.read_into(response.body)
         except (OSError, ValueError, zlib.error) as error:
             raise _failure(error, url, url.address) from error
@@ -216,17 +223,17 @@ def _without(headers: Headers, names: Container[str]) -> Headers:
     return [(name, value) for name, value in headers if name.lower() not in names]
 
 
-def _failure(error: Exception, url: Url, place: str) -> RequestFailed:
+def _failure(error: Exception, url: Url, place: str) -> ConnectionFailed:
     raise_if_exhausted(error)
     if isinstance(error, ssl.SSLError):
         if error.reason in _PLAIN_HTTP:
-            return RequestFailed("http: server gave HTTP response to HTTPS client")
-        return RequestFailed(f"tls: {error.reason or error}".lower())
+            return ConnectionFailed("http: server gave HTTP response to HTTPS client")
+        return ConnectionFailed(f"tls: {error.reason or error}".lower())
     if isinstance(error, socket.gaierror | UnicodeError):
-        return RequestFailed(f"dial tcp: lookup {url.host}: no such host")
+        return ConnectionFailed(f"dial tcp: lookup {url.host}: no such host")
     if isinstance(error, OSError) and error.errno:
-        return RequestFailed(f"{place}: {os_error_text(error)}")
-    return RequestFailed(str(error) or "EOF")
+        return ConnectionFailed(f"{place}: {os_error_text(error)}")
+    return ConnectionFailed(str(error) or "EOF")
 
 
 class _Exchange(asyncio.Protocol):
@@ -261,7 +268,7 @@ class _Exchange(asyncio.Protocol):
     async def send(self, tls: ssl.SSLContext | None, server_name: str) -> None:
         """Send the request. Raises `RequestFailed`, `OSError`, or `ValueError` for a bad name."""
         if self._transport.is_closing():
-            raise self._error or RequestFailed("EOF")
+            raise self._error or ConnectionFailed("EOF")
         if tls is None:
             return self._transport.write(self._request.encoded)
         # Start TLS on the open connection, so that we can pause the plain transport underneath. A
@@ -332,7 +339,7 @@ class _Exchange(asyncio.Protocol):
         if self._error is None and not self._is_complete:
             is_framed = b"content-length" in self._headers or b"transfer-encoding" in self._headers
             self._is_complete = bool(self.code) and not is_framed and error is None
-            self._error = error or RequestFailed("EOF")
+            self._error = error or ConnectionFailed("EOF")
         self._has_news.set()
         del self._parser  # break the reference cycle between the parser and this object
 

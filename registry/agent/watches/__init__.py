@@ -2,5 +2,6 @@
 
 `sources` waits for the results of each type of watch, `handlers` has the built-in
 handlers, `handled_events` stores which events they have received, and `runner` runs all watches of
-an agent. Start at `runner.Watches`.
+an agent. `delivery` calls a handler and retries, `permissions` names what a token lacks, and
+`status` is what `registry watches` shows. Start at `runner.Watches`.
 """

@@ -1,17 +1,28 @@
-"""Built-in watch handlers: a program that reads JSON from standard input, or an HTTP endpoint."""
+"""Built-in watch handlers: a program that reads JSON from standard input, or an HTTP endpoint.
+
+A call that fails raises `HandlerFailed`.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from contextlib import closing
 from typing import Any
 
 from registry.agent.outbound.dialer import Dialer
-from registry.agent.outbound.http_client import RequestFailed, Response, make_request, send
+from registry.agent.outbound.http_client import (
+    ConnectionFailed,
+    RequestFailed,
+    Response,
+    make_request,
+    send,
+)
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
 from registry.agent.outbound.scripts import Scripts
+from registry.agent.watches.status import HandlerFailed
 from registry.config.definition_reader import WATCH_FIELDS
 from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError, Overloaded
@@ -24,6 +35,8 @@ from registry.values.watch_types import PARAMETERS, WATCH_TYPES, watch_error
 logger = logging.getLogger("registry.agent")
 
 OUTPUT_BYTES_MAX = 4096
+#: With these statuses, an endpoint says that it has not handled the request, but may do so later.
+BUSY_STATUSES = (429, 503)
 SHELL = "/bin/sh"
 
 
@@ -44,11 +57,12 @@ class ExecHandler:
                     self._args, output, errors, stdin=data + b"\n", variables=variables
                 )
         except (CannotStart, Overloaded) as error:
-            logger.error("Failed to run watch handler: handler=%s error=%s", self._args, error)
-            return
-        if status != 0:
-            logger.error("Failed to run watch handler: handler=%s status=%d", self._args, status)
+            details = f"handler={self._args} cause={error}"
+            raise HandlerFailed("cannot run the program", details) from error
         logger.debug("watch handler output: handler=%s output=%s", self._args, output.marked_text())
+        if status != 0:
+            text = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+            raise HandlerFailed(text, f"handler={self._args} stderr={errors.text().strip()!r}")
 
 
 class HttpHandler:
@@ -59,20 +73,30 @@ class HttpHandler:
         self.dialer = Dialer()  # inside an agent, replaced by the agent's shared dialer
 
     async def __call__(self, index: int, data: bytes) -> None:
-        path, timeout_ns = redact_url(self._definition.http_path), self._definition.http_timeout_ns
+        path = redact_url(self._definition.http_path)
+        timeout_ns = self._definition.http_timeout_ns
+        details = f"path={path}"
+        response = Response(OutputTail(OUTPUT_BYTES_MAX))
+        # Once the status has arrived, it alone decides, even if the body breaks off.
         try:
             async with asyncio.timeout(timeout_ns / SECOND):
-                await self._send(index, data)
-        except TimeoutError:
-            logger.error(
-                "watch handler did not answer in time: path=%s timeout=%s",
-                path,
-                format_duration(timeout_ns),
-            )
+                await self._send(index, data, response)
+        except TimeoutError as error:
+            if not response.code:
+                missing = "answer" if response.was_requested else "connection"
+                text = f"no {missing} within {format_duration(timeout_ns)}"
+                is_transient = not response.was_requested
+                raise HandlerFailed(text, details, is_transient=is_transient) from error
         except (RequestFailed, Overloaded) as error:
-            logger.error("Failed to invoke watch HTTP handler: path=%s error=%s", path, error)
+            if not response.code:
+                is_transient = isinstance(error, ConnectionFailed | Overloaded)
+                raise HandlerFailed(str(error), details, is_transient=is_transient) from error
+        logger.debug("watch handler output: path=%s output=%s", path, response.body.marked_text())
+        if not 200 <= response.code <= 299:
+            is_busy = response.code in BUSY_STATUSES
+            raise HandlerFailed(f"HTTP status {response.code}", details, is_transient=is_busy)
 
-    async def _send(self, index: int, data: bytes) -> None:
+    async def _send(self, index: int, data: bytes, response: Response) -> None:
         definition = self._definition
         headers = [
             (name, value) for name, values in definition.http_header.items() for value in values
@@ -80,13 +104,8 @@ class HttpHandler:
         defaults = [("Content-Type", "application/json"), ("X-Consul-Index", str(index))]
         method = definition.http_method.upper()
         request = make_request(method, definition.http_path, headers, data, defaults=defaults)
-        response = Response(OutputTail(OUTPUT_BYTES_MAX))
         verify = not definition.http_tls_skip_verify
         await send(self.dialer, request, response, verify=verify)
-        path = redact_url(definition.http_path)
-        if not 200 <= response.code <= 299:
-            logger.error("watch HTTP handler failed: path=%s status=%d", path, response.code)
-        logger.debug("watch handler output: path=%s output=%s", path, response.body.marked_text())
 
 
 def make_handler(definition: WatchDefinition, plugins: Plugins) -> Any:
@@ -123,6 +142,16 @@ def handler_key(definition: WatchDefinition) -> str:
         if chosen:
             return key
     return ""
+
+
+def handler_label(definition: WatchDefinition) -> str:
+    """Name the handler without its arguments or its URL's path, which may contain secrets."""
+    if definition.plugin_handler:
+        return definition.plugin_handler
+    if definition.http_path:
+        return "/".join(re.split("[/?#]", redact_url(definition.http_path))[:3])
+    # Only the first word, because the user may have put a whole command line there.
+    return re.split(r"[\s=]", definition.args[0])[0] if definition.args else SHELL
 
 
 def builtin_watch_handlers() -> list[WatchHandler]:

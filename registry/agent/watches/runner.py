@@ -1,7 +1,8 @@
 """Runs watches: waits for results, and calls the handler when a result has changed.
 
 The next read starts after the handler has returned. Handlers of one watch therefore never overlap,
-and changes during a call are merged into the next result.
+and changes during a call are merged into the next result. During retries the watch reads on, so
+that a newer state can replace the state that has failed.
 """
 
 from __future__ import annotations
@@ -20,9 +21,12 @@ import msgspec
 from registry.agent.clock import pause
 from registry.agent.facade import AgentFacade
 from registry.agent.watches.calls import HandlerCalls
+from registry.agent.watches.delivery import Delivery
 from registry.agent.watches.handled_events import HandledEvents
 from registry.agent.watches.handlers import ExecHandler, HttpHandler, make_handler
+from registry.agent.watches.permissions import read_error
 from registry.agent.watches.sources import results
+from registry.agent.watches.status import WatchList
 from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.backoff import retry_pause_s
@@ -41,8 +45,7 @@ class Watch:
     """A valid watch with its handler, and what the handler has received."""
 
     definition: WatchDefinition
-    handle: Callable[[int, bytes], Awaitable[None]]
-    last_data: bytes | None = None
+    delivery: Delivery
     seen_events: SeenEvents = field(default_factory=SeenEvents)
 
 
@@ -75,7 +78,7 @@ class Watches:
             name = f"{equals[encoded]} {encoded.decode()}"
             new.seen_events = SeenEvents(old_events if new.definition.type == "event" else ())
             watches[name] = self._watches.get(name, new)
-            watches[name].handle = new.handle  # its plugin may have new settings
+            watches[name].delivery.handle = new.delivery.handle  # its plugin may have new settings
         self._has_begun = True
         self._start(watches)
 
@@ -105,6 +108,8 @@ class Watches:
     def _start(self, watches: dict[str, Watch]) -> None:
         self._watches = watches
         self._tasks.replace(watches)
+        entries = [(watch.definition, watch.delivery.status) for watch in watches.values()]
+        self._facade.part(WatchList).entries = entries
 
     async def prepare(self, definitions: Iterable[WatchDefinition]) -> list[Watch]:
         """Create watches without running them. Raises `ConfigError`."""
@@ -120,7 +125,7 @@ class Watches:
                 handle.dialer = self._facade.local.dialer
             elif isinstance(handle, ExecHandler):
                 handle.scripts = self._facade.local.scripts
-            made.append(Watch(each, handle))
+            made.append(Watch(each, Delivery(each, handle, self._facade.local.clock)))
         return made
 
     async def run(self) -> None:
@@ -130,41 +135,45 @@ class Watches:
             await self._tasks.run()
 
     async def _follow(self, watch: Watch) -> None:
-        kind, local, failures, logged = watch.definition.type, self._facade.local, 0, ""
         await self._calls.wait_for_earlier(watch.definition)
+        async with task_group() as group:
+            group.create_task(watch.delivery.run(self._calls, self._facade.local.rng))
+            await watch.delivery.wants_data.wait()
+            await self._read(watch)
+
+    async def _read(self, watch: Watch) -> None:
+        definition = watch.definition
+        local = self._facade.local
+        failures = 0
         while True:
             try:
-                if watch.definition.filter:  # report an invalid filter now, before the first read
-                    await self._render(watch.definition, [])
-                async for index, value in results(watch.definition, self._facade):
-                    if kind == "event":
+                if definition.filter:  # report an invalid filter now, before the first read
+                    await self._render(definition, [])
+                async for index, value, hidden in results(definition, self._facade):
+                    _note_read_error(watch, hidden, logging.WARNING)
+                    if definition.type == "event":
                         await self._handle_events(watch, index, value)
-                    elif (data := await self._render(watch.definition, value)) != watch.last_data:
-                        await self._call_handler(watch, index, data)
-                    failures, logged = 0, ""
+                    elif (data := await self._render(definition, value)) != watch.delivery.data:
+                        await watch.delivery.offer(index, data)
+                    failures = 0
             except RegistryError as error:
                 failures += 1
-                if logged != str(error):
-                    logged = str(error)
-                    logger.error("Watch errored, retrying: type=%s error=%s", kind, error)
+                _note_read_error(watch, read_error(definition, error), logging.ERROR)
                 is_outage = isinstance(error, Unavailable)
                 await pause(local.clock, retry_pause_s(failures, local.rng, is_outage=is_outage))
 
     async def _handle_events(self, watch: Watch, index: int, listed: list[dict[str, Any]]) -> None:
         new = watch.seen_events.take_new(listed)
-        if new or watch.last_data is None:
+        if new or watch.delivery.data is None:
             await self._handled.add(event["ID"] for event in new)
-            await self._call_handler(watch, index, await self._render(watch.definition, new))
+            data = await self._render(watch.definition, new)
+            await watch.delivery.offer(index, data, is_replaceable=not new)
 
-    async def _call_handler(self, watch: Watch, index: int, data: bytes) -> None:
-        watch.last_data = data
-        await self._calls.finish(watch.definition, self._try_handler(watch, index, data))
 
-    async def _try_handler(self, watch: Watch, index: int, data: bytes) -> None:
-        try:
-            await watch.handle(index, data)
-        # The handler may belong to a plugin; its failure must not stop the watch.
-        except RegistryError as error:
-            logger.error("watch handler failed: type=%s error=%s", watch.definition.type, error)
-        except Exception:
-            logger.exception("watch handler failed: type=%s", watch.definition.type)
+def _note_read_error(watch: Watch, error: str, level: int) -> None:
+    """Record why the watch cannot read, or "" if it can. An error is logged once while it lasts."""
+    status = watch.delivery.status
+    if error and error != status.read_error:
+        text = "watch cannot read its data: watch=%r error=%s"
+        logger.log(level, text, watch.definition.label, error)
+    status.read_error = error

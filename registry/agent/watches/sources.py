@@ -13,12 +13,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.agent import reading
 from registry.agent.acl.revocation import until_permissions_change
+from registry.agent.clock import pause
 from registry.agent.facade import AgentFacade
+from registry.agent.watches.permissions import hidden_data_error
 from registry.config.definitions import WatchDefinition
-from registry.errors import NoPath
-from registry.state.base import Query, ReadOptions
+from registry.errors import NoPath, RegistryError
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
 from registry.state.key_listings import KvList
@@ -27,12 +30,15 @@ from registry.values.watch_types import event_index
 
 #: Time limit of one blocking read; without a change it is repeated, which costs one message.
 WAIT_S = 300.0
+#: Pause before a watch reads again with new permissions. They may change often during an outage.
+NEW_PERMISSIONS_PAUSE_S = 0.25
 
-Results = AsyncIterator[tuple[int, Any]]
+#: The index, the value, and a text that names the permissions for hidden data, or "".
+Results = AsyncIterator[tuple[int, Any, str]]
 
 _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
-    "key": lambda watch: KvGet(key=watch.key.encode("utf-8", "surrogateescape")),
-    "keyprefix": lambda watch: KvList(prefix=watch.prefix.encode("utf-8", "surrogateescape")),
+    "key": lambda watch: KvGet(key=watch.subject.encode("utf-8", "surrogateescape")),
+    "keyprefix": lambda watch: KvList(prefix=watch.subject.encode("utf-8", "surrogateescape")),
     "services": lambda watch: ListInstances() if watch.filter else ListServices(),
     "nodes": lambda watch: ListNodes(),
     "service": lambda watch: ServiceHealth(
@@ -47,7 +53,7 @@ _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
 
 
 def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
-    """Yield indexes and values; a value may equal the previous one. Raises `RegistryError`."""
+    """Yield the results; a value may equal the previous one. Raises `RegistryError`."""
     facade = facade.acting_as(watch.token or facade.tokens.default)
     if watch.type == "agent_service":
         return _local_service(facade, watch.service_id)
@@ -56,7 +62,7 @@ def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
             raise NoPath
         facade = there
     if watch.type == "event":
-        return _events(facade, watch.name)
+        return _events(facade, watch)
     return _blocking_reads(facade, watch)
 
 
@@ -65,32 +71,64 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
     mode = "stale" if watch.stale else "default"
     options = ReadOptions(datacenter=facade.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
     index = 0
+    permissions = await _known_permissions(facade)
+    is_limited = False
     while True:
-        result = await reading.read(facade, query, replace(options, min_index=index))
+        blocking = replace(options, min_index=index)
+        if is_limited:  # a new permission reveals data, but does not end a blocking read
+            result = await _read_while_permissions_last(facade, permissions, query, blocking)
+        else:
+            result = await reading.read(facade, query, blocking)
+        if result is None:
+            await pause(facade.local.clock, NEW_PERMISSIONS_PAUSE_S)
+            permissions = await _known_permissions(facade)
+            result = await reading.read(facade, query, options)
+        hidden = ""
+        if facade.is_home or result.filtered:  # another datacenter may grant more
+            hidden = hidden_data_error(watch, permissions, is_filtered=bool(result.filtered))
+        is_limited = bool(hidden or result.filtered)
         value = result.value
         if isinstance(query, KvGet):  # an entry does not contain its key
             value = [] if value is None else [(query.key, value)]
-        yield result.index, value
+        yield result.index, value, hidden
         # A lower index means that the state was replaced: start again from 0.
         index = result.index if result.index >= index else 0
         await asyncio.sleep(0)  # yield to other tasks, in case the read did not
 
 
-async def _events(facade: AgentFacade, name: str) -> Results:
-    """Yield the stored user events with this name, or all, whenever there is a new one."""
+async def _read_while_permissions_last(
+    facade: AgentFacade, permissions: Permissions, query: Query, options: ReadOptions
+) -> ReadResult | None:
+    """Return the result of a blocking read, or None if the token's permissions change first."""
+    result = None
+    async with until_permissions_change(facade, permissions):
+        result = await reading.read(facade, query, options)
+    return result
+
+
+async def _known_permissions(facade: AgentFacade) -> Permissions:
+    """Return the token's permissions, or `NO_PERMISSIONS` if unknown: a read may still succeed."""
+    try:
+        return await facade.for_stale_read().for_cached_read().permissions()
+    except RegistryError:
+        return NO_PERMISSIONS
+
+
+async def _events(facade: AgentFacade, watch: WatchDefinition) -> Results:
+    """Yield the stored user events with the watch's name, or all, whenever there is a new one."""
     seen, events = None, facade.events
     while True:
         permissions = await facade.permissions()
-        found = [
-            each for each in events.list(name) if permissions.allows("event", each.name, "read")
-        ]
+        listed = events.list(watch.name)
+        found = [each for each in listed if permissions.allows("event", each.name, "read")]
         last = event_index(found[-1].id) if found else 0
-        if last == seen:
+        hidden = hidden_data_error(watch, permissions, is_filtered=len(found) < len(listed))
+        if (last, hidden) == seen:
             async with until_permissions_change(facade, permissions):
                 await events.wait(WAIT_S)
         else:
-            yield last, [event.to_api() for event in found]
-            seen = last
+            yield last, [event.to_api() for event in found], hidden
+            seen = (last, hidden)
 
 
 async def _local_service(facade: AgentFacade, service_id: str) -> Results:
@@ -104,4 +142,4 @@ async def _local_service(facade: AgentFacade, service_id: str) -> Results:
         else:
             seen = service.definition
             (await facade.permissions()).validate("service", seen.name, "read")
-            yield next(indexes), (service, facade.datacenter)
+            yield next(indexes), (service, facade.datacenter), ""

@@ -1,17 +1,20 @@
 """`watch`: prints a key, a service or other data once, or runs a program on each change.
 
 If the program fails, the command ends. With `-stream`, it follows `/v1/stream` instead.
+`watches` lists the watches that an agent runs.
 """
 
 from __future__ import annotations
 
 import os
 import random
+import re
 import time
 from contextlib import suppress
 from typing import Any
 
 from registry.cli.command import (
+    FORMAT,
     QUERY_FAILED,
     CommandError,
     Invocation,
@@ -19,7 +22,8 @@ from registry.cli.command import (
     command,
     fails_as,
 )
-from registry.cli.output import say_now, warn
+from registry.cli.denials import explain_error
+from registry.cli.output import print_json, say_now, table, warn
 from registry.cli.processes import ended_by_signals, exit_text
 from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
@@ -28,11 +32,13 @@ from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_
 from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import BOOLEANS, Flag, switch
 from registry.values.watch_types import (
+    RESOURCES,
     WATCH_TYPES,
     SeenEvents,
     encode,
     endpoint,
     for_handler,
+    needs_nodes,
     watch_error,
 )
 
@@ -86,6 +92,32 @@ def watch(call: Invocation) -> None:
         _watch_view(call)
 
 
+@command("watches [options]", FORMAT, http="client")
+def watches(call: Invocation) -> None:
+    """Lists the watches in the agent's configuration, each with the last run of its handler
+    and the result. The agent's log has the details of a failure.
+    """
+    call.validate_argument_count(0)
+    with fails_as("Error listing watches"):
+        found = call.client.get("/v1/agent/watches").json()
+    if call.wants_json:
+        print_json(found)
+    elif found:
+        print(table([["Watch", "Handler", "Runs", "Last run", "Result"], *map(_row, found)]))
+    else:
+        print("No watches found.")
+
+
+def _row(entry: dict[str, Any]) -> list[str]:
+    result = entry["Result"]
+    if entry["Error"] and result != "running":
+        result += f": {entry['Error']}"
+    if entry["ReadError"]:
+        result += f", but cannot read: {entry['ReadError']}"
+    last_run = re.sub(r"\.\d+", "", entry["LastRun"] or "never")
+    return [entry["Watch"], entry["Handler"], str(entry["Runs"]), last_run, result]
+
+
 def _watch_view(call: Invocation) -> None:
     kind = call["type"]
     if not kind:
@@ -109,6 +141,8 @@ def _watch_view(call: Invocation) -> None:
         else:
             with fails_as(QUERY_FAILED):
                 answer = _ask(call, path, parameters, 0)
+            if answer.incomplete:
+                _warn_of_permissions(call)
             print(encode(_data(kind, answer), indent=4))
 
 
@@ -152,6 +186,11 @@ def _ask(call: Invocation, path: str, parameters: dict[str, Any], index: int) ->
     return call.client.get(path, {**parameters, "index": index or None}, accept=(200, 404))
 
 
+def _warn_of_permissions(call: Invocation) -> None:
+    nodes = " and node:read" if needs_nodes(call["type"], call["filter"]) else ""
+    warn(f"The watch needs a token with {RESOURCES[call['type']]}:read{nodes} on all its data.")
+
+
 def _data(kind: str, answer: Response) -> Any:
     return for_handler(kind, answer.json() if answer.status == 200 else None)
 
@@ -159,6 +198,7 @@ def _data(kind: str, answer: Response) -> Any:
 def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> None:
     index, failures, last, warned = 0, 0, None, ""
     seen_events = SeenEvents()
+    was_incomplete = False
     while True:
         try:
             answer = _ask(call, path, parameters, index)
@@ -168,12 +208,16 @@ def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str,
             if warned != str(error):
                 warned = str(error)
                 warn(f"Watch errored, retrying: {error}")
+                explain_error(error)
             failures += 1
             is_outage = not isinstance(error, ApiError) or error.is_transient
             time.sleep(retry_pause_s(failures, random.Random(), is_outage=is_outage))
             index = 0  # the agent may have restarted with other indexes
             continue
         failures, warned = 0, ""
+        if answer.incomplete and not was_incomplete:
+            _warn_of_permissions(call)
+        was_incomplete = bool(answer.incomplete)
         data = _data(kind, answer)
         if kind == "event":
             new = seen_events.take_new(data)

@@ -1,6 +1,6 @@
 """`/v1/agent`: information about the agent, and commands to it.
 
-Configuration, host, members, live log and plugins; join, leave, reload and its tokens.
+Configuration, host, members, live log, plugins, watches; join, leave, reload and its tokens.
 """
 
 from __future__ import annotations
@@ -22,6 +22,9 @@ from registry.acl.permissions import READ_ALL
 from registry.agent.acl.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
+from registry.agent.watches.handlers import handler_label
+from registry.agent.watches.status import WatchList
+from registry.config.definitions import WatchDefinition
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport
 from registry.errors import (
@@ -68,6 +71,8 @@ from registry.http.schemas.objects import ApiObject, derived_from
 from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
 from registry.values.quote import listed
+from registry.values.times import time_text
+from registry.values.watch_types import RESOURCES
 
 routes = Routes()
 
@@ -391,6 +396,52 @@ _DISABLED = QueryFlag("disabled", "Also list the features and plugins that are d
 async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
     """List the plugins with their statistics and errors."""
     return request.agent.plugins.report(with_disabled=_DISABLED.of(request))
+
+
+# Watches
+
+
+class WatchObject(ApiObject, frozen=True):
+    watch: str
+    handler: str
+    runs: int
+    last_run: str | None
+    result: str
+    error: str
+    read_error: str
+
+
+@routes.get(
+    "/v1/agent/watches", SuccessResponse(list[WatchObject], headers=ACL_HEADERS), AGENT_READ
+)
+async def watches(request: ApiRequest) -> ApiResponse:
+    """List the agent's watches, each with the last run of its handler.
+
+    `Result` is `waiting` (for the first data), `running`, `ok`, `failed` or `retrying`. A watch is
+    left out if the token may not read the key, service or event that the watch names.
+    """
+    permissions = FilteringPermissions(await request.agent.permissions())
+    found = [
+        WatchObject.of(
+            status,
+            watch=watch.label,
+            handler=handler_label(watch),
+            last_run=time_text(status.last_run_ms) if status.runs else None,
+        )
+        for watch, status in request.agent.part(WatchList).entries
+        if _may_see_watch(request.agent, permissions, watch)
+    ]
+    response = json_response(found)
+    response.headers += filter_headers(request, permissions, "key", "service", "event")
+    return response
+
+
+def _may_see_watch(
+    agent: AgentFacade, permissions: FilteringPermissions, watch: WatchDefinition
+) -> bool:
+    service = agent.local.service(watch.service_id)
+    name = service.definition.name if service else watch.subject
+    return not name or permissions.allows(RESOURCES[watch.type], name, "read")
 
 
 # Tokens

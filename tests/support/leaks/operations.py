@@ -177,6 +177,7 @@ _SESSIONS_QUERIES_EVENTS = [
 
 _AGENT = [
     *_gets("agent:<agent>:read", "agent/self agent/metrics agent/monitor agent/plugins"),
+    *_gets("agent:<agent>:read", "agent/watches"),
     *_rows("agent:<agent>:read", "GET /v1/agent/metrics/stream", "GET /metrics"),
     *_gets("node:<agent>:read", "agent/members agent/members?wan=1", shows="<agent>"),
     *_gets(LOCAL, "agent/services agent/checks", shows="<local_id>"),

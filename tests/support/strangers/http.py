@@ -67,7 +67,7 @@ def smuggles(target: Target) -> None:
 
 
 def opens_thousands_of_connections(target: Target) -> None:
-    """Open more idle connections than the limit, from each of several addresses."""
+    """Open hundreds of idle connections from each of several addresses."""
     server = target.any_server()
     with ExitStack() as stack:
         for _ in range(5):

@@ -58,6 +58,7 @@ PARTS: dict[str, tuple[Callable[[Any], object], object]] = {
     "operator raft list-peers -detailed": (lambda found: found[0]["TrailsLeaderBy"], None),
     "operator usage instances": (list, ["dc1"]),
     "plugins info dns": (lambda found: found["Name"], "dns"),
+    "watches": (lambda found: found, []),
     "plugins list": (lambda found: "dns" in [each["Name"] for each in found], True),
 }
 

@@ -241,6 +241,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "version": ("format", set()),
     "watch": ("filter key name passingonly prefix service shell state stream tag topic type",
               SERVER_FLAGS),
+    "watches": ("format", CLIENT_FLAGS),
     "why": ("format tag", SERVER_FLAGS),
     "drain": ("id node zone reason ttl force format", SERVER_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),

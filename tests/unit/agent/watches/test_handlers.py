@@ -19,6 +19,7 @@ from registry.agent.watches.handlers import (
     builtin_watch_handlers,
     handler_key,
 )
+from registry.agent.watches.status import HandlerFailed
 from registry.config.definitions import WatchDefinition
 
 LOGGER = "registry.agent"
@@ -62,14 +63,18 @@ async def test_output_is_logged_at_debug(caplog: pytest.LogCaptureFixture) -> No
     ("definition", "text"),
     [
         (WatchDefinition(type="nodes", args=("/no/such",)), "no such file or directory"),
-        (shell("exit 3"), "status=3"),
+        (shell("exit 3"), "exit status 3"),
+        (shell("kill -9 $$"), "killed by signal 9"),
+        (shell("seq 2 >&2; seq 5000; false"), r"stderr='1\n2'"),
+        (shell("seq 50000 >&2; false"), r"49999\n50000'"),
     ],
 )
-async def test_a_program_that_fails_is_logged(
-    caplog: pytest.LogCaptureFixture, definition: WatchDefinition, text: str
-) -> None:
-    await call(definition, 1, b"1")
-    assert text in caplog.text
+async def test_a_program_that_fails_says_why(definition: WatchDefinition, text: str) -> None:
+    with pytest.raises(HandlerFailed) as caught:
+        await call(definition, 1, b"1")
+    assert text in f"{caught.value} {caught.value.details}"
+    assert len(caught.value.details) < 6000
+    assert not caught.value.is_transient
 
 
 async def test_a_program_need_not_read_its_input() -> None:
@@ -152,27 +157,48 @@ async def test_an_endpoint_gets_the_data(
     assert "output=hello" in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("status", "is_transient"), [(404, False), (429, True), (500, False), (503, True)]
+)
 async def test_method_and_failures_of_an_endpoint(
-    endpoint: Endpoint, dialer: Dialer, caplog: pytest.LogCaptureFixture
+    endpoint: Endpoint, dialer: Dialer, status: int, is_transient: bool
 ) -> None:
-    endpoint.status = "500 Broken"
-    await http_handler(dialer, endpoint.url, http_method="PUT")(7, b"1")
+    endpoint.status = f"{status} No"
+    with pytest.raises(HandlerFailed, match=f"HTTP status {status}") as caught:
+        await http_handler(dialer, endpoint.url, http_method="PUT")(7, b"1")
     assert endpoint.requests[0][0].startswith("PUT ")
-    assert "status=500" in caplog.text
+    assert caught.value.is_transient == is_transient
 
 
-async def test_an_endpoint_that_does_not_answer(
-    endpoint: Endpoint, dialer: Dialer, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_an_endpoint_that_does_not_answer(endpoint: Endpoint, dialer: Dialer) -> None:
     endpoint.hang = True
-    await http_handler(dialer, endpoint.url, http_timeout_ns=50_000_000)(7, b"1")
-    assert "did not answer in time" in caplog.text
-    assert "50ms" in caplog.text
+    with pytest.raises(HandlerFailed, match="no answer within 500ms") as caught:
+        await http_handler(dialer, endpoint.url, http_timeout_ns=500_000_000)(7, b"1")
+    assert not caught.value.is_transient
 
 
-@pytest.mark.parametrize("url", ["http://127.0.0.1:9/", "nonsense", "http://"])
+async def test_a_host_that_drops_packets(dialer: Dialer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Dialer, "connect", lambda *_: asyncio.Future())
+    with pytest.raises(HandlerFailed, match="no connection within 1ms") as caught:
+        await http_handler(dialer, "http://127.0.0.1:9/", http_timeout_ns=1_000_000)(7, b"1")
+    assert caught.value.is_transient
+
+
+async def test_a_proxy_that_closes_the_connection(dialer: Dialer) -> None:
+    async with await asyncio.start_server(lambda _, to: to.close(), "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        with pytest.raises(HandlerFailed) as caught:
+            await http_handler(dialer, url)(7, b"1")
+    assert caught.value.is_transient
+
+
+@pytest.mark.parametrize(
+    ("url", "is_transient"),
+    [("http://127.0.0.1:9/", True), ("nonsense", False), ("http://", False)],
+)
 async def test_an_endpoint_that_cannot_be_reached(
-    dialer: Dialer, caplog: pytest.LogCaptureFixture, url: str
+    dialer: Dialer, url: str, is_transient: bool
 ) -> None:
-    await http_handler(dialer, url)(7, b"1")
-    assert "Failed to invoke watch HTTP handler" in caplog.text
+    with pytest.raises(HandlerFailed) as caught:
+        await http_handler(dialer, url)(7, b"1")
+    assert caught.value.is_transient == is_transient

@@ -18,6 +18,7 @@ from registry.agent.gossip.events import EVENTS_KEPT, AgentEvent
 from registry.agent.local.state import LocalState
 from registry.agent.watches.handlers import builtin_watch_handlers
 from registry.agent.watches.runner import Watches
+from registry.agent.watches.status import HandlerFailed
 from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError, NoLeader, Rejected
 from registry.hooks import WatchHandler
@@ -543,3 +544,90 @@ async def test_a_watch_whose_results_are_rejected_backs_off(
     async with running(watches):
         await clock.advance(60)
     assert 5 < backend.reads < 20
+
+
+BUSY = HandlerFailed("HTTP status 503", is_transient=True)
+BROKEN = HandlerFailed("exit status 1")
+
+
+@pytest.mark.parametrize(
+    ("definition", "failure", "is_repeated"),
+    [
+        (watch("nodes"), BUSY, True),
+        (watch("nodes"), BROKEN, False),
+        (watch("event"), BUSY, False),
+        (watch("nodes", always_retry=True), BROKEN, True),
+        (watch("nodes", always_retry=True), RuntimeError("of a plugin"), True),
+    ],
+)
+async def test_which_failures_are_repeated_until_they_end(
+    watches: Watches, recorder: Recorder, clock: ManualClock, caplog: pytest.LogCaptureFixture,
+    definition: WatchDefinition, failure: Exception, is_repeated: bool,
+) -> None:  # fmt: skip
+    recorder.failure = failure
+    watches.replace(await watches.prepare([definition]))
+    async with running(watches):
+        await clock.advance(60)
+        failed = len(recorder.calls)
+        assert failed in (range(6, 9) if is_repeated else [1])
+        recorder.failure = None
+        await clock.advance(120)
+    assert len(recorder.calls) == failed + is_repeated
+    assert caplog.text.count("watch handler failed") == 1
+
+
+async def test_the_latest_state_replaces_a_state_that_is_retried(
+    watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
+) -> None:
+    recorder.failure = BUSY
+    watches.replace(await watches.prepare([watch("key", key="a")]))
+    async with running(watches):
+        await clock.settle()
+        recorder.gate.clear()
+        for value in (b"1", b"2", b"3"):
+            await put(backend, "a", value)
+            await clock.settle()
+        recorder.failure = None
+        recorder.gate.set()
+        await clock.advance(120)
+    assert [each and b64decode(each["Value"]) for each in recorder.data] == [None, b"1", b"3"]
+    assert recorder.most_at_once == 1
+
+
+async def test_retries_outlast_an_outage_and_a_new_default_token(
+    watches: Watches, facade: AgentFacade, backend: Backend, recorder: Recorder, clock: ManualClock
+) -> None:
+    recorder.failure = BUSY
+    watches.replace(await watches.prepare([watch("nodes")]))
+    async with running(watches):
+        await clock.settle()
+        backend.down = True
+        await facade.tokens.set("default", "new")
+        recorder.failure = None
+        await clock.advance(5)
+    assert recorder.data == [[], []]
+
+
+async def test_newer_events_wait_for_an_event_that_is_retried(
+    watches: Watches, facade: AgentFacade, recorder: Recorder, clock: ManualClock
+) -> None:
+    recorder.failure = BROKEN
+    watches.replace(await watches.prepare([watch("event", always_retry=True)]))
+    async with running(watches):
+        await clock.settle()
+        for payload in (b"1", b"2", b"3"):
+            await facade.events.fire(AgentEvent(id="", name="deploy", payload=payload))
+            await clock.settle()
+        recorder.failure = None
+        await clock.advance(120)
+    assert payloads(recorder) == ["1", "1", "2", "3"]
+
+
+@pytest.mark.parametrize("definition", [watch("key", key="/first"), watch("keyprefix", prefix="/")])
+async def test_a_slash_before_a_key_is_ignored(
+    watches: Watches, recorder: Recorder, clock: ManualClock, definition: WatchDefinition
+) -> None:
+    watches.replace(await watches.prepare([definition]))
+    async with running(watches):
+        await clock.settle()
+    assert "'Key': 'first'" in str(recorder.data)

@@ -1,0 +1,106 @@
+"""Passes the latest data of one watch to its handler, and tries again after a failure."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+
+from registry.agent.clock import Clock, Wakeup
+from registry.agent.watches.calls import HandlerCalls
+from registry.agent.watches.status import HandlerFailed, WatchStatus
+from registry.config.definitions import WatchDefinition
+from registry.errors import RegistryError
+from registry.runtime.backoff import Backoff
+from registry.runtime.wall_clock import now_ms
+
+logger = logging.getLogger("registry.agent")
+
+#: The pauses before a handler gets the same data again.
+RETRIES = Backoff(1.0, 30.0)
+
+
+class Delivery:
+    """Calls one handler, never twice at once. Await `run` in a task; it may be restarted."""
+
+    def __init__(
+        self,
+        definition: WatchDefinition,
+        handle: Callable[[int, bytes], Awaitable[None]],
+        clock: Clock,
+    ) -> None:
+        self._definition = definition
+        self.handle = handle
+        self.status = WatchStatus()
+        #: The data of the latest `offer`.
+        self.data: bytes | None = None
+        #: Set while the watch should look for newer data.
+        self.wants_data = asyncio.Event()
+        self.wants_data.set()
+        self._index = 0
+        self._is_replaceable = True
+        self._offered = Wakeup(clock)
+        self._failures = 0  # in a row; 0 unless a retry is due
+
+    async def offer(self, index: int, data: bytes, *, is_replaceable: bool = True) -> None:
+        """Have the handler called with this data, and return when newer data is wanted.
+
+        If the call is retried, replaceable data gives way to the next offer.
+        """
+        self._index = index
+        self.data = data
+        self._is_replaceable = is_replaceable
+        self._offered.set()
+        if not (self._failures and is_replaceable):
+            self.wants_data.clear()
+            await self.wants_data.wait()
+
+    async def run(self, calls: HandlerCalls, rng: random.Random) -> None:
+        """Call the handler after each offer and for each retry, until cancelled."""
+        while True:
+            pause_s = RETRIES.pause_s(self._failures - 1, rng) if self._failures else None
+            is_new = await self._offered.wait(pause_s)
+            assert self.data is not None, "a call follows an offer"
+            await calls.finish(self._definition, self._call(self._index, self.data, is_new))
+
+    async def _call(self, index: int, data: bytes, is_new: bool) -> None:
+        self.status.runs += 1
+        self.status.last_run_ms = now_ms()
+        self.status.result = "running"
+        try:
+            await self.handle(index, data)
+        except Exception as error:  # a plugin's failure must not stop the watch
+            self._note_failure(error, is_new=is_new)
+        else:
+            self._note_success()
+        if self._is_replaceable or (data is self.data and not self._failures):
+            self.wants_data.set()
+
+    def _note_success(self) -> None:
+        if self.status.error:
+            logger.info("watch handler has recovered: watch=%r", self._definition.label)
+        self._failures = 0
+        self.status.result = "ok"
+        self.status.error = ""
+
+    def _note_failure(self, error: Exception, *, is_new: bool) -> None:
+        watch = self._definition
+        if isinstance(error, HandlerFailed):
+            failure = error
+        else:  # the text of a plugin's error might quote a secret
+            failure = HandlerFailed("error in the plugin", f"cause={str(error)!r}")
+        will_retry = watch.always_retry or (failure.is_transient and watch.type != "event")
+        if is_new or str(failure) != self.status.error:
+            logger.log(
+                logging.WARNING if will_retry else logging.ERROR,
+                "watch handler failed: watch=%r error=%r will_retry=%s %s",
+                watch.label,
+                str(failure),
+                will_retry,
+                failure.details,
+                exc_info=None if isinstance(error, HandlerFailed | RegistryError) else error,
+            )
+        self._failures = self._failures + 1 if will_retry else 0
+        self.status.result = "retrying" if will_retry else "failed"
+        self.status.error = str(failure)

@@ -1,0 +1,41 @@
+"""What `registry watches` shows. It contains no token, watched value or output of a handler."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from registry.config.definitions import WatchDefinition
+
+
+class HandlerFailed(Exception):
+    """A built-in handler has failed. The message is free of secrets; `details` are for the log.
+
+    `is_transient` means that the handler was unreachable or busy, so another try may succeed.
+    """
+
+    def __init__(self, text: str, details: str = "", *, is_transient: bool = False) -> None:
+        super().__init__(text)
+        self.details = details
+        self.is_transient = is_transient
+
+
+@dataclass(slots=True)
+class WatchStatus:
+    """How one watch has fared since it was defined, or since the agent started."""
+
+    runs: int = 0
+    #: When the latest run began, in milliseconds since 1970. 0 before the first run.
+    last_run_ms: int = 0
+    #: "waiting" (for the first data), "running", "ok", "failed" or "retrying".
+    result: str = "waiting"
+    #: Why the latest finished run failed, or "".
+    error: str = ""
+    #: Why the watch cannot read its data, or a part of it. Else "".
+    read_error: str = ""
+
+
+@dataclass(slots=True)
+class WatchList:
+    """The current watches of an agent. The runner and the HTTP API share it as a facade's part."""
+
+    entries: list[tuple[WatchDefinition, WatchStatus]] = field(default_factory=list)
