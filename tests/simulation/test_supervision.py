@@ -2,13 +2,16 @@
 
 import asyncio
 import json
+import socket
 from collections.abc import Awaitable, Callable
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from registry.agent.local.anti_entropy import AntiEntropy
+from registry.hooks import ChangeSink
+from registry.plugins import Plugins
 from registry.runtime.supervisor import Supervisor
 from registry.server.digests.comparer import Comparer
 from registry.server.expiry import SessionTimers
@@ -16,6 +19,7 @@ from simulation.checks.logs import Logs
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.world.process import current_process
+from simulation.world.sockets import Socket
 from support.fixtures.simulated import Simulator
 
 pytestmark = [pytest.mark.slow, pytest.mark.simulated_cluster(engine="raft")]
@@ -133,6 +137,43 @@ async def each_task_raises_once(cluster: Cluster) -> None:
     assert not await named(cluster)
 
 
+async def watches_sinks_and_statsd_resume(cluster: Cluster) -> None:
+    """After each failure, a write reaches a watch's handler and two sinks, and metrics arrive."""
+    delivered = (AsyncMock(), AsyncMock())
+    sinks = [
+        ChangeSink(name="one", deliver=delivered[0], where="leader"),
+        ChangeSink(name="each", deliver=delivered[1], where="server"),
+    ]
+    patch.object(Plugins, "change_sinks", return_value=sinks).start()
+    statsd = Socket(current_process(), socket.SOCK_DGRAM)
+    statsd.bind(("", 8125))
+    client = cluster.clients[0]
+    handler = {"path": f"http://{cluster.servers[0].ip}:8500/v1/kv/copy", "method": "PUT"}
+    watch = {"type": "keyprefix", "prefix": "watched/", "http_handler_config": handler}
+    client.keys["watches"] = [watch]
+    client.keys["telemetry"] = {"statsd_address": f"{statsd.getsockname()[0]}:8125"}
+    tasks = await restart_with_tasks(cluster)
+    for name in (
+        "agent.watches.runner.follow",
+        "agent.watches.runner.run",
+        "server.change_feed.serve",
+        "server.change_feed.run",
+        "server.change_feed.lead",
+        "agent.telemetry.statsd.run",
+        "agent.telemetry.reporting.report",
+    ):
+        tasks.fail_once(name)
+        await cluster.put(f"/v1/kv/watched/{name}", "")
+        await asyncio.sleep(3)
+        assert name in await named(cluster), name
+        statsd.waiting.clear()
+        await asyncio.sleep(15)
+        assert name in str(await call(client, "GET", "/v1/kv/copy?raw")), name
+        assert all(f"watched/{name}" in str(each.await_args_list) for each in delivered), name
+        assert statsd.waiting, name
+    assert not await named(cluster)
+
+
 async def a_periodic_task_is_named_until_it_works(cluster: Cluster) -> None:
     expect_bug(cluster)
     leader = cluster.leader()
@@ -229,6 +270,7 @@ async def follow_without_lookups(agent: Agent) -> bool:
     "script",
     [
         each_task_raises_once,
+        watches_sinks_and_statsd_resume,
         a_periodic_task_is_named_until_it_works,
         a_leader_that_cannot_expire_sessions_steps_down,
         no_instance_stays_healthy,

@@ -27,6 +27,7 @@ class Socket:
     """A listening or a UDP socket. It is also its own `asyncio.Server` or datagram transport."""
 
     family = socket.AF_INET
+    peer: Address  # of a connected UDP socket
 
     def __init__(self, process: Process, kind: int) -> None:
         self.process, self.type, self._network = process, kind, process.host.network
@@ -203,6 +204,13 @@ class SocketCalls:
         stream.attach(layer)
         await done
         return transport
+
+    async def sock_connect(self, sock: Socket, address: Address) -> None:
+        assert sock.type == socket.SOCK_DGRAM, "TCP needs `create_connection`"
+        sock.peer = address
+
+    async def sock_sendall(self, sock: Socket, data: bytes) -> None:
+        sock.sendto(data, sock.peer)
 
     def add_reader(self, sock: Socket, reader: Callable[..., object], *arguments: Any) -> None:
         sock.set_reader(lambda: reader(*arguments))
