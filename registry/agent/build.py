@@ -319,6 +319,7 @@ class AgentParts:
             self._config_changed,
             self._plugins_changed,
             pools.lan.keys,
+            data_dir,
         )
         self._files = LoadedFiles(config)
         pools.fingerprint_queries.subscribe(self._tell_fingerprints)

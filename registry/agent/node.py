@@ -184,7 +184,8 @@ class AgentNode:
             stop_for_successor=lambda: self.stop("request", is_restart=True),
         )
         self._facade: AgentFacade = parts.facade  # must be set before the role's task begins
-        await parts.local.start(loaded.services, loaded.checks)
+        await parts.local.start(loaded.services, loaded.checks, loaded.files.stand_ins)
+        await parts.reloader.start()
         await parts.start_views()
         await pools.start()
         add_collectors(self.config, pools, resources.metrics)

@@ -1,46 +1,59 @@
 """Applies a new configuration to a running agent, after all of it was validated.
 
 `registry reload`, SIGHUP, `PUT /v1/agent/reload` and edited files all use this. Reading and
-validating run in a thread; an error there changes nothing. Source: compatibility.md, section 4.3.
+validating run in a thread; `registry.agent.files` decides what applies if a file is faulty.
+Source: compatibility.md, section 4.3.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from asyncio import sleep
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
+from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
+from registry.agent.files.kept import store_versions
+from registry.agent.files.problems import DefinitionValidator
+from registry.agent.files.reports import blocked_files
+from registry.agent.files.selection import FileSelection
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.process.host import host_errors
 from registry.agent.process.logs import set_level
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
+from registry.agent.records import FROM_FILE
 from registry.agent.storage_engine import validate_storage_engine
 from registry.agent.watches.runner import Watches
 from registry.config.edits import edits
+from registry.config.error_collector import ErrorCollector
+from registry.config.files import FileFault
 from registry.config.loading import (
     LoadedConfig,
     file_formats,
-    load_flags,
     plugin_selection,
-    reload_definitions,
 )
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
 from registry.config.skipped_files import PLUGIN_SUFFIXES
+from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
 from registry.plugins.lifecycle import Lifecycle
 from registry.runtime.keyed_tasks import KeyedTasks
+from registry.values.catalog import fold
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
+
+#: Limits the retries if the reload that should remove an empty file's definitions fails.
+_DELETION_PAUSE_S_MIN = 1.0
 
 
 class Reloader:
@@ -61,7 +74,9 @@ class Reloader:
         on_config: Callable[[], None],
         on_plugins: Callable[[], None],
         gossip_keys: Callable[[], Sequence[bytes]],
+        data_dir: Path | None,
     ) -> None:
+        self._data_dir = data_dir
         self._gossip_keys = gossip_keys
         self._flags = startup.flags
         self._plugins = startup.plugins
@@ -79,6 +94,11 @@ class Reloader:
         self._edited = asyncio.Event()
         #: The hooks of each plugin that need a restart, as reported by the last reload.
         self._reported: dict[str, list[str]] = {}
+        self._logged_faults: set[str] = set()
+
+    async def start(self) -> None:
+        """Store and report the state of the files with which the agent has started."""
+        await self._note_files(self.loaded)
 
     async def run(self, wanted: asyncio.Event) -> None:
         """Reload after each edit, and each time that `wanted` is set, until cancelled."""
@@ -111,7 +131,9 @@ class Reloader:
 
     async def _reload_after_edits(self) -> None:
         while True:
-            await self._edited.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._until_deletion_s()):
+                    await self._edited.wait()
             if (config := self._facade.config).auto_reload_config:
                 # Wait a moment, so that related edits, like a certificate and its key, are loaded
                 # together.
@@ -119,9 +141,18 @@ class Reloader:
             self._edited.clear()
             await self._try_reload(only_if_changed=True)
 
+    def _until_deletion_s(self) -> float | None:
+        """Return the time until an empty file counts as deleted, or None if there is none."""
+        times_s = self.loaded.files.half_written.values()
+        if not times_s or not self.loaded.watched:
+            return None
+        return max(min(times_s) - time.monotonic(), _DELETION_PAUSE_S_MIN)
+
     async def _try_reload(self, *, only_if_changed: bool) -> None:
         try:
             await self.reload(only_if_changed=only_if_changed)
+        except ConfigError:
+            pass  # `_report` has logged it
         except RegistryError as error:
             logger.error("reload failed, nothing was changed: error=%s", error)
 
@@ -130,30 +161,35 @@ class Reloader:
 
         A requested reload always reads the certificates again. An automatic reload after an edit
         (`only_if_changed`) reads them only if they are watched and have changed. Raises
-        `ConfigError` that names file, line and key; then nothing has changed.
+        `ConfigError` that names file, line and key; the other files' definitions still apply.
         """
         async with self._reloading:
             with nullcontext() if only_if_changed else self._systemd.reloading():
+                if not only_if_changed:
+                    self._logged_faults.clear()
                 report = await self._reload(only_if_changed)
-            self._facade.has_failed_reload = False
+                ErrorCollector(self.loaded.files.errors).raise_any()
             return report
 
     async def _reload(self, only_if_changed: bool) -> ReloadReport:
         before = self._plugins.settings
         try:
-            new = await asyncio.to_thread(self._read, only_if_changed)
+            new, has_valid_settings = await self._read(only_if_changed)
             self._accept_rotated(new.config.encrypt)
             report = plan_reload(self.loaded, new)
-            has_news = report.items or new.warnings != self.loaded.warnings
-            if only_if_changed and not has_news and new.watched == self.loaded.watched:
+            if only_if_changed and not report.items and _runs_alike(new, self.loaded):
+                self.loaded = new
+                await self._note_files(new)
                 return report
             for warning in new.warnings:
                 logger.warning("%s", warning)
-            await self._configure_plugins(new.plugin_settings)
             is_renewal = new.certificates != self.loaded.certificates
-            await self._apply(new, all_parts=is_renewal or not only_if_changed)
-        except BaseException:
+            all_parts = has_valid_settings and (is_renewal or not only_if_changed)
+            await self._apply(new, all_parts=all_parts)
+        except BaseException as error:
             self._facade.has_failed_reload = True
+            if isinstance(error, ConfigError):
+                self._report([FileFault(tuple(error.errors), "no edit is applied", ())])
             await self._configure_plugins(before)
             raise
         after = new.plugin_settings
@@ -165,6 +201,7 @@ class Reloader:
         # reported only once.
         self.loaded = new
         self._watch_files()
+        await self._note_files(new)
         if (pending := self._needing_restart()) != self._facade.pending_restart:
             self._facade.pending_restart = pending
             self._facade.fields_changed()
@@ -175,9 +212,27 @@ class Reloader:
             logger.warning("reload: a restart is pending for: %s", ", ".join(pending))
         return replace(report, pending_restart=pending)
 
+    async def _note_files(self, loaded: LoadedConfig) -> None:
+        self._report(loaded.files.faults)
+        if self._data_dir and self._flags.paths:
+            await asyncio.to_thread(store_versions, self._data_dir, loaded.files.versions)
+
+    def _report(self, faults: Sequence[FileFault]) -> None:
+        """Tell the leader of the faulty files, and log the errors that are new."""
+        self._facade.has_failed_reload = bool(faults)
+        self._sync.report_files(blocked_files(faults))
+        errors = [str(error) for fault in faults for error in fault.errors]
+        for error in errors:
+            if error not in self._logged_faults:
+                logger.error("reload failed for a faulty file: error=%s", error)
+        self._logged_faults = set(errors)
+
     def validate_files(self) -> None:
         """Raise `ConfigError` if the files or the host would fail a start. It changes nothing."""
-        config = load_flags(self._flags, self._plugins).config
+        selection = FileSelection(self._flags, self._plugins)
+        settings = selection.settings()
+        config = settings.config
+        selection.definitions(settings, self._validator(config))
         host_errors(config).raise_any()
         validate_storage_engine(config, self._plugins)
 
@@ -189,22 +244,53 @@ class Reloader:
                 for each in (self._started, self.loaded)
             )
 
-    def _read(self, after_edit: bool) -> LoadedConfig:
-        """Read and validate the configuration files.
+    async def _read(self, after_edit: bool) -> tuple[LoadedConfig, bool]:
+        """Read the files and configure the plugins. Also returns whether the settings are valid.
 
-        After an edit of definitions only, the other keys are not finalized and validated again.
+        If they are not, the result has the old settings with the definitions of the good files.
         """
-        if after_edit and (same := reload_definitions(self.loaded, self._flags, self._plugins)):
-            return same
-        # First enable the plugins whose required settings have just been added. The files may
+        before = self._plugins.settings
+        files = await asyncio.to_thread(self._select)
+        try:
+            # After an edit of definitions only, the other keys are not validated again.
+            settings = self.loaded
+            if not (after_edit and await asyncio.to_thread(files.has_settings_of, settings)):
+                await asyncio.to_thread(self._enable_plugins)
+                files = await asyncio.to_thread(self._select)
+                settings = await asyncio.to_thread(files.settings)
+                await self._configure_plugins(settings.plugin_settings)
+            validator = self._validator(reloaded_config(self._facade.config, settings.config))
+            return await asyncio.to_thread(files.definitions, settings, validator), True
+        except ConfigError as error:
+            await self._configure_plugins(before)
+            validator = self._validator(self._facade.config)
+            return await asyncio.to_thread(files.definitions, self.loaded, validator, error), False
+
+    def _select(self) -> FileSelection:
+        return FileSelection(self._flags, self._plugins, self.loaded.files)
+
+    def _validator(self, config: AgentConfig) -> DefinitionValidator:
+        # Copy the records first, because `validate_files` calls this outside the event loop.
+        services = self._facade.local.services.copy()
+        checks = self._facade.local.checks.copy()
+        registered = {fold(key) for key, each in services.items() if each.source != FROM_FILE}
+        return DefinitionValidator(
+            config,
+            self._plugins,
+            lambda service_id: fold(service_id) in registered,
+            {key: each.definition for key, each in checks.items()},
+            self.loaded.watches,
+        )
+
+    def _enable_plugins(self) -> None:
+        # Enable the plugins whose required settings have just been added. The files may
         # contain keys that only these plugins know.
         selection = plugin_selection(self._flags, file_formats(self._plugins))
         in_force = self._plugins.settings
-        with suppress(ConfigError):  # reported in full by load_flags
+        with suppress(ConfigError):  # reported in full with the settings
             judged = self._plugins.validated_settings(selection.settings)
             if new := {name: each for name, each in judged.items() if name not in in_force}:
                 self._plugins.configure(in_force | new)
-        return load_flags(self._flags, self._plugins)
 
     def _needing_restart(self) -> tuple[str, ...]:
         """Return all changes since the start that need a restart."""
@@ -234,7 +320,7 @@ class Reloader:
         watches_differ = (new.watches, new.plugin_settings) != (old.watches, old.plugin_settings)
         # The steps that can fail come first.
         watches = await self._watches.prepare(new.watches) if all_parts or watches_differ else None
-        await facade.local.apply_definitions(new.services, new.checks)
+        await facade.local.apply_definitions(new.services, new.checks, new.files.stand_ins)
         self._sync.files_edited()
         if all_parts or new.config != old.config:
             config = facade.config = reloaded_config(facade.config, new.config)
@@ -248,3 +334,14 @@ class Reloader:
             self._on_config()
         if watches is not None:
             self._watches.replace(watches)
+
+
+def _runs_alike(new: LoadedConfig, old: LoadedConfig) -> bool:
+    """Whether the parts that `plan_reload` does not fully compare are equal."""
+    return (
+        new.watched == old.watched
+        and new.plugin_settings == old.plugin_settings
+        and new.warnings == old.warnings
+        and new.checks == old.checks
+        and new.files.stand_ins == old.files.stand_ins
+    )

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
-from registry.agent.local.preparing import service_checks
+from registry.agent.files.problems import lost_checks
 from registry.agent.process.startup import load_plugins, start_errors
 from registry.app.lint import Linter
 from registry.config.definition_schema import Schema, definition_schema
@@ -115,18 +115,12 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
     loaded, sources, errors, is_finalized = examination
     if not is_finalized:
         return
-    places = {each.subject: each.place for each in loaded.definition_findings}
-    for service in loaded.services:
-        place = places[f"service {service.id or service.name}"]
-        places |= {f"check {check.id}": place for check in service_checks(service)}
     more = ErrorCollector()
     with more.collect():
         start_errors(loaded, plugins).raise_any()
     for error in more.found:
-        if error.field in places:
-            errors.add(ConfigError(error.reason, file=places[error.field], field=error.field))
-        else:
-            errors.add(located(sources, error))
+        errors.add(located(sources, error))
+    errors.found += (each.error for each in lost_checks(loaded))
 
 
 def _previewed_import(examination: Examination, plugins: Plugins) -> list[Finding]:

@@ -20,6 +20,9 @@ REPORT_WAIT_S: Final = 60.0
 #: The most `BlockedRecord`s in one report, and the longest text in each.
 BLOCKED_MAX, TEXT_MAX = 32, 256
 
+#: The `kind` of a `BlockedRecord` for a faulty configuration file. Its `id` is `FILE:LINE`.
+FILE_KIND: Final = "file"
+
 
 #: How many agents sync per second when all of them must, as after an election.
 SYNCS_PER_S: Final = 200

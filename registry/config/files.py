@@ -2,18 +2,41 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
-from registry.config.decoding import Decoded, decode
+from registry.config.decoding import SCHEMA_KEY, Decoded, decode
+from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
 from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import ConfigError, closest_name, escape_bytes
+
+_SETTINGS = {name for name, key in ROOT.members.items() if not key.kind.startswith("definition")}
+
+#: The names that a key at the top of a file may stand for. A misplaced brace puts a field of a
+#: service or check there.
+_TOP_NAMES = (
+    *ROOT.members,
+    *ServiceDefinition.__struct_fields__,
+    *(name.removesuffix("_ns") for name in CheckDefinition.__struct_fields__),
+    SCHEMA_KEY,
+)
+
+
+class Content(enum.Enum):
+    """What a source holds."""
+
+    DEFINITIONS = enum.auto()  # nothing but services, checks and watches
+    SETTINGS = enum.auto()  # a setting of the agent, or an unknown key that may be meant as one
+    EMPTY = enum.auto()  # at most white space
+    UNREADABLE = enum.auto()  # it cannot be opened or parsed
 
 
 class ConfigSource(msgspec.Struct, frozen=True):
@@ -22,6 +45,10 @@ class ConfigSource(msgspec.Struct, frozen=True):
     name: str
     text: str  # "" if there is no text to find lines in
     decoded: Decoded
+    content: Content = Content.SETTINGS
+    is_file: bool = False
+    #: Whether this is the last good version of a file that is faulty now.
+    is_kept: bool = False
 
     def locate(self, path: str) -> str:
         """Return `file:line` of the key at `path`, or only the file if the line is unknown."""
@@ -38,6 +65,40 @@ class ConfigSource(msgspec.Struct, frozen=True):
             return error
         kind = type(error) if isinstance(error, InvalidKey) else InvalidKey
         return kind(error.field, error.reason, file=self.locate(error.field))
+
+
+class FileFault(msgspec.Struct, frozen=True):
+    """The errors of one file, what they cause, and the names of the services that they concern."""
+
+    errors: tuple[ConfigError, ...]
+    effect: str
+    services: tuple[str, ...]
+
+
+class FilesInForce(msgspec.Struct, frozen=True):
+    """The versions of the files that an agent runs with (`registry.agent.files`)."""
+
+    #: The last good version of each file, by name.
+    versions: dict[str, ConfigSource] = {}
+    #: For each file that became empty, the monotonic time from which it counts as deleted.
+    half_written: dict[str, float] = {}
+    faults: tuple[FileFault, ...] = ()
+    #: Always critical checks in place of the checks that do not run.
+    stand_ins: tuple[CheckDefinition, ...] = ()
+
+    @property
+    def errors(self) -> list[ConfigError]:
+        return [error for fault in self.faults for error in fault.errors]
+
+
+def placeholder(name: str, content: Content, text: str = "") -> ConfigSource:
+    """Return a source without keys, for a file whose keys are unknown."""
+    return ConfigSource(name, text, decode({}, ErrorCollector()), content, is_file=True)
+
+
+def _may_be_setting(written: str) -> bool:
+    name = written if written in _TOP_NAMES else closest_name(written, _TOP_NAMES)
+    return not name or name in _SETTINGS
 
 
 def _by_path(values: Mapping[str, Any], section: Key) -> Iterator[tuple[str, Any]]:
@@ -60,7 +121,8 @@ def read_source(
     """Validate `mapping` against the table of keys. Errors, with file and line, go to
     `errors`."""
     found = ErrorCollector()
-    source = ConfigSource(name, text, decode(mapping, found))
+    content = Content.SETTINGS if any(map(_may_be_setting, mapping)) else Content.DEFINITIONS
+    source = ConfigSource(name, text, decode(mapping, found), content)
     errors.found += map(source.located, found.found)
     return source
 
@@ -71,19 +133,33 @@ def read_paths(
     """Read files and directories in the given order; the files of a directory by name.
 
     `formats` maps file suffixes to readers. `config_format` ("json", "hcl" or the suffix of a
-    plugin) replaces the suffix of every file. Empty files are ignored.
+    plugin) replaces the suffix of every file. An empty or unreadable path gives a `placeholder`.
     """
     if config_format and f".{config_format}" not in formats:
         known = ", ".join(sorted(suffix.lstrip(".") for suffix in formats))
         reason = f"unknown format {config_format!r}; known: {known}"
         raise ConfigError(reason, field="config-format")
     for given in paths:
-        with errors.collect(Unreadable.from_error):
-            for path in _find_files(given, None if config_format else formats):
-                with errors.collect(Unreadable.from_error):
-                    if text := _read_text(path):
-                        load = formats[f".{config_format}" if config_format else path.suffix]
-                        yield read_source(str(path), text, load(path, text), errors)
+        try:
+            files = list(_find_files(given, None if config_format else formats))
+        except ConfigError as error:
+            errors.add(Unreadable.from_error(error))
+            yield placeholder(given, Content.UNREADABLE)
+            continue
+        for path in files:
+            load = formats[f".{config_format}" if config_format else path.suffix]
+            yield _read_file(path, load, errors)
+
+
+def _read_file(path: Path, load: Load, errors: ErrorCollector) -> ConfigSource:
+    source = placeholder(str(path), Content.UNREADABLE)
+    with errors.collect(Unreadable.from_error):
+        text = _read_text(path)
+        source = placeholder(str(path), Content.UNREADABLE if text.strip() else Content.EMPTY, text)
+        mapping = load(path, text) if text else {}
+        if source.content is not Content.EMPTY:
+            source = replace(read_source(str(path), text, mapping, errors), is_file=True)
+    return source
 
 
 def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:

@@ -35,7 +35,14 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition, Watc
 from registry.config.discovery import discovery_warnings
 from registry.config.encryption import override_warning
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
-from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
+from registry.config.files import (
+    ConfigSource,
+    Content,
+    FilesInForce,
+    Unreadable,
+    read_paths,
+    read_source,
+)
 from registry.config.finalize import HostFacts, finalize
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
@@ -81,6 +88,9 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     watched: tuple[str, ...] = ()
     #: With `auto_reload_config`, the versions of the certificates and keys, by configured path.
     certificates: dict[str, frozenset[FileVersion]] = msgspec.field(default_factory=dict)
+    #: `FILE:LINE` by ("service", id), ("check", id, service id) or ("watch", index).
+    places: dict[tuple[str, ...], str] = msgspec.field(default_factory=dict)
+    files: FilesInForce = msgspec.field(default_factory=FilesInForce)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -131,7 +141,20 @@ def examine_flags(
 ) -> Examination:
     """Like `load_flags`, but returns the errors."""
     errors = ErrorCollector()
-    sources = _sources(flags, file_formats(plugins), errors)
+    sources = read_sources(flags, file_formats(plugins), errors)
+    return examine_sources(flags, sources, errors, plugins, host=host)
+
+
+def examine_sources(
+    flags: AgentFlags,
+    sources: list[ConfigSource],
+    errors: ErrorCollector,
+    plugins: Plugins | None = None,
+    *,
+    host: HostFacts | None = None,
+) -> Examination:
+    """Like `examine_flags`, for the result of `read_sources`. Adds to `errors`."""
+    sources = [each for each in sources if each.content not in (Content.EMPTY, Content.UNREADABLE)]
     values: dict[str, Any] = {}
     for source in sources:
         values = merged(values, with_new_names(source.decoded.values))
@@ -174,27 +197,26 @@ def examine_flags(
         watched=flags.paths if values.get("auto_reload_config", True) else (),
         certificates=_certificate_versions(config) if is_finalized else {},
     )
-    loaded = _Definitions(loaded, plugins).read(sources, errors)
+    loaded = read_definitions(loaded, sources, errors, plugins)
     return Examination(loaded, sources, errors, is_finalized)
 
 
-def reload_definitions(
-    loaded: LoadedConfig, flags: AgentFlags, plugins: Plugins | None = None
-) -> LoadedConfig | None:
-    """Return `loaded` with the definitions that the files have now, and the same `config`.
+def has_same_settings(loaded: LoadedConfig, sources: Sequence[ConfigSource]) -> bool:
+    """Whether the keys of `sources` and the watched certificates are those of `loaded`."""
+    return (
+        _keys_text(sources) == loaded.keys_text
+        and _certificate_versions(loaded.config) == loaded.certificates
+    )
 
-    Returns None if a certificate or any other key has changed or is wrong; that needs `load_flags`.
-    Raises `ConfigError` for wrong definitions.
-    """
-    errors = ErrorCollector()
-    sources = _sources(flags, file_formats(plugins), errors)
-    if errors.found or _keys_text(sources) != loaded.keys_text:
-        return None
-    if _certificate_versions(loaded.config) != loaded.certificates:
-        return None
-    loaded = _Definitions(loaded, plugins).read(sources, errors)
-    errors.raise_any()
-    return loaded
+
+def read_definitions(
+    loaded: LoadedConfig,
+    sources: Sequence[ConfigSource],
+    errors: ErrorCollector,
+    plugins: Plugins | None = None,
+) -> LoadedConfig:
+    """Return `loaded` with the valid definitions of `sources`. The others go to `errors`."""
+    return _Definitions(loaded, plugins).read(sources, errors)
 
 
 def read_service_bodies(
@@ -234,12 +256,12 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
     if flags.config_format and f".{flags.config_format}" not in formats:
         flags = replace(flags, paths=(), config_format="")
     section: dict[str, Any] = {}
-    for source in _sources(flags, formats, ErrorCollector()):
+    for source in read_sources(flags, formats, ErrorCollector()):
         section = merged(section, source.decoded.values.get("plugins", {}))
     return overlaid(PluginSelection(), section)
 
 
-def _sources(
+def read_sources(
     flags: AgentFlags, formats: Mapping[str, Load], errors: ErrorCollector
 ) -> list[ConfigSource]:
     """Return all sources. Later ones win."""
@@ -342,9 +364,9 @@ class _Definitions:
         self._check_types = plugins.check_types() if plugins else []
         self._transforms = plugins.service_transforms() if plugins else []
         self._handlers = [kind.key for kind in plugins.watch_handlers()] if plugins else []
-        self._origins: dict[tuple[str, str], str] = {}
+        self._places: dict[tuple[str, ...], str] = {}
         self._services: dict[str, ServiceDefinition] = {}
-        self._checks: dict[str, CheckDefinition] = {}
+        self._checks: dict[tuple[str, str], CheckDefinition] = {}  # by id and service id
         self._watches: list[WatchDefinition] = []
         self._findings: list[Finding] = []
 
@@ -359,6 +381,7 @@ class _Definitions:
             services=tuple(self._services.values()),
             checks=tuple(self._checks.values()),
             watches=tuple(self._watches),
+            places=self._places,
             definition_findings=tuple(self._findings),
             sources=tuple(each.name for each in sources if each.text and each.name != _HCL),
         )
@@ -372,6 +395,10 @@ class _Definitions:
                         add[kind](source, where, mapping)
                     except DefinitionRefused as refused:
                         raise InvalidKey(where, f"{where}: {refused.reason_for_files}") from None
+                    except ConfigError as error:
+                        if error.field or error.file or len(error.errors) > 1:
+                            raise
+                        raise InvalidKey(where, error.reason) from None
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         service = read_service(mapping, source="file", where=where, check_types=self._check_types)
@@ -380,7 +407,7 @@ class _Definitions:
             service = transformed_now(self._transforms, service, "file", self._check_types)
         service_id, place = service.id or service.name, source.locate(where)
         subject, name = f"service {service_id}", f"check of service {service.name!r}"
-        checks = tuple(self._finalize_check(check, name, place) for check in service.checks)
+        checks = tuple(self._finalize_check(source, check, name, place) for check in service.checks)
         self._warn(service_warnings(service), subject, place)
         self._note("service", service_id, place)
         self._services[service_id] = replace(service, checks=checks)
@@ -391,28 +418,33 @@ class _Definitions:
         check = replace(check, name=check.name or check.id)
         validate_check(check)
         check_id, place = check.id or check.name, source.locate(where)
-        self._checks[check_id] = self._finalize_check(check, f"check {check_id!r}", place)
-        self._note("check", check_id, place)
+        check = self._finalize_check(source, check, f"check {check_id!r}", place)
+        self._checks[check_id, check.service_id] = check
+        self._note("check", check_id, place, check.service_id)
 
     def _watch(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         watch = read_watch(mapping, where=where, handlers=self._handlers)
+        self._places["watch", str(len(self._watches))] = source.locate(where)
         self._watches.append(watch)
         self._findings.append(
             Finding(Verdict.WORKS, f"watch {watch.type}", "", source.locate(where))
         )
 
-    def _finalize_check(self, check: CheckDefinition, name: str, place: str) -> CheckDefinition:
-        validate_script_permission(check, "file", self._loaded.config)
+    def _finalize_check(
+        self, source: ConfigSource, check: CheckDefinition, name: str, place: str
+    ) -> CheckDefinition:
+        if not source.is_kept:  # there, `DefinitionValidator` replaces a forbidden check
+            validate_script_permission(check, "file", self._loaded.config)
         check, warnings = with_minimums(check, self._loaded.config, name)
         self._warn(warnings, name, place)
         return check
 
-    def _note(self, kind: Literal["service", "check"], name: str, place: str) -> None:
+    def _note(self, kind: Literal["service", "check"], name: str, place: str, *owner: str) -> None:
         """Record a valid definition, and warn if it replaces another."""
         subject = f"{kind} {name}"
-        if earlier := self._origins.get((kind, name)):
+        if earlier := self._places.get((kind, name, *owner)):
             self._warn([f"{kind} {name!r} replaces the one from {earlier}"], subject, place)
-        self._origins[kind, name] = place
+        self._places[kind, name, *owner] = place
         self._findings.append(Finding(Verdict.WORKS, subject, "", place))
 
     def _warn(self, warnings: Sequence[str | Finding], subject: str, place: str) -> None:

@@ -102,19 +102,18 @@ def test_an_edit_while_the_agent_starts_is_not_missed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_an_invalid_file_is_reported_and_changes_nothing(agent: AgentProcess) -> None:
+def test_an_invalid_file_is_reported_and_the_others_apply(agent: AgentProcess) -> None:
     agent.write_config("web.json", {"service": {"name": "web", "port": 80}})
     wait_until(lambda: port_of(agent, "web") == 80, "added", seconds=PICKED_UP_S)
     bad = agent.write_config("bad.json", '{\n "service": {"name": "db",\n  "port": "x"}\n}')
     expected = f"{bad}:3: service.port must be a number"
     wait_until(lambda: expected in log_of(agent), f"the log line: {expected}", seconds=PICKED_UP_S)
-    # A reload is all or nothing: the valid edit beside the invalid file is not loaded either.
     agent.write_config("web.json", {"service": {"name": "web", "port": 81}})
     with pytest.raises(ApiError, match=r"service\.port must be a number"):
         put(agent, "/v1/agent/reload")
-    assert port_of(agent, "web") == 80
+    assert port_of(agent, "web") == 81
     bad.unlink()
-    wait_until(lambda: port_of(agent, "web") == 81, "healed", seconds=PICKED_UP_S)
+    put(agent, "/v1/agent/reload")
 
 
 @pytest.mark.slow

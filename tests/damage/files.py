@@ -49,6 +49,7 @@ DISPENSABLE = (
     "auto_encrypt/agent.pem",
     "auto_encrypt/ca.pem",
     "views",
+    "last-good-files",
     "*.crc",
     LAYOUT_FILE,  # unless it is deleted: see `tests/upgrades`
     CHECK_STATE,

@@ -173,6 +173,9 @@ class AntiEntropy:
         #: The records that servers have denied since the last full sync began, by kind and id.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
         #: The first few entries of `_denied` at the end of the last sync.
+        self._last_denied: tuple[BlockedRecord, ...] = ()
+        self._faulty_files: tuple[BlockedRecord, ...] = ()
+        #: The denied records and faulty files that are reported to the leader.
         self.blocked: tuple[BlockedRecord, ...] = ()
         self.blocked_changed = asyncio.Event()
         self._own_records = own_records
@@ -428,7 +431,14 @@ class AntiEntropy:
         self._sync_fully_by(self._clock.monotonic() + AFTER_DENIAL.pause_s(self._denied_syncs))
 
     def _publish_blocked(self) -> None:
-        blocked = tuple(self._denied[key] for key in sorted(self._denied)[:BLOCKED_MAX])
+        self._last_denied = tuple(self._denied[key] for key in sorted(self._denied)[:BLOCKED_MAX])
+        self.report_files(self._faulty_files)
+
+    def report_files(self, faulty: tuple[BlockedRecord, ...]) -> None:
+        """Report these files to the leader. They share the report's room with denied records."""
+        self._faulty_files = faulty
+        denied = self._last_denied[: max(BLOCKED_MAX - len(faulty), BLOCKED_MAX // 2)]
+        blocked = (*denied, *faulty)[:BLOCKED_MAX]
         if blocked != self.blocked:
             self.blocked = blocked
             self.blocked_changed.set()

@@ -7,7 +7,7 @@ import math
 from typing import Protocol
 
 from registry.agent.clock import Clock, pause
-from registry.agent.records import LocalCheck
+from registry.agent.records import FROM_FILE, LocalCheck, LocalService
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError
 from registry.values.durations import SECOND
@@ -24,6 +24,7 @@ class ReapedState(Protocol):
 
     config: AgentConfig
     clock: Clock
+    services: dict[str, LocalService]
     checks: dict[str, LocalCheck]
 
     async def remove_service(self, service_id: str) -> bool: ...
@@ -43,6 +44,9 @@ def _left_s(local: ReapedState, check: LocalCheck) -> float:
     after_ns = check.definition.deregister_critical_service_after_ns
     if not after_ns or not check.service_id or check.critical_since is None:
         return math.inf
+    service = local.services.get(check.service_id)
+    if service and service.source == FROM_FILE:
+        return math.inf  # no program would register it again
     after_s = max(after_ns, local.config.check_deregister_interval_min_ns) / SECOND
     return check.critical_since + after_s - local.clock.monotonic()
 

@@ -226,7 +226,10 @@ class LocalState:
     # Start and stop
 
     async def start(
-        self, services: Sequence[ServiceDefinition] = (), checks: Iterable[CheckDefinition] = ()
+        self,
+        services: Sequence[ServiceDefinition] = (),
+        checks: Iterable[CheckDefinition] = (),
+        stand_ins: Sequence[CheckDefinition] = (),
     ) -> None:
         """Install the definitions from files, then the registrations over HTTP from before a
         restart.
@@ -240,7 +243,7 @@ class LocalState:
         # checks come last, because they may belong to services from files.
         for service in stored_services:
             self._put_stored(service)
-        await self.apply_definitions(services, checks)
+        await self.apply_definitions(services, checks, stand_ins)
         overridden = [each.check.id for each in stored_checks if each.check.id in self.checks]
         for stored in stored_checks:
             if stored.check.id not in self.checks:
@@ -529,18 +532,23 @@ class LocalState:
     # Definitions from files
 
     async def apply_definitions(
-        self, services: Sequence[ServiceDefinition], checks: Iterable[CheckDefinition]
+        self,
+        services: Sequence[ServiceDefinition],
+        checks: Iterable[CheckDefinition],
+        stand_ins: Sequence[CheckDefinition] = (),
     ) -> None:
         """Make the records from files equal to these definitions.
 
         Unchanged definitions are not touched: their checks keep running and keep their state. A
         changed check keeps its state until its next run. Records that no file defines any more are
-        removed. Registrations over HTTP stay, unless a file now defines the same id.
+        removed. Registrations over HTTP stay, unless a file now defines the same id. `stand_ins`
+        are always critical, and replace the checks with their ids.
 
         Raises `ConfigError` if a definition is invalid; then nothing has changed.
         """
         given = [*(check for each in services for check in service_checks(each)), *checks]
-        completed = (complete_check(check, self.config) for check in given)
+        completed = (complete_check(check, self.config) for check in (*given, *stand_ins))
+        unusable = {fold(each.id) for each in stand_ins}
         async with self._changes.lock:
             filed_services, filed_checks = self._respelled(
                 map(complete_service, services), completed
@@ -550,7 +558,10 @@ class LocalState:
             new_services, gone_services = _differences(self.services, all_services)
             new_checks, gone_checks = _differences(self.checks, all_checks)
             prepared = [
-                await self._prepare_filed(all_checks[each], all_services) for each in new_checks
+                LocalCheck(all_checks[each], UNUSABLE, FROM_FILE)
+                if fold(each) in unusable
+                else await self._prepare_filed(all_checks[each], all_services)
+                for each in new_checks
             ]
             orphans = [check.check_id for each in gone_services for check in self.checks_of(each)]
             obsolete_services = _stored_files(self.services, new_services)
@@ -561,7 +572,12 @@ class LocalState:
                 filed = all_services[service_id]
                 self._put_service(LocalService(filed, filed, FROM_FILE))
             for check in prepared:
+                before = self.checks.get(check.check_id)
+                if before and before.service_id != check.service_id:
+                    self._drop_check(check.check_id)  # its state is that of another service
                 self._put_check(check)
+                if check.type_name == UNUSABLE:
+                    self._set_state(check, CRITICAL, check.definition.notes)
             for check_id in gone_checks:
                 self._drop_check(check_id)
             for service_id in gone_services:

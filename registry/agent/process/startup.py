@@ -5,24 +5,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from functools import cache, partial
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import validate_data_directory
-from registry.agent.local.persistence import stored_services
-from registry.agent.local.preparing import (
-    complete_check,
-    complete_service,
-    prepare_check,
-    service_checks,
-)
+from registry.agent.files.problems import DefinitionValidator
+from registry.agent.files.selection import FileSelection
 from registry.agent.process.host import host_errors
-from registry.agent.records import FROM_FILE
 from registry.agent.storage_engine import validate_storage_engine
-from registry.agent.watches.handlers import make_handler
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
@@ -30,7 +22,7 @@ from registry.config.loading import (
     load_flags,
     plugin_selection,
 )
-from registry.errors import ConfigError, Rejected
+from registry.errors import ConfigError
 from registry.plugins import Plugins
 from registry.plugins.log_engines import log_opener
 
@@ -73,11 +65,17 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
     from starting, as far as this can be checked without opening ports and stores. Raises
     `OtherFormat` for a data directory that this version must not touch.
     """
-    loaded = load_flags(flags, plugins)
-    if loaded.config.data_dir and not loaded.config.dev_mode:
-        validate_data_directory(Path(loaded.config.data_dir))
-    start_errors(loaded, plugins).raise_any()
-    return loaded
+    selection = FileSelection(flags, plugins)
+    try:
+        settings = selection.settings()
+        if settings.config.data_dir and not settings.config.dev_mode:
+            validate_data_directory(Path(settings.config.data_dir))
+        start_errors(settings, plugins).raise_any()
+    except ConfigError:
+        if selection.is_strict:  # list the errors of the definitions too
+            start_errors(load_flags(flags, plugins), plugins).raise_any()
+        raise
+    return selection.definitions(settings, DefinitionValidator.for_start(settings.config, plugins))
 
 
 def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
@@ -97,7 +95,7 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
         # Do not validate checks and watches: a check may belong to a service that is stored in the
         # unusable data directory.
         return errors
-    for error in _definition_errors(loaded, plugins):
+    for error in DefinitionValidator.for_start(loaded.config, plugins).errors(loaded):
         errors.add(error)
     return errors
 
@@ -106,28 +104,3 @@ def error_places(error: ConfigError) -> str:
     """Name only the fields and files of the errors, because their texts may quote a secret."""
     places = (" in ".join(filter(None, (each.field, each.file))) for each in error.errors)
     return ", ".join(dict.fromkeys(place or "its files" for place in places))
-
-
-def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:
-    """Yield errors in checks and watches that need the plugins or other definitions to detect."""
-    config = loaded.config
-    services = {complete_service(service).id for service in loaded.services}
-    is_stored = stored_services(config.data_dir)
-    of_consul = cache(
-        partial(consul_import(plugins).service_ids, config.data_dir, plugins.check_types())
-    )
-    of_services = (check for service in loaded.services for check in service_checks(service))
-    for given in (*loaded.checks, *of_services):
-        check = complete_check(given, config)
-        owner = check.service_id
-        try:
-            if owner and not (owner in services or is_stored(owner) or owner in of_consul()):
-                raise Rejected(f'ServiceID "{owner}" does not exist')
-            prepare_check(check, FROM_FILE, config, plugins.check_type)
-        except (Rejected, ConfigError) as error:
-            yield ConfigError(str(error), field=f"check {check.id}")
-    for watch in loaded.watches:
-        try:
-            make_handler(watch, plugins)
-        except ConfigError as error:
-            yield error

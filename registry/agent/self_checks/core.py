@@ -34,6 +34,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
         SelfCheck(name="agents", run=partial(agents, server), where="leader"),
         SelfCheck(name="datacenters", run=partial(datacenters, server)),
         SelfCheck(name="disk", run=disk),
+        SelfCheck(name="files", run=partial(faulty_files, server), where="leader"),
         SelfCheck(name="freeze", run=partial(frozen, server)),
         SelfCheck(name="keys", run=partial(several_keys, server)),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
@@ -131,6 +132,22 @@ async def restart(agent: AgentFacade) -> list[Finding]:
         )
         return [finding]
     return []
+
+
+async def faulty_files(server: Server, agent: AgentFacade) -> list[Finding]:
+    """Report the configuration files that servers and client agents could not apply."""
+    return [
+        Finding(
+            severity="warning",
+            text=f"On {each.node}, {each.id} {each.error}.",
+            remedy="Correct the file. `registry reload` on its host and the agent's log show the "
+            "full error.",
+            node=each.node,
+            service=each.service,
+            is_public=bool(each.service),
+        )
+        for each in server.syncs.faulty_files()
+    ]
 
 
 async def failing_tasks(server: Server, agent: AgentFacade) -> list[Finding]:

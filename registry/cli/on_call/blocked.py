@@ -24,7 +24,7 @@ _CAUSES = {
 class Blocked(Fact, frozen=True):
     """A registration that an agent cannot sync to the catalog.
 
-    `kind` is "agent", "node", "service" or "check". `service` names the affected service, if any.
+    `kind` is "agent", "node", "service", "check" or "file". `service` names the affected service.
     """
 
     node: str
@@ -35,6 +35,8 @@ class Blocked(Fact, frozen=True):
     error: str
 
     def cells(self) -> list[str]:
+        if self.kind == "file":
+            return [self.node, f"file {self.id}", self.error]
         renew = "register it again with a valid token"
         if self.kind == "node" or not self.service:
             renew = "run `registry acl set-agent-token agent` there"

@@ -130,7 +130,8 @@ def _read_report(reader: Reader) -> Report:
         services=None if services is None else len(services),
         findings=_read_findings(reader),
         absent_nodes=absent,
-        not_synced=blocked.read_blocked(reader),
+        # Faulty files are among the findings.
+        not_synced=[each for each in blocked.read_blocked(reader) if each.kind != "file"],
         out_of_service=[] if reader.failure else out_of_service.read_all(reader, histories),
         comparison=comparison,
         comparison_error=comparison_error,

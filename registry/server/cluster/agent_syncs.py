@@ -16,7 +16,7 @@ import asyncio
 import math
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
 
@@ -24,6 +24,7 @@ from msgspec.structs import astuple, replace
 
 from registry.calls.syncs import (
     BLOCKED_MAX,
+    FILE_KIND,
     REPORT_WAIT_S,
     TEXT_MAX,
     AgentProof,
@@ -178,12 +179,21 @@ class AgentSyncs:
 
     async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
         await self.state.admit(ReadOptions())
-        oldest_s, service = time.monotonic() - 2 * REPORT_WAIT_S, fold(call.service)
-        found = (each for at_s, all_ in self._blocked.values() if at_s > oldest_s for each in all_)
+        service = fold(call.service)
+        found = self._reported_records()
         wanted = (each for each in found if not service or fold(each.service) == service)
         if service:
             return list(islice(chain(self._silent_hosts(call.service), wanted), LISTED_MAX))
         return list(islice(chain(wanted, self._unchecked()), LISTED_MAX))
+
+    def faulty_files(self) -> list[BlockedRecord]:
+        """Return one record for each faulty configuration file that an agent has reported."""
+        files = (each for each in self._reported_records() if each.kind == FILE_KIND)
+        return list({(each.node, each.id): each for each in islice(files, LISTED_MAX)}.values())
+
+    def _reported_records(self) -> Iterator[BlockedRecord]:
+        oldest_s = time.monotonic() - 2 * REPORT_WAIT_S
+        return (each for at_s, all_ in self._blocked.values() if at_s > oldest_s for each in all_)
 
     def tokens_by_node(self) -> dict[str, dict[TokenKind, str]]:
         """The tokens in the last report of each live agent."""

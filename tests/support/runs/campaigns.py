@@ -97,6 +97,10 @@ def _randomized(scale: float) -> list[str]:
 
 
 CAMPAIGNS = {
+    "ansible": Campaign(
+        "Ansible deploys twenty service files; needs ansible-core",
+        _tests("tests/clients/test_ansible.py"),
+    ),
     "address": Campaign(
         "a cluster moves as a whole, 20 times to new addresses and 20 times among its own",
         _tests("tests/cluster/test_addresses.py -s"),

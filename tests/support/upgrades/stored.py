@@ -220,11 +220,11 @@ def record(root: Path) -> StoredVersion:
     }
     with closing(RocksStore.open(agent.data_dir / "store", read_only=True)) as store:
         pairs = _escaped(store.scan(b""))
-    # Left out: the explanations for operators, a cache, and most of the reserve in `registrations`.
+    # Left out: the explanations for operators, caches, and most of the reserve in `registrations`.
     files = _escaped(
         (str(path.relative_to(agent.data_dir)), path.read_bytes().replace(bytes(30), b""))
         for path in sorted(agent.data_dir.rglob("*"))
         if path.is_file() and path.parent.name != "store" and path.suffix != ".info"
-        if path.name != "views"
+        if path.name not in ("views", "last-good-files")
     )
     return StoredVersion(__version__, FEATURE_LEVEL, files, pairs, snapshot, answers, store_files)

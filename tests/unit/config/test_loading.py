@@ -22,7 +22,6 @@ from registry.config.loading import (
     load_config,
     load_flags,
     plugin_selection,
-    reload_definitions,
 )
 from registry.config.validation_report import Verdict
 from registry.errors import ConfigError
@@ -740,33 +739,6 @@ def test_large_values_get_the_time_that_they_need(mebibytes: int, multiplier: in
 def test_a_raised_interval_is_used() -> None:
     loaded = load_hcl('check { name = "x" tcp = "y:1" interval = "10ms" }')
     assert loaded.checks == (CheckDefinition(name="x", tcp="y:1", interval_ns=SECOND),)
-
-
-# -- edits
-
-
-def test_an_edit_of_definitions_keeps_the_settings(tmp_path: Path) -> None:
-    (tmp_path / "a.hcl").write_text('acl_ttl = "1s" service { name = "old_name" }')
-    flags = parse_agent_flags(["-dev", f"-config-dir={tmp_path}"])
-    before = load_flags(flags, host=HOST)
-    (tmp_path / "a.hcl").write_text('acl_ttl = "1s"')
-    (tmp_path / "b.hcl").write_text('service { name = "new_name" }')
-    after = reload_definitions(before, flags)
-    assert after is not None
-    assert after.config is before.config
-    assert after == load_flags(flags, host=HOST)
-
-    (tmp_path / "b.hcl").write_text("service { port = 1 }")
-    with pytest.raises(ConfigError, match=r"b\.hcl:1: service: Missing service name"):
-        reload_definitions(after, flags)
-
-
-@pytest.mark.parametrize("text", ['log_level = "ERR"', 'segment = "a"', "unknown = 1", "broken {"])
-def test_an_edit_of_other_keys_needs_a_full_load(tmp_path: Path, text: str) -> None:
-    flags = parse_agent_flags(["-dev", f"-config-dir={tmp_path}"])
-    before = load_flags(flags, host=HOST)
-    (tmp_path / "a.hcl").write_text(text)
-    assert reload_definitions(before, flags) is None
 
 
 # -- plugins

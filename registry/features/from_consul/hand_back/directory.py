@@ -59,6 +59,7 @@ _OWN = (
     "cluster-id",
     "cluster-id.crc",
     "handled-events",
+    "last-good-files",
     "last-servers",
     "plugins",
     "registrations",

@@ -172,7 +172,10 @@ async def test_the_deadline_of_a_ttl_stays(host: Host, how: str) -> None:
 
 
 @disturbances
-async def test_the_deadline_of_a_critical_service_stays(host: Host, how: str) -> None:
+async def test_the_deadline_of_a_critical_service_stays(
+    tmp_path: Path, clock: ManualClock, how: str
+) -> None:
+    host = Host(tmp_path, clock, uses_files=False)  # a service of a file has no deadline
     check = probe(10, deregister_critical_service_after_ns=100 * SECOND)
     host.status = "critical"
     async with started(host):

@@ -38,3 +38,11 @@ async def test_a_critical_service_stays_for_at_least_a_minute(
         assert "web" in local.services
         await clock.advance(31)
         assert "web" not in local.services
+
+
+async def test_a_service_of_a_file_stays(local: LocalState, clock: ManualClock) -> None:
+    check = ttl("c", 1000, deregister_critical_service_after_ns=90 * SECOND)
+    await local.start([service("web", check)])
+    async with running(local):
+        await clock.advance(300)
+    assert "web" in local.services

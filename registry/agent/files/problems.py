@@ -1,0 +1,120 @@
+"""Finds the errors in definitions that only the plugins or other definitions can reveal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cache, partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from registry.agent.consul_import import consul_import
+from registry.agent.local.persistence import stored_services
+from registry.agent.local.preparing import complete_check, prepare_check, service_checks, stand_in
+from registry.agent.records import FROM_FILE
+from registry.agent.watches.handlers import make_handler
+from registry.config.definition_rules import validate_script_permission
+from registry.config.definitions import CheckDefinition, WatchDefinition
+from registry.config.loading import LoadedConfig
+from registry.config.values import AgentConfig
+from registry.errors import ConfigError, Rejected
+from registry.plugins import Plugins
+from registry.values.catalog import fold
+
+
+class Problem(NamedTuple):
+    """An error with its file and line, and the critical check that shows it on a service."""
+
+    error: ConfigError
+    stand_in: CheckDefinition | None = None
+
+
+@dataclass(frozen=True)
+class DefinitionValidator:
+    """Validates definitions for an agent that runs with `config`. Plugins may block its methods."""
+
+    config: AgentConfig
+    plugins: Plugins
+    #: Whether a service with this id exists that no file defines.
+    is_registered: Callable[[str], bool]
+    #: The definitions that already run. Their plugins are not asked again.
+    running_checks: Mapping[str, CheckDefinition] = field(default_factory=dict)
+    running_watches: Sequence[WatchDefinition] = ()
+
+    @classmethod
+    def for_start(cls, config: AgentConfig, plugins: Plugins) -> DefinitionValidator:
+        is_stored = stored_services(config.data_dir)
+        of_consul = cache(
+            partial(consul_import(plugins).service_ids, config.data_dir, plugins.check_types())
+        )
+        return cls(config, plugins, lambda owner: is_stored(owner) or owner in of_consul())
+
+    def unusable_checks(self, loaded: LoadedConfig) -> Iterator[Problem]:
+        """Yield a problem for each check that this agent cannot or must not run."""
+        for given, place in _placed_checks(loaded):
+            check = complete_check(given, self.config)
+            try:
+                validate_script_permission(check, "file", self.config)
+                if self.running_checks.get(check.id) != check:
+                    prepare_check(check, FROM_FILE, self.config, self.plugins.check_type)
+            except (Rejected, ConfigError) as cause:
+                error = ConfigError(str(cause), file=place, field=f"check {check.id}")
+                yield Problem(error, stand_in(check, error))
+
+    def watch_errors(self, loaded: LoadedConfig) -> Iterator[ConfigError]:
+        running = set(map(repr, self.running_watches))  # definitions are not hashable
+        for number, watch in enumerate(loaded.watches):
+            try:
+                if repr(watch) not in running:
+                    make_handler(watch, self.plugins)
+            except ConfigError as error:
+                place = loaded.places["watch", str(number)]
+                yield ConfigError(error.reason, file=place, field=error.field)
+
+    def without_orphans(self, loaded: LoadedConfig) -> tuple[LoadedConfig, list[ConfigError]]:
+        """Return `loaded` without the checks whose service is missing, and an error for each."""
+        owners = {"", *(fold(each.id or each.name) for each in loaded.services)}
+        checks = []
+        errors = []
+        for check in loaded.checks:
+            if fold(check.service_id) in owners or self.is_registered(check.service_id):
+                checks.append(check)
+                continue
+            check_id = check.id or check.name
+            reason = f'ServiceID "{check.service_id}" does not exist'
+            place = loaded.places["check", check_id, check.service_id]
+            errors.append(ConfigError(reason, file=place, field=f"check {check_id}"))
+        return replace(loaded, checks=tuple(checks)), errors
+
+    def errors(self, loaded: LoadedConfig) -> Iterator[ConfigError]:
+        """Yield the errors that stop the start of a new agent."""
+        loaded, orphans = self.without_orphans(loaded)
+        yield from orphans
+        yield from (each.error for each in self.unusable_checks(loaded))
+        yield from self.watch_errors(loaded)
+
+
+def lost_checks(loaded: LoadedConfig) -> Iterator[Problem]:
+    """Yield a problem for each check that does not run because a later check has its id."""
+    placed = list(_placed_checks(loaded))
+    winners = {fold(check.id): (check, place) for check, place in placed}
+    for check, place in placed:
+        winner, winner_place = winners[fold(check.id)]
+        if winner == check:
+            continue
+        reason = f"a check in {winner_place} has the same id; give each check its own id"
+        error = ConfigError(reason, file=place, field=f"check {check.id}")
+        critical = replace(stand_in(check, error), id=f"_conflict:{check.service_id}:{check.id}")
+        # A critical check of the node would take all of its services out of discovery.
+        yield Problem(error, critical if check.service_id else None)
+
+
+def _placed_checks(loaded: LoadedConfig) -> Iterator[tuple[CheckDefinition, str]]:
+    """Yield each check with its id and its `FILE:LINE`, in the order in which they are applied."""
+    for service in loaded.services:
+        place = loaded.places["service", service.id or service.name]
+        yield from ((check, place) for check in service_checks(service))
+    for check in loaded.checks:
+        check_id = check.id or check.name
+        yield replace(check, id=check_id), loaded.places["check", check_id, check.service_id]

@@ -1,0 +1,224 @@
+"""Selects the version of each configuration file that is in force: the current or the last good."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from registry.agent.files.kept import stored_versions
+from registry.agent.files.problems import DefinitionValidator, Problem, lost_checks
+from registry.config.error_collector import ErrorCollector
+from registry.config.files import ConfigSource, Content, FileFault, FilesInForce, placeholder
+from registry.config.flags import AgentFlags
+from registry.config.loading import (
+    LoadedConfig,
+    examine_sources,
+    file_formats,
+    has_same_settings,
+    read_definitions,
+    read_sources,
+)
+from registry.config.validation_report import file_and_line, of_warning
+from registry.errors import ConfigError, escape_bytes
+from registry.plugins import Plugins
+
+#: A file that became empty counts as half written for this long, and then as deleted.
+HALF_WRITTEN_S = 30.0
+
+#: Finds the name of a service in a file that cannot be parsed.
+_NAME = re.compile(r'\bname"?\s*[:=]\s*"([\w.-]+)"', re.IGNORECASE)
+
+
+class FileSelection:
+    """One reading of the files. Call `settings`, configure the plugins, then call `definitions`.
+
+    `before` is the state of a running agent. Without it, the last good versions come from the data
+    directory, as for a start. All methods block, and none changes the agent.
+    """
+
+    def __init__(
+        self, flags: AgentFlags, plugins: Plugins, before: FilesInForce | None = None
+    ) -> None:
+        self._flags = flags
+        self._plugins = plugins
+        formats = file_formats(plugins)
+        errors = ErrorCollector()
+        sources = read_sources(flags, formats, errors)
+        kept = before.versions if before else stored_versions(flags, formats, sources)
+        #: Whether this is the first start in its data directory, which any faulty file stops.
+        self.is_strict = kept is None
+        self._kept = kept or {}
+        self._sources = list(self._with_unlisted(sources))
+        self._by_name = {escape_bytes(each.name): each for each in self._sources}
+        self._errors = errors.found
+        self._half_written: dict[str, float] = {}
+        if not self.is_strict:
+            self._note_empty_files(before.half_written if before else {})
+
+    def has_settings_of(self, loaded: LoadedConfig) -> bool:
+        """Whether the files have the same settings as `loaded`, so that `settings` is needless."""
+        are_known = all(map(self._stands_alone, self._errors))
+        return are_known and has_same_settings(loaded, self._sources)
+
+    def settings(self) -> LoadedConfig:
+        """Return the agent's settings, without definitions. Raises `ConfigError`."""
+        errors = ErrorCollector([each for each in self._errors if not self._stands_alone(each)])
+        sources = [
+            replace(each, decoded=replace(each.decoded, definitions={})) for each in self._sources
+        ]
+        examination = examine_sources(self._flags, sources, errors, self._plugins)
+        errors.raise_any()
+        return examination.loaded
+
+    def definitions(
+        self,
+        settings: LoadedConfig,
+        validator: DefinitionValidator,
+        settings_error: ConfigError | None = None,
+    ) -> LoadedConfig:
+        """Return `settings` with the definitions that are in force, and the faults of the files.
+
+        Raises `ConfigError` if a faulty file may have settings. A running agent then calls again
+        with its old settings and that `settings_error`. Also raises if a last good version has
+        become invalid, for example because its plugin was removed.
+        """
+        errors = [*self._errors, *(settings_error.errors if settings_error else ())]
+        # Each round sets back at least one more file, which may remove the service of a check.
+        while True:
+            sources = list(self._versions(errors))
+            loaded, found, unusable = self._read(settings, sources, validator)
+            current = {escape_bytes(each.name) for each in sources if not each.is_kept}
+            if not (new := [each for each in found if _file_of(each) in current]):
+                break
+            errors += new
+        if settings_error is None:
+            ErrorCollector([each for each in errors if not self._stands_alone(each)]).raise_any()
+        if unusable is None:
+            raise ErrorCollector(found).error
+        lost = list(lost_checks(loaded))
+        names = {each.id or each.name: each.name for each in loaded.services}
+        files = FilesInForce(
+            versions={each.name: each for each in sources if _has_content(each)},
+            half_written=self._half_written,
+            faults=(*self._faults(errors, names), *(_conflict(each, names) for each in lost)),
+            stand_ins=tuple(each.stand_in for each in (*unusable, *lost) if each.stand_in),
+        )
+        text = f"the file is empty, so its last version stays for up to {HALF_WRITTEN_S:g} s"
+        waiting = (of_warning(text, "file", escape_bytes(name)) for name in self._half_written)
+        findings = (*loaded.definition_findings, *waiting)
+        return replace(loaded, files=files, definition_findings=findings)
+
+    def _read(
+        self,
+        settings: LoadedConfig,
+        sources: Sequence[ConfigSource],
+        validator: DefinitionValidator,
+    ) -> tuple[LoadedConfig, list[ConfigError], list[Problem] | None]:
+        """Return the definitions, all their errors, and the checks that cannot run.
+
+        The last is None if the agent cannot run with these sources at all.
+        """
+        errors = ErrorCollector()
+        loaded = read_definitions(settings, sources, errors, self._plugins)
+        if errors.found:  # stop here: the checks of an invalid service would look like orphans
+            return loaded, errors.found, None
+        loaded, orphans = validator.without_orphans(loaded)
+        unusable = list(validator.unusable_checks(loaded))
+        of_watches = list(validator.watch_errors(loaded))
+        found = [*orphans, *(each.error for each in unusable), *of_watches]
+        return loaded, found, None if of_watches else unusable
+
+    def _versions(self, errors: Iterable[ConfigError]) -> Iterator[ConfigSource]:
+        """Yield the sources, with the last good version in place of each faulty file."""
+        faulty = set(map(_file_of, errors))
+        for source in self._sources:
+            is_faulty = source.content is Content.UNREADABLE or escape_bytes(source.name) in faulty
+            if not is_faulty and source.name not in self._half_written:
+                yield source
+            elif not source.is_file:  # flags do not change, so they are their own last version
+                yield replace(source, is_kept=True)
+            elif kept := self._kept.get(source.name):
+                yield replace(kept, is_kept=True)
+
+    def _stands_alone(self, error: ConfigError) -> bool:
+        """Whether `error` is in a file that is known to have no settings of the agent."""
+        source = self._by_name.get(_file_of(error))
+        if self.is_strict or source is None or not source.is_file:
+            return False
+        contents = {source.content, self._kept.get(source.name, source).content}
+        return Content.DEFINITIONS in contents and Content.SETTINGS not in contents
+
+    def _with_unlisted(self, sources: Iterable[ConfigSource]) -> Iterator[ConfigSource]:
+        """Yield the sources, and the known files of each directory that cannot be listed."""
+        for source in sources:
+            yield source
+            if source.content is Content.UNREADABLE and source.name in self._flags.paths:
+                names = (name for name in self._kept if Path(name).parent == Path(source.name))
+                yield from (placeholder(name, Content.UNREADABLE) for name in names)
+
+    def _note_empty_files(self, known: dict[str, float]) -> None:
+        empty = [each.name for each in self._sources if each.content is Content.EMPTY]
+        names = set(map(escape_bytes, empty))  # a lone newline is invalid JSON, but no fault
+        self._errors = [each for each in self._errors if _file_of(each) not in names]
+        for name in filter(self._kept.__contains__, empty):
+            until_s = known.get(name) or time.monotonic() + HALF_WRITTEN_S - _age_s(name)
+            if until_s <= time.monotonic():
+                continue
+            self._half_written[name] = until_s
+            if self._kept[name].content is Content.SETTINGS:
+                reason = "the file had settings and is now empty; write it again, or delete it"
+                self._errors.append(ConfigError(reason, file=name))
+
+    def _faults(self, errors: Iterable[ConfigError], names: dict[str, str]) -> Iterator[FileFault]:
+        """Yield one fault for each file. `names` has the names of the services by id."""
+        by_file: dict[str, dict[str, ConfigError]] = {}
+        for error in errors:
+            by_file.setdefault(_file_of(error), {})[str(error)] = error
+        for file, by_text in by_file.items():
+            found = tuple(by_text.values())
+            source = self._by_name.get(file)
+            kept = source and self._kept.get(source.name)
+            effect = "its last good version stays in force" if kept else "it is not applied"
+            if not self._stands_alone(found[0]):
+                effect += ", and it would stop the agent's next start"
+            versions = filter(None, (source, kept))
+            services = (name for each in versions for name in _service_names(each, names))
+            yield FileFault(found, effect, tuple(dict.fromkeys(services)))
+
+
+def _conflict(problem: Problem, names: dict[str, str]) -> FileFault:
+    owner = problem.stand_in.service_id if problem.stand_in else ""
+    services = (names.get(owner, owner),) if owner else ()
+    return FileFault((problem.error,), problem.error.reason, services)
+
+
+def _service_names(source: ConfigSource, names: dict[str, str]) -> Iterator[str]:
+    """Yield the services that a file is about, as far as a faulty file tells."""
+    if source.content is Content.UNREADABLE:
+        yield from _NAME.findall(source.text)
+    for kind, keys in (("services", {"name"}), ("checks", {"service_id", "serviceid"})):
+        for _, mapping in source.decoded.definitions.get(kind, ()):
+            for key, value in mapping.items():
+                if key.casefold() in keys and isinstance(value, str):
+                    yield names.get(value, value) if kind == "checks" else value
+
+
+def _has_content(source: ConfigSource) -> bool:
+    return source.is_file and source.content is not Content.EMPTY
+
+
+def _file_of(error: ConfigError) -> str:
+    return file_and_line(error.file or "")[0]
+
+
+def _age_s(path: str) -> float:
+    """Return the time since the file was changed, which may have been before the agent started."""
+    with suppress(OSError):
+        return max(0.0, time.time() - os.stat(path).st_ctime)
+    return 0.0

@@ -1,0 +1,264 @@
+"""Each file of definitions stands alone: a faulty file keeps its last good version."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.agent.files import selection
+from registry.agent.files.kept import KEPT_FILE
+from registry.app.validation import validate_paths
+from registry.errors import ConfigError
+from registry.testing.in_process import agent_in_process
+from support.access.guarded import Guarded
+
+RELOAD = "PUT agent/reload"
+TYPO = {"service": {"name": "web", "prot": 1}}
+
+#: Faulty contents that can be parsed, and have no settings.
+MISTAKES = [
+    TYPO,
+    {"name": "unwrapped", "tcp": "db:1", "interval": "1h"},
+    {"servce": {"name": "web"}},
+    {"service": {"name": "web"}, "tags": ["misplaced"]},
+    {"service": {"name": "web", "check": {"http": "http://127.0.0.1:1"}}},
+    {"service": {"name": "web", "check": {"args": ["true"], "interval": "1h"}}},
+    {"check": {"name": "orphan", "ttl": "1h", "service_id": "missing"}},
+    {"service": {"name": "web"}, "watches": [{"type": "key", "args": ["true"]}]},
+]
+
+
+class Host:
+    """A directory of definitions and a data directory, which outlast an agent."""
+
+    def __init__(self, root: Path) -> None:
+        self.data = root / "data"
+        self.files = root / "services"
+        self.files.mkdir()
+
+    def write(self, name: str, content: object) -> None:
+        """Replace NAME.json by a text, by JSON, or by a link to a path."""
+        beside = self.files / "new"
+        if isinstance(content, Path):
+            beside.symlink_to(content)
+        else:
+            beside.write_text(content if isinstance(content, str) else json.dumps(content))
+        beside.replace(self.files / f"{name}.json")
+
+    def define(self, name: str, port: int = 1, **more: object) -> None:
+        self.write(name, {"service": {"name": name, "port": port, **more}})
+
+    @asynccontextmanager
+    async def agent(self, *arguments: str, **config: object) -> AsyncIterator[Guarded]:
+        arguments = (*arguments, f"-config-dir={self.files}")
+        async with agent_in_process(arguments=arguments, config=config, data_dir=self.data) as it:
+            yield Guarded(it)
+
+    async def assert_no_start(self, text: str) -> None:
+        with pytest.raises(ConfigError, match=text):
+            async with self.agent():
+                pass
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Host:
+    return Host(tmp_path)
+
+
+async def ports(agent: Guarded) -> dict[str, int]:
+    return {key: each["Port"] for key, each in (await agent.ok("GET agent/services")).items()}
+
+
+async def test_a_mistake_harms_neither_its_services_nor_other_files(host: Host) -> None:
+    host.define("web", token="s3cret")
+    async with host.agent() as agent:
+        of_settings = [{"log_level": "loud"}, {"log_level": "info", **TYPO}]
+        for port, content in enumerate([*MISTAKES, *of_settings, Path("nowhere"), "{"], 2):
+            host.write("web", content)
+            host.define("api", port)
+            answer = await agent.send(RELOAD)
+            assert (answer.status_code, "web.json" in answer.text) == (500, True), content
+            assert await ports(agent) == {"web": 1, "api": port}, content
+    async with host.agent() as agent:
+        assert (await ports(agent))["web"] == 1
+        assert (host.data / KEPT_FILE).stat().st_mode & 0o077 == 0
+        (host.files / "web.json").unlink()
+        await agent.ok(RELOAD)
+        assert list(await ports(agent)) == ["api"]
+        assert b"s3cret" not in (host.data / KEPT_FILE).read_bytes()
+
+
+async def test_no_start_with_fewer_protections(host: Host) -> None:
+    host.write("web", TYPO)
+    await host.assert_no_start("web.json")  # the data directory is new
+    host.define("web")
+    host.write("acl", {"acl": {"enabled": True}})
+    async with host.agent():
+        pass
+    for name, content in [
+        ("acl", "{"),
+        ("acl", ""),
+        ("acl", TYPO),
+        ("new", "{"),
+        ("web", {"service": {"name": "web"}, "encrpyt": "key"}),
+        ("web", {"acl": {"enabled": True}, **TYPO}),
+    ]:
+        host.write(name, content)
+        await host.assert_no_start(f"{name}.json")
+        host.write(name, {})
+
+
+async def test_a_kept_script_obeys_the_current_settings(host: Host) -> None:
+    host.define("web", check={"args": ["true"], "interval": "1h", "status": "passing"})
+    async with host.agent(enable_local_script_checks=True):
+        host.write("web", TYPO)
+    async with host.agent() as agent:
+        [check] = (await agent.ok("GET agent/checks")).values()
+        assert (check["Status"], "disabled" in check["Output"]) == ("critical", True)
+
+
+async def test_a_check_of_a_service_in_another_file(host: Host) -> None:
+    host.define("web")
+    check = {"name": "extra", "ttl": "1h", "service_id": "web"}
+    host.write("api", {"service": {"name": "api", "port": 1}, "check": check})
+    async with host.agent() as agent:
+        host.write("web", TYPO)
+        assert "api.json" not in (await agent.send(RELOAD)).text
+        assert list(await agent.ok("GET agent/checks")) == ["extra"]
+        (host.files / "web.json").unlink()
+        assert "api.json" in (await agent.send(RELOAD)).text
+        assert await ports(agent) == {"api": 1}
+        host.files.rename(host.files.with_name("away"))  # a missing directory deletes nothing
+        assert await agent.status(RELOAD) == 500
+        assert await ports(agent) == {"api": 1}
+
+
+@pytest.mark.slow
+async def test_the_watch_of_a_faulty_file_goes_on(host: Host, tmp_path: Path) -> None:
+    seen = tmp_path / "seen"
+    seen.touch()
+    host.write("web", {"watches": [{"type": "services", "args": ["tee", str(seen)]}]})
+    async with host.agent("-dev") as agent:
+        host.write("web", "{")
+        assert await agent.status(RELOAD) == 500
+        host.define("api")
+        await agent.until("agent/services", lambda _: "api" in seen.read_text())
+
+
+async def test_a_service_that_loses_its_check_is_critical(host: Host) -> None:
+    check = {"ttl": "1h", "status": "passing"}
+    host.define("api", check={"id": "health", **check})
+    host.define("web", check={"id": "Health", **check})
+    assert "web.json" in str((await asyncio.to_thread(validate_paths, [host.files])).errors.error)
+    async with host.agent() as agent:
+        health = await agent.send("GET agent/health/service/id/api")
+        assert health.status_code == 503
+        assert all(name in health.text for name in ("api.json:1", "web.json:1"))
+        await agent.ok("GET agent/health/service/id/web")
+        host.define("web", check=check)
+        await agent.ok(RELOAD)
+        await agent.ok("GET agent/health/service/id/api")
+
+
+@pytest.mark.slow
+async def test_an_empty_file_is_half_written_and_then_deleted(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host.define("web")
+    async with host.agent("-dev") as agent:
+        await agent.ok("PUT agent/service/maintenance/web?enable=true")
+        for content in ("", "\n", {"service": {"name": "web", "port": 2}}):
+            host.write("web", content)
+            await agent.ok(RELOAD)
+            assert list(await agent.ok("GET agent/checks")) == ["_service_maintenance:web"]
+        monkeypatch.setattr(selection, "HALF_WRITTEN_S", 1.0)
+        host.write("web", "")
+        await agent.until("agent/services", lambda found: not found)
+
+
+@pytest.mark.slow
+async def test_status_and_why_name_the_file_of_a_client(
+    host: Host, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with agent_in_process() as first:
+        server = Guarded(first)
+        join = [f"127.0.0.1:{server.ports.serf_lan}"]
+        async with host.agent(node_name="app-7", retry_join=join):
+            host.write("web", '{"service": {"name": "web",\n"port": "s3cret"}}')
+            await server.until("operator/findings", lambda found: "web.json" in str(found))
+            for words, status in ((["status"], 3), (["why", "web"], 1)):
+                capsys.readouterr()
+                assert await server.run_command("", *words) == status
+                shown = "".join(capsys.readouterr())
+                assert all(each in shown for each in ("app-7", "web.json:2", "service.port"))
+                assert "s3cret" not in shown
+            host.define("web")
+            await server.until("operator/findings", lambda found: not found)
+
+
+class Model:
+    """Edits files at random, and knows which services must be registered."""
+
+    def __init__(self, host: Host, seed: int) -> None:
+        self.host = host
+        self.rng = random.Random(seed)
+        self.good: dict[str, dict[str, int]] = {}  # by file, the ports of its last good version
+        self.states: dict[str, str] = {}  # by file, its last edit
+
+    def edit(self, name: str) -> None:
+        rng = self.rng
+        state = rng.choice(["good", "good", "mistake", "unreadable", "empty", "deleted"])
+        # Files share the names, so that services move between files and replace each other.
+        services = {each: rng.randrange(1, 9999) for each in rng.sample("uvwxyz", 2)}
+        text = json.dumps({"services": [{"name": n, "port": p} for n, p in services.items()]})
+        contents: dict[str, list[Any]] = {
+            "mistake": MISTAKES,
+            "unreadable": [text[: rng.randrange(1, len(text))], Path("nowhere")],
+            "empty": ["", "\n"],
+        }
+        self.host.write(name, rng.choice(contents.get(state, [text])))
+        self.states[name] = state
+        if state == "good":
+            self.good[name] = services
+        elif state == "deleted":  # an editor's backup remains
+            (self.host.files / f"{name}.json").rename(self.host.files / f"{name}.json~")
+            self.good.pop(name, None)
+
+    def ports(self) -> dict[str, int]:
+        return {key: port for name in sorted(self.good) for key, port in self.good[name].items()}
+
+    def files(self, *states: str) -> set[str]:
+        return {name for name, state in self.states.items() if state in states}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+async def test_random_edits_and_restarts(
+    host: Host, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(selection, "HALF_WRITTEN_S", 3600.0)
+    model = Model(host, seed)
+    for _ in range(6):
+        async with host.agent(auto_reload_config=False) as agent:
+            assert await ports(agent) == model.ports()
+            for _ in range(12):
+                for name in model.rng.sample("abcd", 2):
+                    model.edit(name)
+                answer = await agent.send(RELOAD)
+                named = {
+                    name for name in "abcd" if answer.is_error and f"/{name}.json" in answer.text
+                }
+                assert named == model.files("mistake", "unreadable")
+                assert await ports(agent) == model.ports()
+        model.edit(model.rng.choice("abcd"))
+        for name in sorted(model.files("unreadable") - model.good.keys()):
+            await host.assert_no_start(f"{name}.json")
+            (host.files / f"{name}.json").unlink()
+            del model.states[name]
