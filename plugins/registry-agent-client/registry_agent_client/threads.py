@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import signal
 import sys
 import threading
 from _queue import SimpleQueue  # gevent replaces the class in `queue`
@@ -57,7 +58,25 @@ def start(function: Callable[[], None]) -> None:
 
     Unlike `threading`, it takes no lock, so a signal handler may call it.
     """
-    original("start_new_thread")(function, ())
+    # The thread inherits the mask. Otherwise it would get a signal that the program has blocked,
+    # as a Celery worker does while it holds the lock of its pool's queue.
+    with _signals(blocked=True):
+        original("start_new_thread")(function, ())
+
+
+@contextmanager
+def _signals(*, blocked: bool) -> Iterator[None]:
+    """Block or unblock, in this thread, the signals that other processes send."""
+    if not hasattr(signal, "pthread_sigmask"):
+        yield
+        return
+    faults = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
+    change = signal.SIG_BLOCK if blocked else signal.SIG_UNBLOCK
+    former = signal.pthread_sigmask(change, signal.valid_signals() - faults)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, former)
 
 
 class Event:
@@ -147,7 +166,8 @@ class EventLoop(asyncio.SelectorEventLoop):
 
     def _run_job(self, function: Callable[[], Any], future: asyncio.Future[Any]) -> None:
         try:
-            deliver = partial(future.set_result, function())
+            with _signals(blocked=False):  # a program that a check starts inherits the mask
+                deliver = partial(future.set_result, function())
         except BaseException as error:
             deliver = partial(future.set_exception, error)
         with suppress(RuntimeError):  # the loop has closed

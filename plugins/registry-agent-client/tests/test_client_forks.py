@@ -89,6 +89,10 @@ SCENES = {
     "a client needs no block, and closes at the exit": """
         registry = SyncRegistry(agent.settings.address.replace("127.0.0.1", "localhost"))
         assert not forks.loops
+        registry.kv.list(name)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+        os.kill(os.getpid(), signal.SIGUSR1)  # fatal if a thread of the client receives it
+        signal.sigwait([signal.SIGUSR1])
         if not os.fork():
             registry.register(name, id=name, ttl="1h")
             if not os.fork():

@@ -161,7 +161,7 @@ COMMANDS = [
     "uwsgi uwsgi.ini",
     "uwsgi uwsgi.ini --threads 2",
     "uvicorn fastapi_app:app --port 8000 --workers 2 --timeout-worker-healthcheck 90",
-    "celery -A tasks worker --concurrency 2 --max-tasks-per-child 12",
+    "celery -A tasks worker --concurrency 2",
 ]
 #: These run in CI too.
 ONCE_BROKEN = ["gunicorn flask_app --preload", "gunicorn mysite.wsgi -k gevent", "uwsgi uwsgi.ini"]
@@ -184,11 +184,6 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
     def state_of(number: int) -> str:
         return agent.get(f"/v1/release/state/{number}").json()["Applications"][0]["State"]
 
-    def has_ended(pid: int) -> bool:
-        if is_celery:
-            send()
-        return not psutil.pid_exists(pid)
-
     is_celery = command.startswith("celery")
     service = "web-worker" if is_celery else "web"
     send = partial(send_tasks if is_celery else send_requests, port)
@@ -208,9 +203,8 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
         wait_until(lambda: state_of(4) == "failed", "the release to be taken back", seconds=90)
         recycled, _ = workers_with("hey", send)
 
-        if not is_celery:  # Celery replaces a worker after its last task
-            os.kill(recycled, signal.SIGHUP if command.startswith("uwsgi") else signal.SIGTERM)
-        wait_until(lambda: has_ended(recycled), "the worker's end", seconds=90)
+        os.kill(recycled, signal.SIGHUP if command.startswith("uwsgi") else signal.SIGTERM)
+        wait_until(lambda: not psutil.pid_exists(recycled), "the worker's end", seconds=90)
         workers_with("hey", send)
         assert registrations() == registered
 
