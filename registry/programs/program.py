@@ -184,6 +184,12 @@ class Program:
             os.close(self._descriptors.pop())
 
 
+def user_shell() -> str:
+    """Return `$SHELL`, or `/bin/sh` for a user without a shell, such as a service's account."""
+    shell = os.environ.get("SHELL", "")
+    return "/bin/sh" if os.path.basename(shell) in ("", "nologin", "false", "true") else shell
+
+
 def _directory() -> str:
     try:
         return os.getcwd()

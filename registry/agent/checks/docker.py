@@ -6,13 +6,13 @@ work as they are configured on this machine.
 
 from __future__ import annotations
 
-import os
 import shutil
 
 from registry.agent.checks.script import ScriptRunner
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.programs.program import user_shell
 from registry.values.catalog import CRITICAL, WARNING
 
 DOCKER = "docker"
@@ -35,7 +35,7 @@ class DockerRunner(ScriptRunner):
             raise ValueError("a docker check needs args")
         super().__init__(definition)
         if len(args) == 1:
-            shell = definition.shell or os.environ.get("SHELL") or "/bin/sh"
+            shell = definition.shell or user_shell()
             args = (shell, "-c", *args)
         self._args = (DOCKER, "exec", definition.docker_container_id, *args)
 

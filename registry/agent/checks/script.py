@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+
 from registry.agent.checks.base import BoundRunner, timed_out_text
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
@@ -40,6 +42,9 @@ class ScriptRunner(BoundRunner):
             status = await self.context.scripts.run(self._args, self._output, self.definition.id)
         except CannotStart as error:
             return CheckResult(CRITICAL, str(error))
+        if status < 0:
+            ending = f"The script was ended by signal {-status} ({signal.strsignal(-status)})"
+            return CheckResult(CRITICAL, f"{ending}\n\n{self._output.marked_text()}".rstrip())
         return CheckResult(EXIT_STATUSES.get(status, CRITICAL), self._output.marked_text())
 
     def timed_out(self, timeout_ns: int) -> CheckResult:

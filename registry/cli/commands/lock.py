@@ -40,7 +40,7 @@ from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals, ending_signals, exit_text, handled_by
 from registry.client import ApiError
 from registry.errors import RegistryError, Unavailable
-from registry.programs.program import Program
+from registry.programs.program import Program, user_shell
 from registry.programs.start_errors import start_error
 from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import Flag, integer, switch
@@ -214,7 +214,7 @@ def _run_child(
     """Run the program until it and its children have ended. Returns the reason and its status."""
     words = call.arguments[1:]
     if call["shell"]:
-        words = [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(words)]
+        words = [user_shell(), "-c", " ".join(words)]
     held = {"CONSUL_LOCK_HELD": "true", "REGISTRY_LOCK_HELD": "true"}
     passes = call["pass-stdin"]
     call.explain("Starting handler")

@@ -27,7 +27,7 @@ from registry.cli.output import print_json, say_now, table, warn
 from registry.cli.processes import ended_by_signals, exit_text
 from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
-from registry.programs.program import Program
+from registry.programs.program import Program, user_shell
 from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
 from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import BOOLEANS, Flag, switch
@@ -236,7 +236,7 @@ def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str,
 def _run_child(call: Invocation, text: str, index: int) -> None:
     words = call.arguments
     if call["shell"]:
-        words = [os.environ.get("SHELL", "/bin/sh"), "-c", " ".join(words)]
+        words = [user_shell(), "-c", " ".join(words)]
     environment = {**os.environ, "CONSUL_INDEX": str(index), "REGISTRY_INDEX": str(index)}
     try:
         with Program(

@@ -23,6 +23,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.gossip.events import AgentEvent
 from registry.agent.outbound.processes import CannotStart, run_process
 from registry.errors import PermissionDenied, RegistryError
+from registry.programs.program import user_shell
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
 from registry.state.locks import KvLock
@@ -201,7 +202,7 @@ async def _run(job: RemoteCommand, output: Output) -> int:
         if job.script:
             with _script(b64decode(job.script)) as path:
                 return await run_process([path], output)
-        shell = os.environ.get("SHELL") or "/bin/sh"
+        shell = user_shell()
         return await run_process(job.args or [shell, "-c", job.command], output)
     except CannotStart as error:
         output.write(f"{error}\n".encode())

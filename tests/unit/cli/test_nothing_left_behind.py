@@ -116,3 +116,15 @@ def test_a_killed_agent_ends_its_check_but_not_its_handler(tmp_path: Path) -> No
             handler.wait_for_start()
         wait_until(lambda: check.running() <= {"daemon"}, "the end of the process group")
         assert handler.running() == {"program", "child", "daemon"}
+
+
+def test_watch_leaves_the_programs_of_a_finished_handler_and_needs_no_login_shell(
+    agent: AgentProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SHELL", "/usr/sbin/nologin")
+    with (
+        family(tmp_path, ignores_sigterm=False, then="exit 3") as started,
+        command_process(agent, *words_of("watch", "left"), str(started.script)) as process,
+    ):
+        assert "exit status 3" in process.communicate(timeout=30)[1]
+        assert started.running() == {"child", "daemon"}

@@ -76,7 +76,12 @@ async def test_both_streams_are_shown_in_order() -> None:
 
 
 async def test_death_by_a_signal_is_critical() -> None:
-    assert (await run("kill -9 $$")).status == "critical"
+    result = await run("echo so far; kill -9 $$")
+    assert result == CheckResult("critical", "The script was ended by signal 9 (Killed)\n\nso far")
+
+
+async def test_binary_output_becomes_text() -> None:
+    assert await run(r"printf 'a\377b'") == CheckResult("passing", "a\ufffdb")
 
 
 async def test_long_output_keeps_its_end() -> None:
