@@ -37,6 +37,8 @@ if sys.platform != "win32":  # this module is also imported on Windows
 
 #: The size of each read. One read empties a pipe, because Linux limits pipes to this size.
 READ_BYTES = 1 << 20
+#: A check's output up to this size is sent with its exit status, so that the agent wakes only once.
+PENDING_BYTES_MAX = 4096
 #: Most finished scripts whose output is still read. Each takes up to three file descriptors.
 DRAINED_MAX = 256
 
@@ -77,6 +79,7 @@ class Script:
         self.is_handler = job.is_handler
         self.is_running = True
         self.is_discarded = False
+        self.pending = b""  # output that is not sent yet
         self.unwritten = memoryview(job.stdin)
         #: Our open ends of the script's pipes, each with its kind: "input", "output" or "errors".
         self.pipes: dict[int, str] = {}
@@ -169,6 +172,7 @@ class Reaper:
     def __init__(self, channel: int, files_max: int) -> None:
         self._channel, self._files_max = channel, files_max
         self._environment = dict(os.environb)
+        self._buffer = memoryview(bytearray(READ_BYTES))
         self._poll = select.poll()
         self._received, self._unsent = bytearray(), bytearray()
         self._scripts: dict[int, Script] = {}  # by run number
@@ -211,8 +215,12 @@ class Reaper:
             else:
                 self._transfer(descriptor)
 
+    def _read(self, descriptor: int) -> bytes:
+        """Like `os.read`, which would map and unmap `READ_BYTES` of memory for each call."""
+        return bytes(self._buffer[: os.readv(descriptor, [self._buffer])])
+
     def _obey(self) -> None:
-        if not (data := os.read(self._channel, READ_BYTES)):
+        if not (data := self._read(self._channel)):
             raise ConnectionError
         self._received += data
         for kind, run, fields in take_messages(self._received):
@@ -246,14 +254,20 @@ class Reaper:
                 script.unwritten = script.unwritten[os.write(pipe, script.unwritten) :]
                 if not script.unwritten:
                     self._close(pipe)
-            elif not (data := os.read(pipe, READ_BYTES)):
+            elif not (data := self._read(pipe)):
                 self._close(pipe)
             elif not script.is_discarded:
-                self._unsent += encode(kind, script.run, data)
+                self._forward(script, kind, data)
         except BlockingIOError:
             return
         except BrokenPipeError:  # a handler need not read its input
             self._close(pipe)
+
+    def _forward(self, script: Script, kind: str, data: bytes) -> None:
+        script.pending += data
+        if script.is_handler or not script.is_running or len(script.pending) > PENDING_BYTES_MAX:
+            self._unsent += encode(kind, script.run, script.pending)
+            script.pending = b""
 
     def _close(self, pipe: int) -> None:
         script = self._by_pipe.pop(pipe)
@@ -283,8 +297,10 @@ class Reaper:
     def _end(self, script: Script, status: int) -> None:
         for pipe in list(script.pipes):
             self._transfer(pipe)  # the rest of the output
-        self._unsent += encode("ended", script.run, status)
         script.release()
+        if script.pending:
+            self._forward(script, "output", b"")
+        self._unsent += encode("ended", script.run, status)
         self._drained[script.run] = script
         for pipe in list(script.pipes):
             self._transfer(pipe)  # usually the end of file
