@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack
 
+from registry.config.values import LimitsConfig
 from registry.testing.agent_cluster import loopback_address
 from support.http_api.endpoints import TABLES
 from support.strangers import HOLD_S, Stranger, Target, dial, drain, many, push
@@ -67,11 +68,12 @@ def smuggles(target: Target) -> None:
 
 
 def opens_thousands_of_connections(target: Target) -> None:
-    """Open hundreds of idle connections from each of several addresses."""
+    """Open idle connections from several addresses, one of which exceeds its limit."""
     server = target.any_server()
+    too_many = LimitsConfig().http_max_conns_per_client + 100
     with ExitStack() as stack:
-        for _ in range(5):
-            stack.enter_context(many(server, "http", 300, source=loopback_address()))
+        for count in (too_many, 300, 300, 300, 300):
+            stack.enter_context(many(server, "http", count, source=loopback_address()))
         time.sleep(HOLD_S)
 
 
