@@ -17,12 +17,13 @@ from pathlib import Path
 
 #: The exit statuses with which a shell or `env` reports that it could not start a program.
 NOT_STARTED_STATUSES = (126, 127)
+PROCESS_LIMIT = "a limit of processes is reached; see `ulimit -u` and systemd's TasksMax"
 
 #: Linux reads this much of a file to find its interpreter.
 _HEAD_BYTES = 256
 _ERRORS_OF_FILES = (errno.ENOENT, errno.EACCES, errno.ENOEXEC, errno.ENOTDIR)
 _OTHER_CAUSES = {
-    errno.EAGAIN: "a limit of processes is reached; see `ulimit -u` and systemd's TasksMax",
+    errno.EAGAIN: PROCESS_LIMIT,
     errno.ETXTBSY: "another process has the file open for writing",
 }
 

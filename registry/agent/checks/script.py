@@ -9,11 +9,14 @@ from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
+from registry.errors import Overloaded
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 #: States by exit status; any other status, or an exit by a signal, is critical.
 EXIT_STATUSES = {0: PASSING, 1: WARNING}
+#: How long a check keeps its status while the agent lacks the processes or files to run it.
+BLOCKED_S_MAX = 30.0
 
 _STILL_OPEN = (
     "The script was killed, but a process that it started still has its output open. "
@@ -31,6 +34,7 @@ class ScriptRunner(BoundRunner):
         self._args = definition.args
         self._output = OutputTail(definition.output_max_size)
         self._is_waiting = False
+        self._blocked_until: float | None = None  # set while each run ends with `Overloaded`
 
     async def run(self) -> CheckResult:
         """Run the program. Cancelling this call kills its process group."""
@@ -38,10 +42,18 @@ class ScriptRunner(BoundRunner):
         await self.context.scripts.wait_for_killed_run(self._args, self.definition.id)
         self._is_waiting = False
         self._output = OutputTail(self.context.output_bytes_max)
+        deadline = self._blocked_until
+        self._blocked_until = None
         try:
             status = await self.context.scripts.run(self._args, self._output, self.definition.id)
         except CannotStart as error:
             return CheckResult(CRITICAL, str(error))
+        except Overloaded as error:
+            now = self.context.clock.monotonic()
+            self._blocked_until = deadline or now + BLOCKED_S_MAX
+            if now < self._blocked_until:
+                raise
+            return CheckResult(CRITICAL, f"The agent cannot run the script: {error}")
         if status < 0:
             ending = f"The script was ended by signal {-status} ({signal.strsignal(-status)})"
             return CheckResult(CRITICAL, f"{ending}\n\n{self._output.marked_text()}".rstrip())

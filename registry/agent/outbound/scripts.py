@@ -19,7 +19,12 @@ from registry.agent.outbound.processes import DRAIN_SECONDS, REAP_SECONDS, Canno
 from registry.errors import Overloaded
 from registry.programs import reaper
 from registry.programs.reaper import Job
-from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
+from registry.programs.start_errors import (
+    NOT_STARTED_STATUSES,
+    PROCESS_LIMIT,
+    indirect_start_error,
+    start_error,
+)
 from registry.runtime import open_files
 from registry.runtime.tasks import is_set_within
 
@@ -78,7 +83,7 @@ class Scripts:
         try:
             status = await self._reaper.run(job, run)
         except BlockingIOError as error:  # EAGAIN of `fork`
-            raise Overloaded("cannot start any more processes") from error
+            raise Overloaded(PROCESS_LIMIT) from error
         except OSError as error:
             raise_if_exhausted(error)
             raise CannotStart(await asyncio.to_thread(start_error, job.words, error)) from error
@@ -209,6 +214,8 @@ async def _connect_to_new_reaper() -> _Reaper:
         with ours, theirs:
             process, loop = _start_process(theirs), asyncio.get_running_loop()
             _, connection = await loop.create_connection(lambda: _Reaper(process), sock=ours.dup())
+    except BlockingIOError as error:
+        raise Overloaded(PROCESS_LIMIT) from error
     except OSError as error:
         raise Overloaded(f"cannot start the process that runs scripts: {error}") from error
     return connection

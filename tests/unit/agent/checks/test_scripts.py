@@ -9,8 +9,10 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from registry.agent.checks import docker, script
 from registry.agent.checks.probes import Probes
@@ -18,6 +20,7 @@ from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import run_process
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
+from registry.errors import Overloaded
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
 from support.agents.probes import run_once, with_reaper
@@ -69,6 +72,24 @@ async def output_at_timeout(text: str, timeout_ns: int, is_ready: Callable[[], b
 async def test_the_exit_status_is_the_state(status: int, state: str) -> None:
     result = await run(f"echo out of script; exit {status}")
     assert result == CheckResult(state, "out of script\n")
+
+
+async def test_only_a_lasting_limit_of_processes_fails_the_check() -> None:
+    clock = ManualClock()
+    runner = script.ScriptRunner(shell("true"))
+    with with_reaper(runner):
+        runner.bind(replace(runner.context, clock=clock))
+        for _ in range(2):  # the second shortage gets the whole time again
+            runner.context.scripts.close()
+            with patch("subprocess.Popen", side_effect=BlockingIOError):
+                for seconds in (29, 1):
+                    with pytest.raises(Overloaded):
+                        await runner.run()
+                    await clock.advance(seconds)
+                for result in (await runner.run(), await runner.run()):
+                    assert result.status == "critical"
+                    assert "a limit of processes" in result.output
+            assert (await runner.run()).status == "passing"
 
 
 async def test_both_streams_are_shown_in_order() -> None:
