@@ -10,6 +10,7 @@ import re
 from functools import cached_property
 
 from registry.agent.checks.base import BoundRunner
+from registry.agent.checks.echoes import hide_secrets, secrets_of
 from registry.agent.outbound.http_client import (
     TOKEN,
     Request,
@@ -21,7 +22,7 @@ from registry.agent.outbound.http_client import (
 from registry.agent.outbound.output import SearchedTail
 from registry.config import check_types
 from registry.hooks import CheckResult
-from registry.redaction import MASK, redact_url, sounds_secret
+from registry.redaction import redact_url
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.quote import quote
 
@@ -29,11 +30,6 @@ logger = logging.getLogger("registry.agent")
 
 USER_AGENT = "Consul Health Check"
 ACCEPT = "text/plain, text/*, */*"
-
-#: The headers whose values may appear in a check's output. Any other header may hold a key.
-_PUBLIC_HEADERS = re.compile(r"host|user-agent|(accept|content|x-forwarded)(-.+)?", re.IGNORECASE)
-#: Hiding a shorter value, such as "1" or "true", would garble the output.
-_KEY_LENGTH_MIN = 8
 
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 
@@ -78,8 +74,7 @@ class HttpRunner(BoundRunner):
     def _secrets(self) -> list[str]:
         """Return the credentials in the headers, to be hidden if the target echoes the request."""
         assert isinstance(self._request, Request)
-        values = (value for name, value in self._request.headers if _may_be_key(name, value))
-        return [part for value in values for part in (value, value.partition(" ")[2]) if part]
+        return secrets_of(self._request.headers)
 
     async def run(self) -> CheckResult:
         if isinstance(self._request, CheckResult):
@@ -105,10 +100,18 @@ class HttpRunner(BoundRunner):
         return self._result(response)
 
     def _result(self, response: Response) -> CheckResult:
-        code, phrase, text = response.code, response.phrase, response.body.text()
-        for secret in self._secrets:
-            text = text.replace(secret, MASK)
+        code = response.code
+        phrase = hide_secrets(response.phrase, self._secrets)
+        text = hide_secrets(response.body.text(), self._secrets)
+        if self._secrets and response.body.total > response.body.limit:
+            text = text[len(self._secrets[0]) :]  # it may begin in the middle of a secret
         status, note = self._verdict(response)
+        if status != PASSING and response.headers_withheld_from:
+            server = hide_secrets(response.headers_withheld_from, self._secrets)
+            note += (
+                f" (redirected to {server} without the check's headers: "
+                "if you trust that server, write its URL into the definition)"
+            )
         output = f"HTTP {self._method} {self._redacted_url}: {code} {phrase}{note} Output: {text}"
         return CheckResult(status, output)
 
@@ -132,12 +135,6 @@ class HttpRunner(BoundRunner):
     def _failure(self, reason: str) -> CheckResult:
         request = f"{self._method.capitalize()} {quote(self._redacted_url)}"
         return CheckResult(CRITICAL, f"{request}: {reason}")
-
-
-def _may_be_key(header: str, value: str) -> bool:
-    if len(value) < _KEY_LENGTH_MIN:
-        return sounds_secret(header)
-    return not _PUBLIC_HEADERS.fullmatch(header)
 
 
 def scheme_of(url: str) -> str:

@@ -109,6 +109,8 @@ class Response(msgspec.Struct):
     phrase: str = ""
     #: Whether a connection was opened, so that a server may have received the request.
     was_requested: bool = False
+    #: The server, as `scheme://host:port`, at which a redirect has dropped the user's headers.
+    headers_withheld_from: str = ""
 
 
 def make_request(
@@ -167,7 +169,10 @@ async def send(
                 response.phrase = exchange.phrase.decode("ascii", "ignore")
         if exchange.location is None:
             return
+        had_headers = bool(request.headers)
         request = _redirected(request, exchange.code, exchange.location)
+        if had_headers and not request.headers:
+            response.headers_withheld_from = f"{request.url.scheme}://{request.url.authority}"
     raise RequestFailed(f"stopped after {REDIRECTS_MAX} redirects")
 
 

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import html
+import json
 from collections.abc import AsyncIterator
 from concurrent import futures
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from urllib.parse import quote_plus
 
 import grpc
 import pytest
 
 from registry.agent.checks import grpc as grpc_check
 from registry.agent.checks import http, tcp
+from registry.agent.checks.echoes import hide_secrets
 from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.output import SearchedTail
@@ -56,6 +60,8 @@ class Target:
             writer.write(b"HTTP/1.1 302 Found\r\nLocation: /ok\r\nContent-Length: 0\r\n\r\n")
         elif path == "/loop":
             writer.write(b"HTTP/1.1 302 Found\r\nLocation: /loop\r\nContent-Length: 0\r\n\r\n")
+        elif path.startswith("/to/"):
+            writer.write(f"HTTP/1.1 302 Found\r\nLocation: http://{path[4:]}\r\n\r\n".encode())
         elif path == "/echo":
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n%a" % self.requests[-1][1])
         elif path == "/short":
@@ -163,9 +169,37 @@ async def test_no_output_has_a_credential_from_a_header(
 
 
 async def test_an_echoed_key_is_hidden_whatever_its_header(dialer: Dialer, target: Target) -> None:
-    header = {"X-Tenant-Pin": ("s3-0123456",), "Host": ("web.example",), "X-Probe": ("deep",)}
+    header = {"X-Pw": ("hunter2",), "Host": ("web.example",), "X-Probe": ("true",)}
     result = await http_runner(dialer, f"http://{target.address}/echo", header=header).run()
     assert [value in result.output for (value,) in header.values()] == [False, True, True]
+
+
+@pytest.mark.parametrize("key", ["wJal/K7MD", 'wJal"K7MD', "wJal\\<%41 &lt;+/K7MD"])
+def test_an_escaped_key_is_hidden(key: str) -> None:
+    as_json = json.dumps(key).replace("/", r"\/").replace("<", r"\u003C")
+    for echo in (as_json, json.dumps(as_json), html.escape(as_json), quote_plus(key)):
+        assert html.unescape(hide_secrets(echo, [key])).strip('\\"') == "hidden"
+        assert hide_secrets(echo, ["another", "al"]) == echo
+
+
+async def test_a_key_that_the_output_limit_cuts_is_hidden(dialer: Dialer, target: Target) -> None:
+    header = {"X-Pin": ("s3" * 3000,)}
+    result = await http_runner(dialer, f"http://{target.address}/echo", header=header).run()
+    assert (result.status, "s3" in result.output) == ("passing", False)
+
+
+async def test_a_failure_names_the_redirect_that_dropped_the_headers(
+    dialer: Dialer, target: Target
+) -> None:
+    async def output(to: Target, **header: tuple[str]) -> str:
+        url = f"http://{target.address}/to/{to.address}/status/401_No"
+        return (await http_runner(dialer, url, header=header).run()).output
+
+    async with http_target() as other:
+        note = f"401 No (redirected to http://{other.address} without the check's headers"
+        assert note in await output(other, Pin=("s3",))
+        assert "401 No Output" in await output(other)
+        assert "401 No Output" in await output(target, Pin=("s3",))
 
 
 async def test_http_sends_method_headers_and_body(dialer: Dialer, target: Target) -> None:

@@ -1,0 +1,63 @@
+"""Hides the values of a check's headers in a response that echoes the request."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Callable, Iterable, Sequence
+from itertools import product
+from urllib.parse import unquote_plus
+
+from registry.redaction import MASK
+
+#: The headers and values that may appear in a check's output. Anything else may be a key.
+_PUBLIC_HEADERS = re.compile(r"host|user-agent|(accept|content|x-forwarded)(-.+)?", re.IGNORECASE)
+_PUBLIC_VALUES = frozenset({"", "0", "1", "true", "false"})
+#: A value up to this length is hidden only as a whole word, or "eu" would garble "queue".
+_SHORT_LENGTH_MAX = 3
+
+_BACKSLASH_ESCAPE = re.compile(r"\\(?:(?:u00|x)([0-7][0-9a-fA-F])|(\W))")
+_HTML_ENTITY = re.compile(r"&#?\w{1,8};")
+
+
+def secrets_of(headers: Iterable[tuple[str, str]]) -> list[str]:
+    """Return the values to hide, also without a scheme such as "Bearer", the longest first."""
+    values = (value for name, value in headers if not _PUBLIC_HEADERS.fullmatch(name))
+    parts = (part for value in values for part in (value, value.partition(" ")[2]))
+    return sorted((each for each in parts if each not in _PUBLIC_VALUES), key=len, reverse=True)
+
+
+def hide_secrets(text: str, secrets: Sequence[str]) -> str:
+    """Mask the secrets, also under two layers of the escapes of JSON, HTML or URLs.
+
+    A text that has an escaped secret is returned unescaped.
+    """
+    if not secrets:
+        return text
+    text = _masked(text, secrets)
+    decoders: list[Callable[[str], str]] = [_unescape_backslashes, _unescape_html, unquote_plus]
+    for layers in product(decoders, repeat=2):
+        plain = text
+        for unescape in layers:
+            plain = unescape(plain)
+            if plain != text and (masked := _masked(plain, secrets)) != plain:
+                text = masked
+                plain = masked
+    return text
+
+
+def _masked(text: str, secrets: Sequence[str]) -> str:
+    for secret in secrets:
+        if len(secret) <= _SHORT_LENGTH_MAX:
+            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", MASK, text)
+        elif secret not in MASK:  # or each pass would enlarge the masks
+            text = text.replace(secret, MASK)
+    return text
+
+
+def _unescape_backslashes(text: str) -> str:
+    return _BACKSLASH_ESCAPE.sub(lambda found: found[2] or chr(int(found[1], 16)), text)
+
+
+def _unescape_html(text: str) -> str:
+    return _HTML_ENTITY.sub(lambda found: html.unescape(found[0]), text)
