@@ -17,10 +17,12 @@ from contextlib import suppress
 from importlib import import_module
 from typing import NoReturn
 
+import msgspec
+
 from registry import builtins
 from registry.agent.consul_import import consul_import
 from registry.agent.process import crash_report
-from registry.agent.process.listening import early_sockets
+from registry.agent.process.listening import PortUse, early_sockets, validate_new_ports
 from registry.agent.process.signals import EarlySignals, ignore_reloads
 from registry.agent.process.startup import TRIAL_REPORT, AgentStartup, error_places, read_startup
 from registry.agent.storage_engine import has_rocksdb
@@ -66,15 +68,18 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def try_start() -> NoReturn:
-    """Perform a server's start as far as possible without opening ports and stores, and exit.
+    """Perform a server's start as far as possible without serving or opening stores, and exit.
 
     A running server, perhaps of another version, calls this in a new process for `ok-to-stop`
-    (`registry.agent.self_checks.trial_start`). Standard input has the arguments as a JSON list.
+    (`registry.agent.self_checks.trial_start`). Standard input has a JSON pair: the arguments, and
+    the ports that the running server holds.
     """
+    arguments, held = msgspec.convert(json.load(sys.stdin), tuple[list[str], list[PortUse]])
     reason = ""
     places = ""
     try:
-        read_startup(json.load(sys.stdin), builtins.load())
+        startup = read_startup(arguments, builtins.load())
+        validate_new_ports(startup.loaded.config, held)
         for name in _SERVER_MODULES:
             import_module(name)
         if has_rocksdb():  # otherwise `read_startup` has refused a server that needs it

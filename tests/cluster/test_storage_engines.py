@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -88,6 +89,13 @@ def test_ok_to_stop_judges_by_what_is_installed_and_configured_now(
         wait_until(lambda: verdict()["OK"], lambda: f"a yes: {verdict()}", seconds=60)
         shutil.rmtree(metadata)
         assert_no("plugins.require")
+
+        with socket.create_server(("127.0.0.1", 0)) as other_program:
+            ports = {"dns": other_program.getsockname()[1]}
+            server.write_config("20.json", {"ports": ports, "addresses": {"dns": "127.0.0.1"}})
+            server.run("reload")  # it opens no port
+            assert_no("ports.dns")
+        wait_until(lambda: verdict()["OK"], lambda: f"a yes: {verdict()}", seconds=60)
 
         server.write_config("20.json", {"storage_engine": "sqlite"})
         assert_no("storage_engine")

@@ -11,7 +11,7 @@ import errno
 import ipaddress
 import os
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TypeAlias
@@ -46,6 +46,45 @@ def configured_listeners(
         for kind in kinds
         for address in config.listen_addresses(kind)
     ]
+
+
+class PortUse(msgspec.Struct, frozen=True):
+    """A TCP or UDP port that a server binds, and the setting that names it."""
+
+    key: str
+    address: str
+    port: int
+    kind: socket.SocketKind
+
+    def overlaps(self, other: PortUse) -> bool:
+        ips = {ipaddress.ip_address(each.address.strip("[]")) for each in (self, other)}
+        shares_address = len(ips) == 1 or any(each.is_unspecified for each in ips)
+        return shares_address and (self.port, self.kind) == (other.port, other.kind)
+
+
+def server_ports(config: AgentConfig) -> Iterator[PortUse]:
+    """Yield the ports that a server with this configuration binds."""
+    listeners = [
+        ("server", config.bind_addr),
+        ("serf_lan", config.serf_lan or config.bind_addr),
+        ("serf_wan", config.serf_wan or config.bind_addr),
+    ]
+    for name in ("http", "https", "dns"):
+        listeners += ((name, address) for address in config.listen_addresses(name))
+    for name, address in listeners:
+        port = getattr(config.ports, name)
+        if port > 0 and not address.startswith("unix://"):
+            yield PortUse(f"ports.{name}", address, port, socket.SOCK_STREAM)
+            if name in ("dns", "serf_lan", "serf_wan"):
+                yield PortUse(f"ports.{name}", address, port, socket.SOCK_DGRAM)
+
+
+def validate_new_ports(config: AgentConfig, held: Sequence[PortUse]) -> None:
+    """Briefly bind each port that the running server does not hold. Raises `ConfigError`."""
+    for each in server_ports(config):
+        if not any(map(each.overlaps, held)):
+            with bound_socket(ListenAddress(each.address, each.port), each.kind, each.key) as sock:
+                sock.close()
 
 
 #: Listening sockets that no server uses yet.

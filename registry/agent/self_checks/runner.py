@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
+from registry.agent.process.listening import server_ports
 from registry.agent.self_checks.core import core_checks
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
 from registry.agent.self_checks.trial_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
@@ -78,7 +79,8 @@ class SelfChecks:
         if node in (self._server.driver.server_id, agent.node_name.lower()):
             if agent.arguments is None or agent.config.dev_mode:
                 return encode(Trial())
-            work = partial(run_trial, agent.node_name, agent.arguments)
+            held = list(server_ports(agent.config))
+            work = partial(run_trial, agent.node_name, agent.arguments, held)
             return encode(await self._flights.queued("trial", work))
         names = self._server.members.server_names()
         for peer in self._server.driver.configuration.servers:

@@ -22,6 +22,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart, run_process
 from registry.agent.plugin_calls import TRIAL_START, PluginCall, PluginMessage
+from registry.agent.process.listening import PortUse
 from registry.agent.process.startup import TRIAL_REPORT
 from registry.calls.base import decode
 from registry.errors import NoPath, PermissionDenied, RegistryError, Rejected
@@ -64,15 +65,19 @@ async def ask_for_trial(agent: AgentFacade, node: str) -> Trial:
         return _undecided(node, str(error))
 
 
-async def run_trial(name: str, arguments: Sequence[str]) -> Trial:
-    """Try the arguments of `registry agent` in a new process, for at most `TRIAL_S`."""
+async def run_trial(name: str, arguments: Sequence[str], held: Sequence[PortUse] = ()) -> Trial:
+    """Try the arguments of `registry agent` in a new process, for at most `TRIAL_S`.
+
+    `held` has the ports of the running server, which its stop will free.
+    """
+    request = json.dumps([arguments, msgspec.to_builtins(held)]).encode()
     output = OutputTail(_OUTPUT_BYTES_MAX)
     # Only `python -m registry` imports from the working directory.
     options = () if sys.modules["__main__"].__spec__ else ("-P",)
     command = [sys.executable, *options, "-c", _PROGRAM]
     try:
         async with asyncio.timeout(TRIAL_S):
-            status = await run_process(command, output, stdin=json.dumps(arguments).encode())
+            status = await run_process(command, output, stdin=request)
     except TimeoutError:
         return _undecided(name, f"a trial start did not end within {TRIAL_S:g} s")
     except CannotStart as error:
