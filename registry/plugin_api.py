@@ -225,7 +225,7 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
 
     repository: str
     files: Mapping[str, bytes]  # the content for each relative path, such as "web/prod.yaml"
-    #: Maps each unreadable file's path to its error. It matters only if the release needs the file.
+    #: Maps each unreadable file's path to its error. It stops the applications that need the file.
     unreadable: Mapping[str, str] = {}
     message: str = ""
     commit: str = ""

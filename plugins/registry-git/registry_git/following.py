@@ -35,7 +35,12 @@ _SET_TOKEN = (
     "Create a token that may write config/APP/ for each application of this repository, and set "
     "it as the repository's `token` in `plugins.settings.git` on every server."
 )
-_ALLOW = "Push a correction, or give the repository's token write permission on config/APP/."
+_ALLOW = (
+    "Give the repository's token write permission on config/APP/, or delete the application's "
+    "files. If the repository has released that application before, deleting is not enough: also "
+    "run `registry release apply -prune` in a clone, with a token that has the permission. "
+    "`registry release plan -prune` names what that removes."
+)
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -126,6 +131,11 @@ class Follower:
 def _denial_text(error: PermissionDenied) -> str:
     if error.decision is None:
         return str(error)
+    if error.name == "<hidden>":  # the servers name no stored application that a token may not read
+        return (
+            "the repository's token lacks permission for an application that the repository has "
+            "released before, and needs it even if the commit deletes that application"
+        )
     return f"the repository's token lacks write permission on the key prefix {error.name}"
 
 

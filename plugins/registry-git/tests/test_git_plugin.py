@@ -335,13 +335,56 @@ async def test_a_tree_that_no_checkout_could_have_is_refused(
     ],
     ids=["a file of the server", "git's own file", "huge"],
 )
-async def test_a_needed_file_that_cannot_be_read_refuses_the_commit(
+async def test_a_needed_file_that_cannot_be_read_stops_only_its_application(
     host: GitHost, content: str | Path, expected: str
 ) -> None:
-    host.push({WEB: "pool: 1", "web/prod.yaml": content})
+    host.push({WEB: "pool: 1", "web/prod.yaml": content, "jobs/default.yaml": "a: 1"})
     async with agent_for(host) as agent:
-        await agent.until("operator/findings", lambda it: f"is refused: {expected}" in str(it))
-        assert await agent.ok("GET release/list") == []
+        await problem(agent, f"is stopped for web: {expected}")
+        for query in ("profile=prod", "file=prod.yaml"):
+            assert expected in (await agent.send(f"GET appconfig/web?{query}")).text
+        assert await agent.ok("GET appconfig/jobs") == {"a": 1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("values", "link"),
+    [
+        ("{}/default.yaml", "web/staging.yaml"),
+        ("{}/default.yaml", "web/schema.json"),
+        ("{}/default.yaml", "web/nginx.conf"),
+        ("{}.yml", "web-staging.yml"),
+    ],
+)
+async def test_a_dangling_link_is_a_broken_file(host: GitHost, values: str, link: str) -> None:
+    paths = [values.format(app) for app in ("web", "jobs")]
+    host.push(dict.fromkeys(paths, "a: 1"))
+    async with agent_for(host) as agent:
+        await agent.until("release/list")
+        host.push({**dict.fromkeys(paths, "a: 2"), link: Path("gone")})
+        await problem(agent, f"is stopped for web: {link} links to a file that does not exist")
+        assert await agent.ok("GET appconfig/jobs") == {"a": 2}
+        (host.clone / paths[1]).write_text("a: 3")
+        assert await agent.run_command(ROOT, "release apply", str(host.clone), "-m=x") != 0
+        assert await agent.ok("GET appconfig/jobs") == {"a": 3}
+        assert await agent.ok("GET appconfig/web") == {"a": 1}
+
+
+@pytest.mark.slow
+async def test_a_lost_right_to_a_deleted_application_has_a_remedy(host: GitHost) -> None:
+    host.push({f"a/{WEB}": "pool: 1", "a/ledger/default.yaml": "a: 1"})
+    async with agent_for(host, token="") as agent:
+        token = await agent.token(key="config/web/:write config/ledger/:write")
+        follow(agent, host, a=token)
+        await agent.until("release/list")
+        await agent.change(token, key="config/web/:write")
+        host.git("rm", "-r", "a/ledger")
+        host.push({})
+        await problem(agent, "an application that the repository has released before")
+        assert "release apply -prune" in str(await agent.ok("GET operator/findings"))
+        await agent.run_command(ROOT, "release apply", str(host.clone / "a"), "-prune", "-m=x")
+        await problem(agent, "")
+        await released(agent, host.push({f"a/{WEB}": "pool: 2"}))
 
 
 @pytest.mark.parametrize("path", ["etc", "etc/ssl", "missing"])

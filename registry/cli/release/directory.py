@@ -143,6 +143,10 @@ class Directory(FileTree):
     def body(self, sent: Iterable[str] = ()) -> dict[str, Any]:
         """Build a request with the content of `sent` and the manifest, and digests of the rest."""
         wanted = {MANIFEST, *sent}
+        errors = {
+            path: self.unreadable[path] for path in self.unreadable.keys() & (wanted - {MANIFEST})
+        }
+        wanted.difference_update(errors)
         sizes = {path: self.size_of(path) for path in self.files if path in wanted}
         if sum(sizes.values()) > BYTES_MAX:
             largest = names_text(sorted(sizes, key=lambda path: -sizes[path]))
@@ -154,6 +158,7 @@ class Directory(FileTree):
         return {
             "Binary": {path: base64.b64encode(data).decode() for path, data in whole.items()},
             "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
+            **({"Unreadable": errors} if errors else {}),  # 0.9.0 refuses this field
         }
 
 

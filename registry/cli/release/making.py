@@ -284,6 +284,8 @@ def _send_directory(
         while True:
             body = fields | directory.body(sent)
             if sent.issuperset((found := _send(call, action, body))["Missing"]):
+                if needed := directory.unreadable.keys() & found["Missing"]:  # a leader of 0.9.0
+                    raise CommandError(directory.unreadable[min(needed)])
                 return body, found
             sent.update(found["Missing"])
     finally:

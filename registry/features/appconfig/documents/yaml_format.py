@@ -29,6 +29,11 @@ from registry.features.appconfig.documents.values import (
 _STANDARD: Final = "tag:yaml.org,2002:"
 _TYPE_TAGS: Final = {_STANDARD + each for each in ("int", "float", "bool", "null")}
 _KNOWN_TAGS: Final = {None, "!", *_TYPE_TAGS, *(_STANDARD + it for it in ("str", "map", "seq"))}
+#: The tags that need no value. Any other lone tag is probably text, as in `password: !abc`.
+_LONE_TAGS: Final = re.compile(
+    r"!(reset|override|relative|GetAZs|ruby/.+)"  # Compose, MkDocs, CloudFormation, Rails
+    rf"|{_STANDARD}(str|null|map|seq|set|omap|binary|python/.+|([a-z]\w*\.){{2,}}[A-Z][\w$]*)"
+)
 
 
 def _words(**values: Any) -> dict[str, Any]:
@@ -131,6 +136,9 @@ class _Composer:
             yield event
 
     def _scalar(self, event: Any) -> Any:
+        if event.tag and not (event.value or event.style or _LONE_TAGS.fullmatch(event.tag)):
+            advice = 'put text that starts with ! in quotes, or write "" after a real tag'
+            raise _error(event, f"a tag has no value: {advice}")
         if (event.style or event.tag) and event.tag not in _TYPE_TAGS:
             return event.value
         value = scalar_of(event.value, self._dialect)

@@ -74,18 +74,21 @@ def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] =
     )
 
 
-def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Directory:
+def read_directory(
+    files: dict[str, bytes], paths: Sequence[str] = (), unreadable: Mapping[str, str] | None = None
+) -> Directory:
     """Parse the files into a tree. `paths` may also list files that were not sent.
 
     Raises `InvalidInput` if the directory as a whole is invalid. A file that cannot be parsed
-    raises nothing: the problem is recorded in its `File.error`.
+    raises nothing: the problem is recorded in its `File.error`. The same holds for the errors in
+    `unreadable`, by path. Those files are empty in `files`.
     """
     manifest = read_manifest(files.get(MANIFEST))
     found = survey([*files, *paths], manifest)
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
     found.validate_layout(files)
-    parser = Parser({path: files[path] for path in found.paths}, manifest)
+    parser = Parser({path: files[path] for path in found.paths}, manifest, unreadable or {})
     for place in found.places:
         if place.role == "values":
             parser.read(place)
@@ -122,6 +125,8 @@ def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
         raise InvalidInput(f"{place.path}: {error}, {advice}") from error
     if place.role == "schema" and place.profile:
         raise InvalidInput(f"{place.path}: a schema is for all profiles: remove its profile")
+    if place.path in parser.unreadable and place.owners != (ANY,):
+        place = replace(place, error=parser.unreadable[place.path])
     try:
         validate_name(place.profile or DEFAULT)
     except InvalidInput as error:

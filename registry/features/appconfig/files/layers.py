@@ -45,7 +45,10 @@ _NAMES_SHOWN_MAX: Final = 10
 class Parser:
     """Parses each file once, and collects the encoded documents and the warnings."""
 
-    def __init__(self, files: Mapping[str, bytes], manifest: Manifest) -> None:
+    def __init__(
+        self, files: Mapping[str, bytes], manifest: Manifest, unreadable: Mapping[str, str]
+    ) -> None:
+        self.unreadable = unreadable  # path -> why the client could not send the file
         self._files = files
         self._encoding = manifest.encoding
         self._listed = Listed(manifest)
@@ -60,6 +63,9 @@ class Parser:
         while waiting:
             path = (place := waiting.pop()).path
             if path in self.parsed or path in self.errors:
+                continue
+            if path in self.unreadable:
+                self.errors[path] = self.unreadable[path]
                 continue
             try:
                 self.parsed[path] = tuple(self._parse(place))

@@ -8,7 +8,7 @@ asks for a plan, and checks the permissions for the applications in that plan.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
@@ -88,9 +88,9 @@ class AgentReleases(msgspec.Struct, frozen=True):
         actor.require_some("key", ROOT.decode())
         origin = replace(actor.origin or WriteOrigin(), is_dry_run=True)
         planner, sent = replace(actor, origin=origin), {MANIFEST}
+        if MANIFEST in unreadable:
+            raise InvalidInput(unreadable[MANIFEST])
         while True:
-            if needed := sent & unreadable.keys():
-                raise InvalidInput(unreadable[min(needed)])
             proposal = Proposal(
                 repository=wanted.repository,
                 upload=await actor.run(partial(_packed, files, unreadable, sent)),
@@ -102,6 +102,8 @@ class AgentReleases(msgspec.Struct, frozen=True):
             plan: Plan = (await planner.write(_command(wanted, proposal))).plan
             if not plan.missing:
                 break
+            if needed := sent.intersection(plan.missing, unreadable):  # the leader runs 0.9.0
+                raise InvalidInput(unreadable[min(needed)])
             sent.update(plan.missing)
         with actor.explaining_denials():
             for prefix in map(claim_prefix, _concerned(plan)):
@@ -127,12 +129,15 @@ class AgentReleases(msgspec.Struct, frozen=True):
         )
 
 
-async def _packed(files: Mapping[str, bytes], unreadable: Iterable[str], sent: set[str]) -> bytes:
+async def _packed(
+    files: Mapping[str, bytes], unreadable: Mapping[str, str], sent: set[str]
+) -> bytes:
     def packed(_: object) -> bytes:
         unsent = files.keys() - sent
         digests = {path: hashlib.sha256(files[path]).hexdigest() for path in unsent}
         digests |= dict.fromkeys(unreadable, "")
-        return pack(Upload({path: files[path] for path in files.keys() & sent}, digests))
+        errors = {path: unreadable[path] for path in unreadable.keys() & sent}
+        return pack(Upload({path: files[path] for path in files.keys() & sent}, digests, errors))
 
     return await in_background(packed)
 

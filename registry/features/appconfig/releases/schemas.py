@@ -67,15 +67,19 @@ class SetBody(UnsetBody, frozen=True, kw_only=True):
 
 
 class DirectoryBody(ApiObject, frozen=True, forbid_unknown_fields=True):
-    """Files by path: as text, in base64, or only by the SHA-256 of their bytes."""
+    """Files by path: as text, in base64, or only by the SHA-256 of their bytes.
+
+    `Unreadable` has the error of each file in `Digests` that is needed but cannot be read.
+    """
 
     files: dict[str, str] = field(default_factory=dict)
     binary: dict[str, bytes] = field(default_factory=dict)
     digests: dict[str, str] = field(default_factory=dict)
+    unreadable: dict[str, str] = field(default_factory=dict)
 
     def upload(self) -> Upload:
         texts = {path: text.encode() for path, text in self.files.items()}
-        return Upload(texts | self.binary, self.digests)
+        return Upload(texts | self.binary, self.digests, self.unreadable)
 
 
 class InitBody(DirectoryBody, frozen=True):

@@ -21,11 +21,14 @@ BYTES_MAX: Final = 8 << 20
 PACKED_BYTES_MAX: Final = 1000 << 10
 PATHS_MAX: Final = 10_000
 _LARGEST_SHOWN: Final = 3
+_REASON_LENGTH_MAX: Final = 500
 
 
 class Upload(msgspec.Struct, frozen=True):
     files: dict[str, bytes]
     digests: dict[str, str]  # path -> SHA-256 of each file whose content is not sent
+    #: path -> why the client cannot read the file. It then counts as a broken file.
+    unreadable: dict[str, str] = {}
 
 
 class Parsed(msgspec.Struct, frozen=True):
@@ -80,8 +83,18 @@ def _wanted(packed: bytes, only: tuple[str, ...]) -> tuple[Upload, list[str]]:
     if MANIFEST in upload.digests and MANIFEST not in upload.files:
         raise InvalidInput(f"send {MANIFEST} itself, not its digest")
     wanted = wanted_paths(paths, upload.files.get(MANIFEST), only)
-    digests = {path: upload.digests[path] for path in wanted if path not in upload.files}
-    return Upload(upload.files, digests), paths
+    unreadable = {
+        path: _printable(upload.unreadable[path][:_REASON_LENGTH_MAX])
+        for path in wanted
+        if upload.unreadable.get(path)
+    }
+    files = dict.fromkeys(unreadable, b"") | upload.files
+    digests = {path: upload.digests[path] for path in wanted if path not in files}
+    return Upload(files, digests, unreadable), paths
+
+
+def _printable(text: str) -> str:
+    return "".join(each if each.isprintable() else " " for each in text)
 
 
 def unsent(packed: bytes, only: tuple[str, ...]) -> dict[str, str]:
@@ -105,7 +118,7 @@ def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -
     # With `only`, other applications' files are neither sent nor released. Use empty placeholders.
     if only:
         files = dict.fromkeys(paths, b"") | files
-    found = read_directory(files, paths)
+    found = read_directory(files, paths, upload.unreadable)
     raw = {each.digest: files[each.path] for each in found.tree.files} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
     return Parsed(found.tree, objects, found.meanings, found.warnings)

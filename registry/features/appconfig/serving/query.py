@@ -231,6 +231,8 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         # A settings file may contain sections for any profile, so fetching it needs read on the
         # whole application.
         denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
+        if file.error and not file.size_bytes:  # it could not be read, such as a broken link
+            return denial or Served(status=422, problem=file.error)
         return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
 
 
