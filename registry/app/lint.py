@@ -12,6 +12,7 @@ import re
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
@@ -60,7 +61,8 @@ class Linter:
         for kind, entries in source.decoded.definitions.items():
             for where, mapping in entries:
                 with suppress(ConfigError):
-                    for key, text, verdict in lint[kind](_set_keys(mapping)):
+                    mistakes = chain(_case_duplicates(mapping), lint[kind](_set_keys(mapping)))
+                    for key, text, verdict in mistakes:
                         path = f"{where}.{key}"
                         reason = text if verdict is Verdict.NO_EFFECT else f"{path} {text}"
                         yield Finding(verdict, path, reason, source.locate(path))
@@ -76,7 +78,8 @@ class Linter:
         checks = {f"checks[{at}]": each for at, each in enumerate(given.get("checks", ()))}
         for where, mapping in (checks | {"check": given.get("check")}).items():
             check = _set_keys(mapping or {})
-            yield from (each._replace(key=f"{where}.{each.key}") for each in self._check(check))
+            mistakes = chain(_case_duplicates(mapping or {}), self._check(check))
+            yield from (each._replace(key=f"{where}.{each.key}") for each in mistakes)
             if _owner(check) not in (None, service.id or service.name):
                 text = "a check inside a service belongs to that service; move it to the top level"
                 yield _Mistake(f"{where}.service_id", text, Verdict.NO_EFFECT)
@@ -138,6 +141,16 @@ class Linter:
 def _set_keys(mapping: Any) -> dict[str, Any]:
     """Return the keys in lower case, without the empty ones, which templates often leave."""
     return {name.casefold(): value for name, value in FILE.as_map(mapping, "").items() if value}
+
+
+def _case_duplicates(mapping: Any) -> Iterator[_Mistake]:
+    """Yield each key that differs from an earlier one only in upper and lower case."""
+    first: dict[str, str] = {}
+    for name in FILE.as_map(mapping, ""):
+        key = name.casefold()
+        if first.setdefault(key, name) != name:
+            text = f'is also written as "{first[key]}", and only one counts; {_merge_hint(key)}'
+            yield _Mistake(name, text)
 
 
 def _owner(check: Mapping[str, Any]) -> object:

@@ -49,6 +49,8 @@ class ConfigSource(msgspec.Struct, frozen=True):
     is_file: bool = False
     #: Whether this is the last good version of a file that is faulty now.
     is_kept: bool = False
+    #: Whether `decoded` lacks definitions of `text` that have become invalid.
+    is_partial: bool = False
 
     def locate(self, path: str) -> str:
         """Return `file:line` of the key at `path`, or only the file if the line is unknown."""
@@ -189,8 +191,9 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
 def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Path]:
     """Yield files by name, and broken links, which raise an error when they are read."""
     for path in sorted(directory.iterdir()):
-        # Skip Emacs's lock files (`.#NAME`), which are always broken links.
-        is_broken = path.is_symlink() and not path.exists() and not path.name.startswith(".#")
+        if path.name.startswith((".#", "._")):  # Emacs's lock files, and macOS's file attributes
+            continue
+        is_broken = path.is_symlink() and not path.exists()
         if (suffixes is None or path.suffix in suffixes) and (path.is_file() or is_broken):
             yield path
 

@@ -19,6 +19,8 @@ from registry.values.hcl import HclReader, parse_integer, without_surrogates
 
 Load = Callable[[Path, str], Mapping[str, Any]]
 
+_BOM_REMEDY = "save the file as UTF-8 without a byte order mark (BOM)"
+
 
 def load_json(path: Path, text: str) -> Mapping[str, Any]:
     """Read JSON. If a member appears twice, the last one wins, as in Go.
@@ -55,7 +57,7 @@ def _syntax_reason(error: json.JSONDecodeError) -> str:
     if "trailing comma" in error.msg:
         return "remove the comma after the last item"
     if rest.startswith("\N{BYTE ORDER MARK}"):
-        return "save the file as UTF-8 without a byte order mark (BOM)"
+        return _BOM_REMEDY
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments; remove the comment, or use HCL"
     if rest.startswith(("'", "\N{LEFT DOUBLE QUOTATION MARK}")):
@@ -83,7 +85,8 @@ def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
         return HclReader(text).read()
     except HclError as error:
         where = f"{path}:{error.line}:{error.column}"
-        raise ConfigError(f"invalid HCL: {error.reason}", file=where) from None
+        reason = _BOM_REMEDY if text.startswith("\N{BYTE ORDER MARK}") else error.reason
+        raise ConfigError(f"invalid HCL: {reason}", file=where) from None
 
 
 def line_of(text: str, path: str) -> int | None:

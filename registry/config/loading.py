@@ -58,6 +58,7 @@ from registry.config.watched_paths import FileVersion, file_versions
 from registry.errors import ConfigError
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
+from registry.values.catalog import fold
 
 #: Names of sources that are not files.
 _DEV, _HCL = "-dev", "-hcl"
@@ -410,7 +411,7 @@ class _Definitions:
         checks = tuple(self._finalize_check(source, check, name, place) for check in service.checks)
         self._warn(service_warnings(service), subject, place)
         self._note("service", service_id, place)
-        self._services[service_id] = replace(service, checks=checks)
+        self._services[fold(service_id)] = replace(service, checks=checks)
 
     def _check(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         check = read_check(mapping, source="file", where=where, check_types=self._check_types)
@@ -442,8 +443,12 @@ class _Definitions:
     def _note(self, kind: Literal["service", "check"], name: str, place: str, *owner: str) -> None:
         """Record a valid definition, and warn if it replaces another."""
         subject = f"{kind} {name}"
-        if earlier := self._places.get((kind, name, *owner)):
-            self._warn([f"{kind} {name!r} replaces the one from {earlier}"], subject, place)
+        replaced = self._services.get(fold(name)) if kind == "service" else None
+        earlier_name = (replaced.id or replaced.name) if replaced else name
+        if earlier := self._places.get((kind, earlier_name, *owner)):
+            remedy = 'to keep both, give each its own "id"'
+            text = f"{kind} {name!r} replaces the one from {earlier}; {remedy}"
+            self._warn([text], subject, place)
         self._places[kind, name, *owner] = place
         self._findings.append(Finding(Verdict.WORKS, subject, "", place))
 

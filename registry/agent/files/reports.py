@@ -19,7 +19,7 @@ def blocked_files(faults: Sequence[FileFault]) -> tuple[BlockedRecord, ...]:
 def _records(fault: FileFault) -> Iterator[BlockedRecord]:
     error = fault.errors[0]
     # The error's reason may quote a secret, so only the agent's log has it.
-    what = f"has a mistake at {escape_bytes(error.field)}" if error.field else "cannot be read"
+    what = f"has a mistake at {escape_bytes(error.field)}" if error.field else "cannot be loaded"
     place = (error.file or "the configuration")[-TEXT_MAX:]
     text = f"{what}: {fault.effect}"[:TEXT_MAX]
     for service in fault.services or ("",):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -53,6 +53,7 @@ class FileSelection:
         kept = before.versions if before else stored_versions(flags, formats, sources)
         #: Whether this is the first start in its data directory, which any faulty file stops.
         self.is_strict = kept is None
+        self._is_start = before is None
         self._kept = kept or {}
         self._sources = list(self._with_unlisted(sources))
         self._by_name = {escape_bytes(each.name): each for each in self._sources}
@@ -85,8 +86,9 @@ class FileSelection:
         """Return `settings` with the definitions that are in force, and the faults of the files.
 
         Raises `ConfigError` if a faulty file may have settings. A running agent then calls again
-        with its old settings and that `settings_error`. Also raises if a last good version has
-        become invalid, for example because its plugin was removed.
+        with its old settings and that `settings_error`. A last good version may have become
+        invalid, for example because its plugin was removed. A start then uses its valid part. For
+        a running agent this raises too, so that its services stay.
         """
         errors = [*self._errors, *(settings_error.errors if settings_error else ())]
         # Each round sets back at least one more file, which may remove the service of a check.
@@ -94,9 +96,13 @@ class FileSelection:
             sources = list(self._versions(errors))
             loaded, found, unusable = self._read(settings, sources, validator)
             current = {escape_bytes(each.name) for each in sources if not each.is_kept}
-            if not (new := [each for each in found if _file_of(each) in current]):
+            if new := [each for each in found if _file_of(each) in current]:
+                errors += new
+            elif unusable is None and self._is_start and (invalid := self._whole_versions(found)):
+                for version in invalid:
+                    self._kept[version.name] = self._valid_part(version, settings, validator)
+            else:
                 break
-            errors += new
         if settings_error is None:
             ErrorCollector([each for each in errors if not self._stands_alone(each)]).raise_any()
         if unusable is None:
@@ -133,6 +139,29 @@ class FileSelection:
         of_watches = list(validator.watch_errors(loaded))
         found = [*orphans, *(each.error for each in unusable), *of_watches]
         return loaded, found, None if of_watches else unusable
+
+    def _whole_versions(self, errors: Iterable[ConfigError]) -> list[ConfigSource]:
+        """Return the last good versions that have one of `errors` and are not reduced yet."""
+        faulty = set(map(_file_of, errors))
+        whole = (each for each in self._kept.values() if not each.is_partial)
+        return [each for each in whole if escape_bytes(each.name) in faulty]
+
+    def _valid_part(
+        self, version: ConfigSource, settings: LoadedConfig, validator: DefinitionValidator
+    ) -> ConfigSource:
+        """Return `version` without the definitions that this agent cannot load."""
+        valid = replace(version.decoded, definitions={})
+        for kind, entries in version.decoded.definitions.items():
+            valid.definitions[kind] = []
+            for where, mapping in entries:
+                decoded = replace(valid, definitions={kind: [(where, mapping)]})
+                alone = replace(version, decoded=decoded, is_kept=True)
+                _, _, unusable = self._read(settings, [alone], validator)
+                if unusable is not None:
+                    valid.definitions[kind].append((where, mapping))
+                elif kind == "checks":  # without it, its service would count as healthy
+                    valid.definitions[kind].append((where, _critical(mapping, version, where)))
+        return replace(version, decoded=valid, is_partial=True)
 
     def _versions(self, errors: Iterable[ConfigError]) -> Iterator[ConfigSource]:
         """Yield the sources, with the last good version in place of each faulty file."""
@@ -185,11 +214,21 @@ class FileSelection:
             source = self._by_name.get(file)
             kept = source and self._kept.get(source.name)
             effect = "its last good version stays in force" if kept else "it is not applied"
+            if kept and kept.is_partial:
+                effect = "only what is still valid of its last good version runs"
             if not self._stands_alone(found[0]):
                 effect += ", and it would stop the agent's next start"
             versions = filter(None, (source, kept))
             services = (name for each in versions for name in _service_names(each, names))
             yield FileFault(found, effect, tuple(dict.fromkeys(services)))
+
+
+def _critical(check: Mapping[str, object], source: ConfigSource, where: str) -> dict[str, object]:
+    """Return a TTL check that nothing renews, with the identity of `check`."""
+    keys = ("id", "name", "service_id", "serviceid", "token")
+    identity = {key: value for key, value in check.items() if key.casefold() in keys}
+    notes = f"The check in {source.locate(where)} cannot run. `registry reload` shows why."
+    return identity | {"ttl": "1s", "notes": notes}
 
 
 def _conflict(problem: Problem, names: dict[str, str]) -> FileFault:

@@ -34,6 +34,22 @@ MISTAKES = [
     {"service": {"name": "web"}, "watches": [{"type": "key", "args": ["true"]}]},
 ]
 
+PLUGIN = """
+from registry.hooks import CheckResult, CheckType, WatchHandler, hookimpl
+
+class Probe:
+    async def run(self, *_):
+        return CheckResult("passing", "")
+
+@hookimpl
+def registry_check_types():
+    return [CheckType(key="probe", type_name="probe", create=lambda *_: Probe())]
+
+@hookimpl
+def registry_watch_handlers():
+    return [WatchHandler(key="notify", create=lambda _: Probe().run)]
+"""
+
 
 class Host:
     """A directory of definitions and a data directory, which outlast an agent."""
@@ -122,6 +138,24 @@ async def test_a_kept_script_obeys_the_current_settings(host: Host) -> None:
     async with host.agent() as agent:
         [check] = (await agent.ok("GET agent/checks")).values()
         assert (check["Status"], "disabled" in check["Output"]) == ("critical", True)
+
+
+async def test_a_removed_plugin_costs_only_what_needs_it(host: Host, tmp_path: Path) -> None:
+    (tmp_path / "probe.py").write_text(PLUGIN)
+    check = {"probe": "x", "interval": "1h", "status": "passing"}
+    content = {
+        "services": [{"name": "web", "check": check}, {"name": "db", "port": 1}],
+        "check": {"name": "extra", "service_id": "db", **check},
+        "watches": [{"type": "nodes", "notify": "x"}],
+    }
+    host.write("web", content)
+    async with host.agent(f"-plugin-dir={tmp_path}") as agent:
+        await agent.ok("GET agent/health/service/id/db")
+    async with host.agent() as agent:
+        host.define("api")
+        assert "web.json" in (await agent.send(RELOAD)).text
+        assert await ports(agent) == {"db": 1, "api": 1}
+        assert await agent.status("GET agent/health/service/id/db") == 503
 
 
 async def test_a_check_of_a_service_in_another_file(host: Host) -> None:

@@ -77,6 +77,7 @@ NOT_JSON = {
     "// web\n{}": "no comments",
     "{'services': []}": "straight double quotes",
     "\ufeff{}": "without a byte order mark",
+    '\ufeffservice { name = "a" }': "HCL: save the file as UTF-8 without",
     service() * 2: "a file holds one object",
     '{"check": {"ttl": 10s}}': "in quotes",
 }
@@ -86,6 +87,10 @@ ACCEPTED = {
     'service { name = "a" } check { name = "beside" ttl = "1s" }': "outside the service",
     service(address="10.0.0.1:80"): 'put the port in "port"',
     service(address="{{ GetPrivateIP }}"): "does not fill in",
+    service(check={"ttl": "1s"}, Check={"ttl": "2s"}): 'list both in "checks"',
+    check(tcp="a:1", TCP="b:1"): 'check.TCP is also written as "tcp"',
+    watch("key", key="a", Key="b"): "only one counts",
+    '{"services": [{"name": "db"}, {"name": "DB"}]}': 'give each its own "id"',
     service(port=-1): "negative",
     service(checks=[{"ttl": "1s", "timeout": "1s"}]): 'checks[0].timeout: a check with "ttl"',
     service(id="b-1", name="b", check={"alias_service": "b"}): 'write "b-1"',
@@ -126,7 +131,8 @@ def save(directory: Path, texts: Any) -> list[str]:
     """Write each text to a file, give each service a name of its own, and return the paths."""
     paths = []
     for number, text in enumerate(texts):
-        path = directory / f"{number}.{'hcl' if text.startswith('service') else 'json'}"
+        is_hcl = text.removeprefix("\ufeff").startswith("service")
+        path = directory / f"{number}.{'hcl' if is_hcl else 'json'}"
         path.write_text(re.sub(r'(name"?[ :=]+"a)"', rf'\g<1>{number}"', text))
         paths.append(str(path))
     return paths

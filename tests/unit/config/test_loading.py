@@ -145,7 +145,8 @@ def test_the_later_of_two_services_with_one_id_wins(tmp_path: Path) -> None:
     loaded = load("-dev", f"-config-dir={tmp_path}")
     assert loaded.services == (ServiceDefinition(id="a", name="x", port=2),)
     assert loaded.warnings == (
-        f"{tmp_path}/b.json:2: service 'a' replaces the one from {tmp_path}/a.json:1",
+        f"{tmp_path}/b.json:2: service 'a' replaces the one from {tmp_path}/a.json:1; "
+        'to keep both, give each its own "id"',
     )
 
 
@@ -1107,6 +1108,8 @@ def test_which_files_of_a_directory_are_read(tmp_path: Path) -> None:
     write(tmp_path / "a.json", "")  # an empty file is ignored
     write(tmp_path / "b.JSON", {"node_name": "not read"})
     (tmp_path / ".#a.json").symlink_to("me@host.1")  # an editor's lock file
+    (tmp_path / ".#b.json").write_text("me@host.1")  # the same, where links are not possible
+    (tmp_path / "._a.json").write_bytes(b"\0\5\26\7Mac OS X\xb0")  # from tar on macOS
     assert load("-dev", f"-config-dir={tmp_path}").config.node_name == "box"
     (tmp_path / "c.json").symlink_to("/nowhere/c.json")
     with pytest.raises(ConfigError, match=r"c\.json: broken symbolic link to /nowhere/c\.json"):
