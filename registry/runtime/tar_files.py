@@ -15,20 +15,32 @@ READ_BYTES_MAX: Final = 1 << 20
 #: What a damaged file can raise while it is read.
 TAR_ERRORS: Final = (tarfile.TarError, OSError, EOFError, zlib.error, ValueError, RecursionError)
 
+#: The members that describe the next member. `tarfile` reads them into memory, whatever their size.
+_EXTENDED_HEADERS: Final = (
+    tarfile.XHDTYPE,
+    tarfile.XGLTYPE,
+    tarfile.SOLARIS_XHDTYPE,
+    tarfile.GNUTYPE_LONGNAME,
+    tarfile.GNUTYPE_LONGLINK,
+)
 
-class _InPieces(gzip.GzipFile):
-    """Refuses large reads. `tarfile` reads an extended header at once, whatever size it claims."""
 
-    def read(self, size: int | None = -1) -> bytes:
-        if size is None or not 0 <= size <= READ_BYTES_MAX:
+class _BoundedHeader(tarfile.TarInfo):
+    """Refuses a large extended header. `tarfile` offers `_proc_member` to subclasses for this."""
+
+    def _proc_member(self, archive: tarfile.TarFile) -> object:
+        if self.type in _EXTENDED_HEADERS and not 0 <= self.size <= READ_BYTES_MAX:
             raise ValueError("a header is too large")
-        return super().read(size)
+        return super()._proc_member(archive)  # type: ignore[misc]
 
 
 @contextmanager
 def open_tar(file: IO[bytes]) -> Iterator[tarfile.TarFile]:
     """Open the archive in a file. The block must read all members, and may raise `TAR_ERRORS`."""
-    with _InPieces(fileobj=file, mode="rb") as plain, tarfile.open(fileobj=plain, mode="r:") as tar:
+    with (
+        gzip.GzipFile(fileobj=file, mode="rb") as plain,
+        tarfile.open(fileobj=plain, mode="r:", tarinfo=_BoundedHeader) as tar,
+    ):
         yield tar
         # `gzip` verifies its checksum and length only at the end of the file.
         if len(plain.read(READ_BYTES_MAX)) == READ_BYTES_MAX:
