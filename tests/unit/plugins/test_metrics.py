@@ -17,6 +17,7 @@ async def exported(record: Callable[[BufferedMetrics], object]) -> list[str]:
     """Let a thread record values. Returns the lines about plugins that Prometheus then reads."""
     metrics = Metrics()
     await asyncio.to_thread(record, BufferedMetrics("my-plugin", metrics))
+    await asyncio.sleep(0)  # in Python 3.14, awaiting a finished thread gives the loop no turn
     return [line for line in render(metrics).splitlines() if line.startswith("consul_plugin")]
 
 

@@ -65,7 +65,7 @@ def placed(*vec: float) -> UpdateCoordinates:
         ),
         pytest.param(
             Register(node="n", service=Service(name="s", proxy=nested(5000))),
-            "cannot be stored",
+            "cannot be stored|Nested more than 100 deep",  # a newer Python can recurse that deep
             id="depth",
         ),
     ],
