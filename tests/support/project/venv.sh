@@ -80,6 +80,9 @@ create() {
     can_install "$chosen" ||
         fail "$chosen has no ensurepip: install uv, or run \`sudo apt install ${chosen##*/}-venv\`"
     if [ -f "$VENV/pyvenv.cfg" ]; then
+        # An exported VENV may name the environment of another project.
+        [ "$VENV" = .venv ] || [ -f "$VENV/.run" ] ||
+            fail "VENV=$VENV has another Python or no longer works: remove it, or use VENV=.venv"
         echo "Replacing $VENV, which has another Python or no longer works."
         set -- --clear
     fi

@@ -92,6 +92,13 @@ def test_a_moved_environment_is_replaced(machine: Machine, venv: Path) -> None:
     assert "Replacing" in machine.prepare()
 
 
+def test_the_environment_of_another_project_is_not_erased(machine: Machine, venv: Path) -> None:
+    other = venv.rename(machine.home / "other")
+    assert "remove it" in machine.prepare(status=1, VENV=str(other))
+    (other / ".run").touch()  # make has installed into it
+    assert "Replacing" in machine.prepare(VENV=str(other))
+
+
 def test_a_missing_pip_is_added(machine: Machine, venv: Path) -> None:
     assert machine.prepare(UV="") == ""
     subprocess.run([venv / "bin/python", "-c", "import pip"], check=True)
