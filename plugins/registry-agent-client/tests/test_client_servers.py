@@ -23,6 +23,7 @@ from registry.testing.agent_thread import agent_thread
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
 from support.project.manual import DOCS
+from support.runs.campaign import IS_CAMPAIGN
 
 pytestmark = pytest.mark.slow
 
@@ -167,10 +168,7 @@ COMMANDS = [
 ONCE_BROKEN = ["gunicorn flask_app --preload", "gunicorn mysite.wsgi -k gevent", "uwsgi uwsgi.ini"]
 
 
-@pytest.mark.parametrize(
-    "command",
-    [pytest.param(it, marks=[] if it in ONCE_BROKEN else pytest.mark.campaign) for it in COMMANDS],
-)
+@pytest.mark.parametrize("command", COMMANDS if IS_CAMPAIGN else ONCE_BROKEN)
 def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None:
     def registrations() -> list[int]:
         rows = agent.get(f"/v1/health/service/{service}", {"passing": True}).json()
