@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import builtins
 import os
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
@@ -143,15 +144,19 @@ class SyncRegistry:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self._close(error)
 
     def close(self) -> None:
         """Deregister the services of this process, and disconnect. It may be called again."""
+        self._close(None)
+
+    def _close(self, crash: BaseException | None) -> None:
+        """Close. After a crash, each instance rejects the release that is being tried on it."""
         open_clients.discard(self)
         try:
             for block in self._blocks[::-1]:
-                block.close()
+                block.__exit__(type(crash) if crash else None, crash, None)
             if self._portal.is_running:
                 self._portal.call(self._registry.__aexit__)
             else:
@@ -234,4 +239,14 @@ open_clients: set[SyncRegistry] = set()
 def _close_clients() -> None:
     with ExitStack() as stack:
         for client in open_clients.copy():
-            stack.callback(client.close)
+            stack.callback(client._close, _fatal_error())
+
+
+def _fatal_error() -> BaseException | None:
+    """Return the exception that has ended the program, if there is one."""
+    # Shells, pytest and uWSGI also record here the exceptions that the program survives.
+    traceback = getattr(sys, "last_traceback", None)
+    if traceback is None or hasattr(sys, "ps1"):
+        return None
+    outermost_module = traceback.tb_frame.f_globals.get("__name__")
+    return sys.last_value if outermost_module in ("__main__", "runpy") else None

@@ -10,9 +10,11 @@ import sys
 from importlib.util import find_spec
 from pathlib import Path
 from textwrap import dedent
+from types import SimpleNamespace
 
 import httpx
 import pytest
+from registry_agent_client import SyncRegistry
 
 from registry.client import Client
 from registry.testing.process import wait_until
@@ -189,6 +191,58 @@ def test_in_a_program_that_gevent_has_patched(name: str) -> None:
         pytest.skip("the extra `test-all` is not installed")
     forking = dedent(SCENES["the exit of a child takes nothing from its parent"])
     play("import gevent.monkey; gevent.monkey.patch_all()" + PRELUDE + UNDER_GEVENT + forking, name)
+
+
+def test_eventlet_is_refused_once_it_has_patched(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    patched: set[str] = set()
+    patcher = SimpleNamespace(is_monkey_patched=patched.__contains__)
+    monkeypatch.setitem(sys.modules, "eventlet.patcher", patcher)
+    with SyncRegistry() as registry:
+        assert registry.kv.get(name) is None
+    patched.add("thread")
+    with SyncRegistry() as registry, pytest.raises(RuntimeError, match="use gevent or threads"):
+        registry.kv.get(name)
+
+
+ON_A_CANARY = """
+registry = SyncRegistry()
+registry.register(name, id=name, ttl="1h")
+settings = registry.config(name)
+status = lambda: agent.get(f"/v1/release/status/{name}").json()["Instances"]
+wait_until(lambda: any(it.get("Release") for it in status()), "the first report")
+body = {"Repository": name, "Files": {f"{name}/default.yaml": "port: 0"}, "Rollout": {"Bake": "1h"}}
+agent.put("/v1/release/apply", json_body=body)
+assert {"port": 0} in settings.changes()
+print(settings.release)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("end", "errors"),
+    [
+        ("1 / 0", ["ZeroDivisionError"]),
+        ("with registry: 1 / 0", ["ZeroDivisionError"]),
+        ("raise KeyboardInterrupt", []),
+        ("import code; code.InteractiveInterpreter().runsource('1 / 0')", []),
+    ],
+)
+def test_only_a_crash_of_the_program_rejects_a_canary(
+    agent: Client, name: str, end: str, errors: list[str]
+) -> None:
+    words = [sys.executable, "-c", PRELUDE + ON_A_CANARY + end, name]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=100)
+    assert done.stdout, done.stderr
+
+    def reported() -> list[str]:
+        rollout = agent.get(f"/v1/release/rollout/{name}", {"release": int(done.stdout)}).json()
+        return [each["Error"] for each in rollout["Instances"] if each["Error"]]
+
+    wait_until(lambda: reported() == errors, f"the errors {errors}")
+    assert name not in agent.get("/v1/agent/services").json()
+    agent.put("/v1/release/apply", json_body={"Remove": name})
 
 
 def play(program: str, name: str) -> None:
