@@ -192,6 +192,8 @@ class Reloader:
                 self._report([FileFault(tuple(error.errors), "no edit is applied", ())])
             await self._configure_plugins(before)
             raise
+        if not only_if_changed:
+            self._watches.rerun_failed()
         after = new.plugin_settings
         if after != before:
             changed = {name for name in after if after[name] != before.get(name)}

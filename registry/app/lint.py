@@ -27,6 +27,7 @@ from registry.config.formats import repeated_keys
 from registry.config.validation_report import Finding, Verdict
 from registry.errors import ConfigError, escape_bytes
 from registry.plugins import Plugins
+from registry.programs.start_errors import foreseen_start_error
 from registry.values.watch_types import WATCH_TYPES
 
 #: A variable of a shell or a template, such as `${HOST}`, `$HOST` or `{{ host }}`.
@@ -246,8 +247,9 @@ def _has_lost_words(args: Sequence[str]) -> bool:
 def _program_error(program: str) -> str | None:
     if "/" in program and not program.startswith("/"):
         return None  # it depends on the agent's working directory, which is unknown here
-    if shutil.which(program):
-        return None
+    if path := shutil.which(program):
+        cause = foreseen_start_error(path)
+        return f"names {program!r}, which cannot start: {cause}" if cause else None
     if "/" in program and os.access(program, os.F_OK):
         return f"names {program!r}, which is not an executable file; run chmod +x on it"
     return f"names {program!r}, which was not found; install it, or correct its path"

@@ -16,12 +16,12 @@ from registry.agent.process.startup import load_plugins, start_errors
 from registry.app.lint import Linter
 from registry.config.definition_schema import Schema, definition_schema
 from registry.config.error_collector import ErrorCollector, MissingOnHost
-from registry.config.files import ConfigSource, read_paths
+from registry.config.files import ConfigSource, Content, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
 from registry.config.skipped_files import unread_definitions
 from registry.config.validation_report import Finding, Verdict
-from registry.errors import ConfigError
+from registry.errors import ConfigError, escape_bytes
 from registry.http.watch_data import filter_error
 from registry.plugins import Plugins
 
@@ -30,6 +30,7 @@ from registry.plugins import Plugins
 _KEYS_OF_AN_AGENT = {"data_dir", "server", "datacenter", "node_name", "bind_addr", "retry_join"}
 #: Settings that are assumed if the files are only a part of an agent's configuration.
 _REST = {"data_dir": "/nonexistent", "bind_addr": "127.0.0.1", "enable_local_script_checks": True}
+_EMPTY = "the file is empty; write it again, or delete it"
 
 
 class Validation(NamedTuple):
@@ -59,7 +60,10 @@ def validate_paths(
     )
     try:
         with closing(load_plugins(flags, builtins.load())) as plugins:
-            if _is_only_a_part(flags, plugins):
+            formats = file_formats(plugins)
+            read = list(read_paths(flags.paths, config_format, formats, ErrorCollector()))
+            empty = _empty_files(read)
+            if _is_only_a_part(flags, read):
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
@@ -71,7 +75,7 @@ def validate_paths(
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
     findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
-    findings += [*_invalid_filters(loaded), *mistakes]
+    findings += [*_invalid_filters(loaded), *mistakes, *empty]
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
@@ -99,11 +103,16 @@ def _mistakes(examination: Examination, plugins: Plugins) -> Iterator[Finding]:
     yield from unread_definitions(loaded.paths, file_formats(plugins), loaded.sources)
 
 
-def _is_only_a_part(flags: AgentFlags, plugins: Plugins) -> bool:
+def _empty_files(read: Sequence[ConfigSource]) -> list[Finding]:
+    """Warn of each empty file. Raises `ConfigError` if there is no other file."""
+    names = [source.name for source in read if source.content is Content.EMPTY]
+    if len(names) == len(read):
+        ErrorCollector([ConfigError(_EMPTY, file=name) for name in names]).raise_any()
+    return [Finding(Verdict.WARNING, "file", _EMPTY, escape_bytes(name)) for name in names]
+
+
+def _is_only_a_part(flags: AgentFlags, read: Sequence[ConfigSource]) -> bool:
     """Whether the files are only a part of a configuration, such as service definitions."""
-    read = list(
-        read_paths(flags.paths, flags.config_format, file_formats(plugins), ErrorCollector())
-    )
     keys = {path for source in read for path in source.written()}
     if keys:
         are_files = [source.name for source in read] == [str(Path(path)) for path in flags.paths]

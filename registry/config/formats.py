@@ -8,6 +8,7 @@ mapping, so `services { ... }` may appear once or several times.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -20,6 +21,9 @@ from registry.values.hcl import HclReader, parse_integer, without_surrogates
 Load = Callable[[Path, str], Mapping[str, Any]]
 
 _BOM_REMEDY = "save the file as UTF-8 without a byte order mark (BOM)"
+_STRING_OR_COMMENT = re.compile(r'"(?:[^"\\]|\\.)*"?|#.*|//.*')
+#: The start of `{{ port }}`, `{% if %}`, `<%= port %>`, `${PORT}` or `$PORT`.
+_TEMPLATE = re.compile(r"\{\{[- ]*[\w.$(]|\{%|<%|\$[{(A-Za-z_]")
 
 
 def load_json(path: Path, text: str) -> Mapping[str, Any]:
@@ -38,7 +42,8 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
             # Point at the comma, as Python does from 3.13 on.
             error = json.JSONDecodeError("trailing comma", text, len(before) - 1)
         where = f"{path}:{error.lineno}:{error.colno}"
-        raise ConfigError(f"invalid JSON: {_syntax_reason(error)}", file=where) from None
+        reason = _template_reason(text, error.lineno) or _syntax_reason(error)
+        raise ConfigError(f"invalid JSON: {reason}", file=where) from None
     except RecursionError:
         raise ConfigError("invalid JSON: nested too deeply", file=str(path)) from None
     except ValueError as error:
@@ -50,10 +55,20 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
     return value
 
 
+def _template_reason(text: str, line: int) -> str:
+    """Return the remedy if a line (from 1) has a template outside its strings, or else ""."""
+    written = "".join(text.split("\n")[line - 1 : line])
+    if _TEMPLATE.search(_STRING_OR_COMMENT.sub('""', written)):
+        return "this line has an unfilled template; render the file, or write the value itself"
+    return ""
+
+
 def _syntax_reason(error: json.JSONDecodeError) -> str:
     """Return what to change at the place of a syntax error, or else the parser's own text."""
     before = error.doc[: error.pos].rstrip()
     rest = error.doc[error.pos :]
+    if not before and not rest:
+        return "the file is empty"
     if "trailing comma" in error.msg:
         return "remove the comma after the last item"
     if rest.startswith("\N{BYTE ORDER MARK}"):
@@ -86,6 +101,7 @@ def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
     except HclError as error:
         where = f"{path}:{error.line}:{error.column}"
         reason = _BOM_REMEDY if text.startswith("\N{BYTE ORDER MARK}") else error.reason
+        reason = _template_reason(text, error.line) or reason
         raise ConfigError(f"invalid HCL: {reason}", file=where) from None
 
 

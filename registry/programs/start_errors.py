@@ -59,6 +59,16 @@ def indirect_start_error(words: Sequence[str]) -> str:
     return f"{name}: {cause}" if cause else ""
 
 
+def foreseen_start_error(path: str) -> str:
+    """Return why an executable script would not start, or "". Binary files are not judged."""
+    if not os.path.isfile(path):  # opening a named pipe would block
+        return _file_error(path, None)
+    with suppress(OSError), open(path, "rb") as file:
+        head = file.read(_HEAD_BYTES)
+        return _content_error(head, None if b"\0" in head else errno.ENOEXEC)
+    return ""
+
+
 def _find(name: str) -> str | None:
     """Return the file that a program's name refers to, even if it is not executable."""
     if "/" in name:

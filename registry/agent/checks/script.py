@@ -57,7 +57,10 @@ class ScriptRunner(BoundRunner):
         if status < 0:
             ending = f"The script was ended by signal {-status} ({signal.strsignal(-status)})"
             return CheckResult(CRITICAL, f"{ending}\n\n{self._output.marked_text()}".rstrip())
-        return CheckResult(EXIT_STATUSES.get(status, CRITICAL), self._output.marked_text())
+        output = self._output.marked_text()
+        if status != 0 and not output.strip():
+            output = f"The script exited with status {status} and printed nothing"
+        return CheckResult(EXIT_STATUSES.get(status, CRITICAL), output)
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
         """Include the output up to the timeout: it usually shows where the script hangs."""

@@ -219,7 +219,9 @@ class FileSelection:
             if not self._stands_alone(found[0]):
                 effect += ", and it would stop the agent's next start"
             versions = filter(None, (source, kept))
-            services = (name for each in versions for name in _service_names(each, names))
+            services = [name for each in versions for name in _service_names(each, names)]
+            if source and not any(source.decoded.definitions.values()):
+                services += _guessed_services(source, kept)
             yield FileFault(found, effect, tuple(dict.fromkeys(services)))
 
 
@@ -239,13 +241,17 @@ def _conflict(problem: Problem, names: dict[str, str]) -> FileFault:
 
 def _service_names(source: ConfigSource, names: dict[str, str]) -> Iterator[str]:
     """Yield the services that a file is about, as far as a faulty file tells."""
-    if source.content is Content.UNREADABLE:
-        yield from _NAME.findall(source.text)
     for kind, keys in (("services", {"name"}), ("checks", {"service_id", "serviceid"})):
         for _, mapping in source.decoded.definitions.get(kind, ()):
             for key, value in mapping.items():
                 if key.casefold() in keys and isinstance(value, str):
                     yield names.get(value, value) if kind == "checks" else value
+
+
+def _guessed_services(source: ConfigSource, kept: ConfigSource | None) -> list[str]:
+    """Guess the services of a file in which no definition was found. "" stands for any service."""
+    written = _NAME.findall(source.text)
+    return written if kept else [*written, Path(escape_bytes(source.name)).stem, ""]
 
 
 def _has_content(source: ConfigSource) -> bool:

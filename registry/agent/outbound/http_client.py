@@ -142,10 +142,12 @@ async def send(
     verify: bool,
     server_name: str = "",
     follow: bool = True,
+    needs_body: bool = False,
 ) -> None:
     """Send a request and fill in `response`, even if reading the response's body fails.
 
     Raises `RequestFailed`, or `Overloaded` like `Dialer`. The caller sets the time limit.
+    With `needs_body`, a redirect that would drop the request's body is a failure.
     """
     for _ in range(REDIRECTS_MAX + 1):
         url, tls = request.url, None
@@ -171,6 +173,11 @@ async def send(
             return
         had_headers = bool(request.headers)
         request = _redirected(request, exchange.code, exchange.location)
+        if needs_body and not request.body:
+            raise RequestFailed(
+                f"HTTP status {exchange.code} redirects to a GET without the data: "
+                "write the final URL into the definition"
+            )
         if had_headers and not request.headers:
             response.headers_withheld_from = f"{request.url.scheme}://{request.url.authority}"
     raise RequestFailed(f"stopped after {REDIRECTS_MAX} redirects")

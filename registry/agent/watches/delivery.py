@@ -56,6 +56,11 @@ class Delivery:
             self.wants_data.clear()
             await self.wants_data.wait()
 
+    def rerun_if_failed(self) -> None:
+        """Have the handler called with the latest state if its last run failed. Not for events."""
+        if self.status.result in ("failed", "retrying") and self._definition.type != "event":
+            self._offered.set()
+
     async def run(self, calls: HandlerCalls, rng: random.Random) -> None:
         """Call the handler after each offer and for each retry, until cancelled."""
         while True:
@@ -91,14 +96,16 @@ class Delivery:
         else:  # the text of a plugin's error might quote a secret
             failure = HandlerFailed("error in the plugin", f"cause={str(error)!r}")
         will_retry = watch.always_retry or (failure.is_transient and watch.type != "event")
+        needs_reload = not will_retry and watch.type != "event"
         if is_new or str(failure) != self.status.error:
             logger.log(
                 logging.WARNING if will_retry else logging.ERROR,
-                "watch handler failed: watch=%r error=%r will_retry=%s %s",
+                "watch handler failed: watch=%r error=%r will_retry=%s %s%s",
                 watch.label,
                 str(failure),
                 will_retry,
                 failure.details,
+                "; `registry reload` runs the handler again" if needs_reload else "",
                 exc_info=None if isinstance(error, HandlerFailed | RegistryError) else error,
             )
         self._failures = self._failures + 1 if will_retry else 0

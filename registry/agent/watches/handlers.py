@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from typing import Any
 
@@ -62,7 +64,10 @@ class ExecHandler:
         logger.debug("watch handler output: handler=%s output=%s", self._args, output.marked_text())
         if status != 0:
             text = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
-            raise HandlerFailed(text, f"handler={self._args} stderr={errors.text().strip()!r}")
+            details = f"handler={self._args} stderr={errors.text().strip()!r}"
+            if output.text() != errors.text():  # not quoted: handlers often print watched values
+                details += " (its standard output is logged only with log_level debug)"
+            raise HandlerFailed(text, details)
 
 
 class HttpHandler:
@@ -105,7 +110,7 @@ class HttpHandler:
         method = definition.http_method.upper()
         request = make_request(method, definition.http_path, headers, data, defaults=defaults)
         verify = not definition.http_tls_skip_verify
-        await send(self.dialer, request, response, verify=verify)
+        await send(self.dialer, request, response, verify=verify, needs_body=True)
 
 
 def make_handler(definition: WatchDefinition, plugins: Plugins) -> Any:
@@ -144,7 +149,18 @@ def handler_key(definition: WatchDefinition) -> str:
     return ""
 
 
-def handler_label(definition: WatchDefinition) -> str:
+def handler_labels(definitions: Sequence[WatchDefinition]) -> Iterator[str]:
+    """Name the handler of each watch, with a number if several watches would look the same."""
+    rows = [(each.label, _handler_label(each)) for each in definitions]
+    totals = Counter(rows)
+    seen: Counter[tuple[str, str]] = Counter()
+    for row in rows:
+        seen[row] += 1
+        _, handler = row
+        yield f"{handler} #{seen[row]}" if totals[row] > 1 else handler
+
+
+def _handler_label(definition: WatchDefinition) -> str:
     """Name the handler without its arguments or its URL's path, which may contain secrets."""
     if definition.plugin_handler:
         return definition.plugin_handler

@@ -82,6 +82,11 @@ class Watches:
         self._has_begun = True
         self._start(watches)
 
+    def rerun_failed(self) -> None:
+        """Give the latest state again to each handler whose last run failed."""
+        for watch in self._watches.values():
+            watch.delivery.rerun_if_failed()
+
     def _old_events(self) -> list[str]:
         """Return the ids of the past events that a new watch must skip.
 

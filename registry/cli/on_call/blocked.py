@@ -58,3 +58,9 @@ def read_blocked(reader: Reader, service: str = "") -> list[Blocked]:
         reader.unchecked[_NO_REPORT] = names[:_NAMED_MAX] + more
     records = [each for each in records if each.cause != "unchecked"]
     return sorted(records, key=lambda each: (each.kind == "node", each.node, each.id))
+
+
+def read_unknown_files(reader: Reader) -> list[str]:
+    """Describe the first few faulty files of which no service is known for certain."""
+    files = [each for each in read_blocked(reader) if each.kind == "file" and not each.service]
+    return [f"{each.id} on {each.node}" for each in files[:_NAMED_MAX]]

@@ -95,6 +95,8 @@ def why(call: Invocation) -> int:
                 text = no_instances_text(reader, service)
             if not_synced:
                 text += f". {blocked.TITLE}: {', '.join(not_synced[0].cells())}"
+            elif files := blocked.read_unknown_files(reader):
+                text += f". A faulty file may define it: {'; '.join(files)}"
             if reader.has_failed:
                 reader.warn_of_limits()
             raise CommandError(screen.plain(text))

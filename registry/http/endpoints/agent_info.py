@@ -22,7 +22,7 @@ from registry.acl.permissions import READ_ALL
 from registry.agent.acl.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
-from registry.agent.watches.handlers import handler_label
+from registry.agent.watches.handlers import handler_labels
 from registry.agent.watches.status import WatchList
 from registry.config.definitions import WatchDefinition
 from registry.config.log_levels import level_of
@@ -421,15 +421,20 @@ async def watches(request: ApiRequest) -> ApiResponse:
     left out if the token may not read the key, service or event that the watch names.
     """
     permissions = FilteringPermissions(await request.agent.permissions())
+    visible = [
+        (watch, status)
+        for watch, status in request.agent.part(WatchList).entries
+        if _may_see_watch(request.agent, permissions, watch)
+    ]
+    handlers = handler_labels([watch for watch, _ in visible])
     found = [
         WatchObject.of(
             status,
             watch=watch.label,
-            handler=handler_label(watch),
+            handler=handler,
             last_run=time_text(status.last_run_ms) if status.runs else None,
         )
-        for watch, status in request.agent.part(WatchList).entries
-        if _may_see_watch(request.agent, permissions, watch)
+        for (watch, status), handler in zip(visible, handlers, strict=True)
     ]
     response = json_response(found)
     response.headers += filter_headers(request, permissions, "key", "service", "event")

@@ -237,6 +237,22 @@ async def test_status_and_why_name_the_file_of_a_client(
             await server.until("operator/findings", lambda found: not found)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("content", ["{", {"port": 80}, Path("/missing")])
+async def test_why_names_a_file_whose_services_are_unknown(
+    host: Host, capsys: pytest.CaptureFixture[str], content: object
+) -> None:
+    host.define("db")
+    async with host.agent("-dev") as agent:
+        host.write("web", content)
+        await agent.until("operator/findings", lambda found: "web.json" in str(found))
+        await agent.until("catalog/services", lambda found: "db" in found)
+        for name, is_named in (("web", True), ("absent", True), ("db", False)):
+            capsys.readouterr()
+            await agent.run_command("", "why", name)
+            assert ("web.json" in "".join(capsys.readouterr())) == is_named
+
+
 class Model:
     """Edits files at random, and knows which services must be registered."""
 

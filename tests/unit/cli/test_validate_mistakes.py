@@ -73,6 +73,10 @@ REFUSED = {
     '{"type": "key", "key": "a", "args": ["true"]}': 'inside {"watches": [{...}]}',
 }
 NOT_JSON = {
+    '{"service": {"port":{{ port }}}}': "unfilled template",
+    '{"service": {"port": ${PORT}}}': "unfilled template",
+    "service { port = <%= @port %> }": "unfilled template",
+    '{"service": {"name": "{{ quoted }}",}}': "remove the comma",
     '{"services": [],}': "remove the comma",
     "// web\n{}": "no comments",
     "{'services': []}": "straight double quotes",
@@ -172,6 +176,28 @@ def test_unread_definitions_are_named_unless_set_aside(cli: RunCommand, tmp_path
     unread = re.compile(r"d/(\S+) +this file is not read")
     assert unread.findall(cli("validate", "d").out) == ["b.conf", "c.JSON", "team/d.json"]
     assert unread.findall(cli("validate", "d", "d/team").out) == ["b.conf", "c.JSON"]
+
+
+@pytest.mark.parametrize(("name", "text"), [("web.json", ""), ("web.hcl", "\n")])
+def test_an_empty_file_is_named(cli: RunCommand, tmp_path: Path, name: str, text: str) -> None:
+    (tmp_path / name).write_text(text)
+    (other,) = save(tmp_path, [service()])
+    assert cli("validate", other, name).status == 0
+    for done in (cli("validate", name), cli("validate", "-strict", other, name)):
+        assert done.status == 1
+        assert f"{name}: the file is empty" in done.err
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"), [("#!/bin/sh\r\n", "CRLF"), ("true\n", "interpreter"), ("#!/bin/sh\n", "")]
+)
+def test_whether_a_script_can_start(cli: RunCommand, tmp_path: Path, text: str, cause: str) -> None:
+    script = tmp_path / "probe"
+    script.write_text(text)
+    script.chmod(0o755)
+    done = cli("validate", "-strict", *save(tmp_path, [check(args=[str(script)])]))
+    assert done.status == (1 if cause else 0)
+    assert cause in done.err
 
 
 def test_yaml_without_its_plugin_gets_one_warning(tmp_path: Path) -> None:

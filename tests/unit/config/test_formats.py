@@ -29,7 +29,7 @@ def test_json(text: str, expected: dict[str, object]) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        pytest.param("", "f:1:1: invalid JSON: expecting value", id="empty"),
+        pytest.param("", "f:1:1: invalid JSON: the file is empty", id="empty"),
         pytest.param("{", "f:1:2: invalid JSON: expecting property name", id="cut off"),
         pytest.param('{\n "a":}', "f:2:6: invalid JSON: expecting value", id="second line"),
         pytest.param('{"a": 1\n', "f:1:8: invalid JSON: missing } or ]", id="unclosed"),

@@ -74,6 +74,11 @@ async def test_the_exit_status_is_the_state(status: int, state: str) -> None:
     assert result == CheckResult(state, "out of script\n")
 
 
+async def test_a_silent_failure_shows_its_exit_status() -> None:
+    assert "exited with status 22" in (await run("exit 22")).output
+    assert await run("true") == CheckResult("passing", "")
+
+
 async def test_only_a_lasting_limit_of_processes_fails_the_check() -> None:
     clock = ManualClock()
     runner = script.ScriptRunner(shell("true"))

@@ -64,6 +64,7 @@ async def test_output_is_logged_at_debug(caplog: pytest.LogCaptureFixture) -> No
     [
         (WatchDefinition(type="nodes", args=("/no/such",)), "no such file or directory"),
         (shell("exit 3"), "exit status 3"),
+        (shell("echo no config; false"), "standard output is logged only with log_level debug"),
         (shell("kill -9 $$"), "killed by signal 9"),
         (shell("seq 2 >&2; seq 5000; false"), r"stderr='1\n2'"),
         (shell("seq 50000 >&2; false"), r"49999\n50000'"),
@@ -168,6 +169,19 @@ async def test_method_and_failures_of_an_endpoint(
         await http_handler(dialer, endpoint.url, http_method="PUT")(7, b"1")
     assert endpoint.requests[0][0].startswith("PUT ")
     assert caught.value.is_transient == is_transient
+
+
+@pytest.mark.parametrize(
+    ("status", "text"),
+    [(301, "without the data"), (302, "without the data"), (307, "10 redirects")],
+)
+async def test_a_redirect_is_followed_only_with_the_data(
+    endpoint: Endpoint, dialer: Dialer, status: int, text: str
+) -> None:
+    endpoint.status = f"{status} Moved\r\nLocation: /other"
+    with pytest.raises(HandlerFailed, match=text):
+        await http_handler(dialer, endpoint.url)(7, b"1")
+    assert {body for _, _, body in endpoint.requests} == {b"1"}
 
 
 async def test_an_endpoint_that_does_not_answer(endpoint: Endpoint, dialer: Dialer) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from support.access.guarded import ROOT, guarded_agent, rules
@@ -101,3 +103,23 @@ async def test_the_watch_command_names_a_missing_permission(
         for token, is_named in ((await agent.token(agent=":read"), True), (ROOT, False)):
             await agent.run_command(token, "watch", "-type=keyprefix", "-prefix=p/")
             assert ("key:read" in capsys.readouterr().err) == is_named
+
+
+async def test_a_reload_reruns_only_failed_handlers_of_states(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    needed = tmp_path / "needed"
+    watches = [
+        {"type": "event", "token": ROOT, "args": ["test", "-e", str(needed)]},
+        {"type": "key", "key": "a", "token": ROOT, "args": ["test", "-e", "/"]},
+        {"type": "key", "key": "a", "token": ROOT, "args": ["test", "-e", str(needed)]},
+    ]
+    async with guarded_agent(watches=watches) as agent:
+        expected = ["failed", "ok", "failed"]
+        await agent.until("agent/watches", lambda found: [it["Result"] for it in found] == expected)
+        assert caplog.text.count("`registry reload` runs the handler again") == 1
+        needed.touch()
+        await agent.ok("PUT agent/reload")
+        found = await agent.until("agent/watches", lambda found: found[2]["Result"] == "ok")
+        assert [each["Runs"] for each in found] == [1, 1, 2]
+        assert [each["Handler"] for each in found] == ["test", "test #1", "test #2"]
