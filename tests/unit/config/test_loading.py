@@ -838,7 +838,7 @@ AGENT = {"data_dir": "/nowhere", "bind_addr": "127.0.0.1"}
     [
         pytest.param(AGENT, "", id="an agent"),
         pytest.param({}, "data_dir cannot be empty", id="nothing"),
-        pytest.param("", "data_dir cannot be empty", id="an empty file"),
+        pytest.param("", "empty; ", id="an empty file"),
         pytest.param("{", "a.json:1:2: invalid JSON", id="bad JSON"),
         pytest.param(
             {"no_such_option": 1}, "a.json:1: invalid config key no_such_option", id="unknown key"
