@@ -23,7 +23,7 @@ WHEN_IDLE = $(shell chrt --idle 0 true 2>/dev/null && echo chrt --idle 0 || echo
 # Quick tests of what each dependency provides: HTTP, storage, formats, checks.
 LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.py agent/local/test_persistence.py \
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
-	http/test_connections.py features/appconfig/documents/test_schemas.py \
+	http/test_connections.py http/test_uvicorn.py features/appconfig/documents/test_schemas.py \
 	features/appconfig/documents/test_writing.py \
 	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
 	plugins/test_collection.py features/jwt state/test_regexp.py storage/test_rocks.py)

@@ -190,11 +190,6 @@ def _bootstrap(config: AgentConfig) -> _Errors:
         yield "log_engine_name", "'log_engine_name' takes up to 64 of a-z, 0-9, '-' and '_'"
 
 
-def _http_protocol(config: AgentConfig) -> _Errors:
-    if config.http_config.protocol not in ("registry", "uvicorn"):
-        yield "http_config.protocol", 'must be "registry" or "uvicorn"'
-
-
 def _advertised(config: AgentConfig) -> _Errors:
     for key, name in (("advertise_addr", "address"), ("advertise_addr_wan", "WAN address")):
         if ipaddress.ip_address(getattr(config, key)).is_unspecified:
@@ -367,7 +362,6 @@ _RULES: tuple[_Rule, ...] = (
     _names,
     _data_dir,
     _bootstrap,
-    _http_protocol,
     _advertised,
     _ports,
     _listeners_unique,

@@ -308,10 +308,6 @@ class HttpConfig(Struct, frozen=True):
     read_header_timeout_ns: int = 10 * SECOND
     #: The longest pause between two requests of a connection.
     idle_timeout_ns: int = 120 * SECOND
-    #: The HTTP implementation: "registry" or "uvicorn". Uvicorn is slower, and rejects URLs with
-    #: non-ASCII bytes. With it, a client's connections have no limits on number, memory or time,
-    #: except `http_config.idle_timeout`.
-    protocol: str = "registry"
 
 
 class RequestLimitsConfig(Struct, frozen=True):

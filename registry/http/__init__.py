@@ -10,6 +10,6 @@ A request passes the folders in this order:
     responses    encodes the result or the error
 
 The other modules are for authors of handlers and plugins (`api`, `operations`, `reads`,
-`plugin_routes`), or assemble the server (`app`, `server`).
+`plugin_routes`), or assemble the server (`app`, `middleware`, `server`).
 Start reading at `api`, then `dispatch.pipeline`.
 """

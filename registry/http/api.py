@@ -106,9 +106,6 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: Lets equal blocking requests and streams share one read.
     shared: SingleFlight = msgspec.field(default_factory=SingleFlight)
     responder: Responder = read_and_render
-    #: Writes a finished response to the client before the handler returns. The handler must still
-    #: return that response.
-    send_early: Callable[[ApiResponse], object] | None = None
     #: Encodes a response's headers, and indents and compresses its body. Requests with the same
     #: `?pretty` and `Accept-Encoding` can share the encoded response.
     finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] = _leave_unfinished
@@ -164,6 +161,23 @@ class ApiRequest(msgspec.Struct, frozen=True):
             yield part
 
 
+class HeaderName(bytes):
+    """A header's name in lower case, as ASGI requires, which remembers its spelling."""
+
+    #: The start of the header's line in both forms, from the line feed to the colon.
+    in_lower_case: bytes
+    as_spelled: bytes
+
+    def __new__(cls, spelling: str) -> HeaderName:
+        name = super().__new__(cls, spelling.lower(), "ascii")
+        name.as_spelled = f"\n{spelling}:".encode()
+        name.in_lower_case = name.as_spelled.lower()
+        return name
+
+
+Head = tuple[tuple[HeaderName, bytes], ...]
+
+
 class ApiResponse(msgspec.Struct):
     """Status, body, content type ("" = no Content-Type header) and other headers."""
 
@@ -186,8 +200,8 @@ class ApiResponse(msgspec.Struct):
     is_feed: bool = False
     #: Whether `body` is a file, which is compressed more thoroughly.
     is_file: bool = False
-    #: The status line and the encoded headers. The pipeline sets it when the response is finished.
-    head: bytes = b""
+    #: The encoded headers. The pipeline sets them when the response is finished.
+    head: Head = ()
 
 
 Render = Callable[[ReadResult], Awaitable[ApiResponse]]

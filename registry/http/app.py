@@ -12,11 +12,13 @@ from typing import Any, NoReturn
 from starlette import routing
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse
 from starlette.types import Receive, Scope, Send
 
 from registry.http import openapi
 from registry.http.api import Routes
-from registry.http.dispatch.asgi import ConnectionRules, respond
+from registry.http.dispatch.asgi import respond
 from registry.http.dispatch.mounts import pattern_of
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.dispatch.routing import Router
@@ -47,8 +49,8 @@ from registry.http.endpoints import (
     txn,
 )
 from registry.http.extensions import HttpExtension
+from registry.http.middleware import MATCH, AdmissionMiddleware, CacheMiddleware
 from registry.http.plugin_routes import plugin_route
-from registry.values.limits import Limit
 
 #: The routes of the core that are the same on every agent.
 TABLES: tuple[Routes, ...] = (
@@ -92,16 +94,24 @@ def build_routes(extensions: Sequence[HttpExtension]) -> Router:
     return router
 
 
-def create_application(
-    pipeline: RequestPipeline, extensions: Sequence[HttpExtension], head_limit: Limit
-) -> Starlette:
+def create_application(pipeline: RequestPipeline, extensions: Sequence[HttpExtension]) -> Starlette:
     """Return the API as an ASGI application."""
-    middleware = [Middleware(ConnectionRules, head_limit)]
-    application = Starlette(routes=application_routes(pipeline, extensions), middleware=middleware)
+    application = Starlette(
+        routes=application_routes(pipeline, extensions),
+        middleware=[
+            Middleware(CacheMiddleware, pipeline),
+            Middleware(AdmissionMiddleware, pipeline),
+        ],
+        exception_handlers={500: _internal_error},
+    )
     # The pipeline has Consul's rules for redirects and unknown paths.
     application.router.redirect_slashes = False
     application.router.default = partial(respond, pipeline, None)
     return application
+
+
+async def _internal_error(request: Request, error: Exception) -> PlainTextResponse:
+    return PlainTextResponse("Internal Server Error", 500, {"Connection": "close"})
 
 
 def application_routes(
@@ -123,17 +133,16 @@ def application_routes(
 
 class CoreEndpoints(routing.BaseRoute):
     """The endpoints of the core as one route. They have a table of their own, because Consul's
-    rules for paths differ from Starlette's, and because `ApiProtocol` looks them up directly."""
+    rules for paths differ from Starlette's."""
 
     def __init__(self, pipeline: RequestPipeline) -> None:
         self._pipeline = pipeline
 
     def matches(self, scope: Scope) -> tuple[routing.Match, Scope]:
-        match = self._pipeline.router.route(scope["method"], scope["raw_path"])
-        return routing.Match.NONE if match is None else routing.Match.FULL, {"endpoint": match}
+        return routing.Match.NONE if scope[MATCH] is None else routing.Match.FULL, {}
 
     def url_path_for(self, name: str, /, **path_params: Any) -> NoReturn:
         raise routing.NoMatchFound(name, path_params)
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await respond(self._pipeline, scope["endpoint"], scope, receive, send)
+        await respond(self._pipeline, scope[MATCH], scope, receive, send)

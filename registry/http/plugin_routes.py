@@ -233,6 +233,5 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
         read_body=read_body,
         read_parts=read_parts,
         responder=read_and_render,
-        send_early=None,
         home=None,
     )

@@ -1,11 +1,9 @@
 """The HTTP server: listens on every configured address and closes connections that time out.
 
-A `Listener` accepts connections and gives each to an `ApiProtocol`. The event loop's own server
-would accept only one in each iteration, and would not count a connection during its handshake.
-
-If `http_config.protocol` selects uvicorn, uvicorn accepts and serves the connections instead. This
-module starts and stops uvicorn step by step, because `uvicorn.Server.serve` would take over the
-agent's signals, wake ten times a second and delay every restart.
+A `Listener` accepts connections and gives each to uvicorn's protocol (`LimitedProtocol`). The event
+loop's own server would accept only one in each iteration, and would not count a connection during
+its handshake. `uvicorn.Server` would also take over the agent's signals, and wake ten times a
+second.
 """
 
 from __future__ import annotations
@@ -13,14 +11,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 import os
 import socket
 import ssl
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import cast
 
+import uvicorn
 from starlette.applications import Starlette
+from uvicorn.server import ServerState
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process import listening
@@ -32,7 +31,7 @@ from registry.http.app import application_routes, build_routes, create_applicati
 from registry.http.connections.admission import Admission, ConnectionLimit
 from registry.http.connections.deadlines import Deadlines
 from registry.http.connections.memory import ClientMemory
-from registry.http.connections.protocol import ApiProtocol, ServerState
+from registry.http.connections.protocol import LimitedProtocol
 from registry.http.connections.relay import PipelineRelay
 from registry.http.connections.screening import area_of, verdict_of
 from registry.http.connections.tls import HttpsContext
@@ -40,14 +39,10 @@ from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.extensions import HttpExtension, http_hook
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, Screen
-from registry.runtime.open_files import BACKLOG
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.pacing.bursts import BurstQueue
 from registry.values import limits
 from registry.values.durations import SECOND
-
-if TYPE_CHECKING:
-    import uvicorn
 
 logger = logging.getLogger("registry.http")
 
@@ -94,19 +89,15 @@ class HttpServer:
         self._bursts = BurstQueue(RequestCollections().count)
         self.memory = ClientMemory()
         head_limit = _head_limit(given.max_header_bytes)
-        self.application = create_application(self.request_pipeline, extensions, head_limit)
+        self.application = create_application(self.request_pipeline, extensions)
         self._admission = partial(Admission, self.limit, self._bursts, running_lanes())
+        self.state = ServerState()
+        config = _uvicorn_config(self.application)
         self._protocol = partial(
-            ApiProtocol, self.request_pipeline, self.deadlines, head_limit, self.memory
+            LimitedProtocol, config, self.state, self.deadlines, head_limit, self.memory
         )
-        self.state = ServerState(set(), set())
-        self._uvicorn: uvicorn.Server | None = None
-        if given.protocol == "uvicorn":
-            self._uvicorn = _create_uvicorn(self.application, head_limit, self.deadlines)
-            stock = self._uvicorn.server_state
-            self.state = ServerState(stock.connections, stock.tasks)
         self.drain_s = DRAIN_S
-        self._servers: list[asyncio.Server | Listener] = []
+        self._servers: list[Listener] = []
         self._sweeper: asyncio.TimerHandle | None = None
         self._late: set[asyncio.Task[None]] = set()
         #: TLS settings of new connections, or None if no listener uses TLS.
@@ -165,20 +156,14 @@ class HttpServer:
         except BaseException:
             await self.stop()
             raise
-        if self._uvicorn is None:
-            self._sweep()
+        self._sweep()
 
     async def _listen(self, listener: ListenAddress) -> None:
         config = self.agent.config
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            if self._uvicorn is not None:
-                self._uvicorn.config.ssl = context
-                await self._uvicorn.startup([sock])
-                self._servers.append(self._uvicorn.servers[-1])
-            else:
-                self._servers.append(self._listener(sock, context))
+            self._servers.append(self._listener(sock, context))
         except BaseException:
             sock.close()
             raise
@@ -191,9 +176,8 @@ class HttpServer:
         logger.info("Started HTTP server: address=%s tls=%s", name, str(listener.tls).lower())
 
     def _listener(self, sock: socket.socket, context: ssl.SSLContext | None) -> Listener:
-        def make(accepted: Accepted) -> ApiProtocol:
-            admission = self._admission(accepted)
-            return self._protocol(accepted, admission, self.application, self.state)
+        def make(accepted: Accepted) -> LimitedProtocol:
+            return self._protocol(accepted, self._admission(accepted))
 
         verdict = partial(verdict_of, self.request_pipeline, self.limit)
         return Listener(
@@ -234,7 +218,7 @@ class HttpServer:
             if isinstance(address, str):
                 with contextlib.suppress(OSError):
                     os.unlink(address)
-        for connection in list(self.state.connections):
+        for connection in self._connections():
             connection.shutdown()
         for task in self._late:
             task.cancel()
@@ -244,7 +228,7 @@ class HttpServer:
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
-        for connection in list(self.state.connections):
+        for connection in self._connections():
             connection.transport.abort()
         self._servers.clear()
         await self.request_pipeline.close()
@@ -252,22 +236,24 @@ class HttpServer:
     def _start_all(self) -> None:
         """Start all queued requests, because a stopping server waits only for started requests."""
         self._bursts.end()
-        if self._uvicorn is None:
-            for connection in list(self.state.connections):
-                connection.admission.start_now()
+        for connection in self._connections():
+            connection.admission.start_now()
+
+    def _connections(self) -> list[LimitedProtocol]:
+        return cast("list[LimitedProtocol]", [*self.state.connections])
 
     def _sweep(self) -> None:
         """Close expired connections. Repeat every `sweep_s`."""
         loop = asyncio.get_running_loop()
-        _close_expired(list(self.state.connections))
+        _close_expired(self._connections())
         self._sweeper = loop.call_later(self.deadlines.sweep_s, self._sweep)
 
 
-def _close_expired(connections: list[Any]) -> None:
+def _close_expired(connections: list[LimitedProtocol]) -> None:
     loop = asyncio.get_running_loop()
     now_s = loop.time()
     for connection in connections[-_SWEPT_PER_ITERATION:]:
-        if connection.is_open:
+        if connection in connection.connections:
             connection.close_if_expired(now_s)
     del connections[-_SWEPT_PER_ITERATION:]
     if connections:
@@ -286,26 +272,19 @@ def _head_limit(max_header_bytes: int) -> limits.Limit:
     return limits.HEAD._replace(maximum=max(max_header_bytes, 4096))
 
 
-def _create_uvicorn(
-    application: Starlette, head_limit: limits.Limit, deadlines: Deadlines
-) -> uvicorn.Server:
-    import uvicorn  # imported only if chosen, because it slows the start
-
+def _uvicorn_config(application: Starlette) -> uvicorn.Config:
     config = uvicorn.Config(
         application,
         interface="asgi3",
-        http="h11",  # with httptools, uvicorn would buffer a head of any size
+        http=LimitedProtocol,
         ws="none",
         lifespan="off",
+        workers=1,  # or uvicorn would read `WEB_CONCURRENCY`
         log_config=None,
         access_log=False,  # a URL may contain a token
-        # Higher than our limit, so that `ConnectionRules` gives the more helpful error.
-        h11_max_incomplete_event_size=2 * head_limit.maximum,
-        timeout_keep_alive=math.ceil(deadlines.idle_s),
         proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
-        backlog=BACKLOG,
     )
     config.load()
-    server = uvicorn.Server(config)
-    server.lifespan = config.lifespan_class(config)
-    return server
+    # If the root logger has no level, `load` adds a middleware that logs URLs, with their tokens.
+    config.loaded_app = application
+    return config

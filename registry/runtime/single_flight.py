@@ -22,8 +22,8 @@ WOKEN_AT_ONCE: Final = 50
 
 @dataclass(slots=True)
 class _Flight:
-    #: The future of each caller, with its `on_result`.
-    callers: dict[asyncio.Future[Any], Callable[[Any], object] | None] = field(default_factory=dict)
+    #: The future of each caller, as an ordered set.
+    callers: dict[asyncio.Future[Any], None] = field(default_factory=dict)
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -42,19 +42,18 @@ class SingleFlight:
         key: Hashable,
         work: Callable[[], Awaitable[T]],
         timeout_s: float | None = None,
-        on_result: Callable[[T], object] | None = None,
     ) -> T:
         """Share work that may have started before this call, such as a blocking read.
 
         Raises `TimeoutError` after `timeout_s`. The work may be stuck then, so later callers start
-        it anew. `on_result` gets the result before any caller's task resumes.
+        it anew.
         """
         loop = asyncio.get_running_loop()
         if (flight := self._open.get(key)) is None:
             flight = self._open[key] = _Flight()
             flight.task = loop.create_task(self._run(key, flight, work))
         result: asyncio.Future[T] = loop.create_future()
-        flight.callers[result] = on_result
+        flight.callers[result] = None
         try:
             return await result_within(result, timeout_s)
         except TimeoutError:
@@ -96,10 +95,6 @@ class SingleFlight:
                 value = await work()
             finally:
                 self._close(key, flight)
-            if any(flight.callers.values()):
-                async for caller in _waiting(flight):
-                    if on_result := flight.callers[caller]:
-                        on_result(value)
             async for caller in _waiting(flight):
                 caller.set_result(value)
         except Exception as error:  # passed on to every caller

@@ -20,7 +20,7 @@ from registry.cli.rotate.agents import Agents
 from registry.cli.rotate.rotation import Rotation
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.errors import RegistryError
-from registry.http.dispatch.asgi import http_date
+from registry.http.connections.exchange import http_date
 from registry.runtime.certificates import new_authority, new_key
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
@@ -387,7 +387,7 @@ def test_a_wrong_clock_signs_nothing(
 ) -> None:
     before = (site.files.hosts / "a/ca.pem").read_text()
     monkeypatch.setattr(
-        "registry.http.connections.protocol.http_date", lambda s: http_date(s + hours * 3600)
+        "registry.http.connections.exchange.http_date", lambda s: http_date(s + hours * 3600)
     )
     assert site.rotate("ca", "-wait=0s") == 1
     assert "a differs from this machine's clock by 120 minutes" in capsys.readouterr().err

@@ -121,22 +121,6 @@ def test_http(mode: str, number: int, tmp_path: Path) -> None:
         assert_passed(output, count)
 
 
-@pytest.mark.slow
-@pytest.mark.alone
-@pytest.mark.parametrize("kind", ["cases", pytest.param("cases-acl", marks=pytest.mark.campaign)])
-def test_http_through_the_protocol_of_uvicorn(kind: str, tmp_path: Path) -> None:
-    """No case is left out: h11 keeps the case of header names, and ignores offers to upgrade."""
-    folder, settings = tmp_path / "cases", tmp_path / "protocol.json"
-    settings.write_text('{"http_config": {"protocol": "uvicorn"}}')
-    count = write([one for one in recordings_of(KIT / kind) if one.area != SLOW_AREA], folder)
-    if kind == "cases-acl":
-        shutil.copy(KIT / kind / SETTINGS, folder)
-    else:
-        count = case_count(folder, dev=False)
-    agent = f"{agent_command(PROGRAM, 'server')} -config-file {settings}"
-    assert_passed(replay("replay", "--cases", str(folder), "--agent", agent, "--shuffle"), count)
-
-
 @pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
     root = tmp_path_factory.mktemp("cluster")

@@ -6,18 +6,15 @@ import runpy
 from pathlib import Path
 from types import SimpleNamespace
 
-import pytest
-
 from support.access.guarded import guarded_agent
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "fastapi_app" / "directory.py"
 
 
-@pytest.mark.parametrize("protocol", ["registry", "uvicorn"])
-async def test_a_client_sees_only_what_its_token_may_read(protocol: str) -> None:
+async def test_a_client_sees_only_what_its_token_may_read() -> None:
     routes = runpy.run_path(str(EXAMPLE))["registry_http_routes"]
     plugins = {"directory": SimpleNamespace(registry_http_routes=routes)}
-    http_config = {"protocol": protocol, "block_endpoints": ["/v1/health/service/hidden"]}
+    http_config = {"block_endpoints": ["/v1/health/service/hidden"]}
     async with guarded_agent(plugins, tokens={}, http_config=http_config) as agent:
         for name in ("web", "payroll", "hidden"):
             service = {"Service": name, "Port": 80}

@@ -72,23 +72,15 @@ class GroupWait:
         index: int,
         render: Callable[[ReadResult], Awaitable[R]],
         is_news: Callable[[R], bool] = lambda rendered: True,
-        fits: Callable[[R], bool] = lambda rendered: True,
     ) -> R | None:
         """Block until the query has a result after `index` that `is_news` accepts.
 
-        Return the rendered result, or None on timeout. If `fits` accepts the result too, its
-        response is written to the client at once, and the handler must return that same response.
+        Return the rendered result, or None on timeout.
         The group's read may have started before this request, so the caller must check the current
         result first. Raises the errors of the read and of `render`.
         """
-
-        def offer(rendered: R) -> None:
-            send = self._request.send_early
-            if send and rendered.response and is_news(rendered) and fits(rendered):
-                send(rendered.response)
-
         try:
-            while not is_news(rendered := await self._join(query, index, render, offer)):
+            while not is_news(rendered := await self._join(query, index, render)):
                 index = rendered.index
         except TimeoutError:
             self.is_over = True
@@ -107,7 +99,6 @@ class GroupWait:
         query: Query,
         index: int,
         render: Callable[[ReadResult], Awaitable[R]],
-        offer: Callable[[R], None],
     ) -> R:
         """Wait for the group's shared read. Each waiting request counts as one blocking read."""
         agent = self._request.agent
@@ -116,7 +107,7 @@ class GroupWait:
         work = partial(self._next_change, query, index, render, reads)
         left_s = max(0, self._deadline_s - time.monotonic())
         with _Blocking(reads, 1):
-            return await self._request.shared.join(self._name(query, index), work, left_s, offer)
+            return await self._request.shared.join(self._name(query, index), work, left_s)
 
     async def _next_change(
         self,

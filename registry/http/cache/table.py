@@ -17,6 +17,9 @@ CacheKey = tuple[bytes, bytes, str, bool]
 #: The measured memory overhead of one cached response, in addition to its own bytes.
 _RESPONSE_BYTES = 1100
 
+#: The average memory of a header. Responses share most of their headers.
+_HEADER_BYTES = 40
+
 
 def cache_key(path: bytes, parameters: bytes, token: str, headers: Mapping[str, str]) -> CacheKey:
     return path, parameters, token, accepts_gzip(headers.get("accept-encoding", ""))
@@ -41,7 +44,8 @@ def size_of(key: CacheKey, response: ApiResponse) -> int:
     path, parameters, token, _ = key
     size = _RESPONSE_BYTES + len(parameters) + _text_bytes(token)
     size += 3 * len(path)  # the entry's topics contain the path too
-    return size + len(response.head) + len(response.body) + sum(map(len, response.pieces or ()))
+    size += _HEADER_BYTES * len(response.head)
+    return size + len(response.body) + sum(map(len, response.pieces or ()))
 
 
 class ResponseTable(Renderings[CacheKey, CachedResponse]):

@@ -7,11 +7,11 @@ from typing import Final
 import msgspec
 
 from registry.agent.views.freshness import Demand, may_answer
-from registry.http.api import LAST_CONTACT, ApiResponse
+from registry.http.api import LAST_CONTACT, ApiResponse, HeaderName
 from registry.server.reading.cache_validator import CacheValidator
 from registry.state.base import ReadOptions
 
-_CONTACT_LINE: Final = f"\r\n{LAST_CONTACT}: %d\r\n".encode()
+_CONTACT: Final = HeaderName(LAST_CONTACT)
 
 _STALE: Final = ReadOptions(mode="stale")
 _WITH_LEASE: Final = ReadOptions()
@@ -49,7 +49,9 @@ class FromState(msgspec.Struct, gc=False):
         if not may_answer(self.demand, mode, contact_ms / 1000, has_permissions):
             return False
         if contact_ms != self.contact_ms:
-            old, new = _CONTACT_LINE % self.contact_ms, _CONTACT_LINE % contact_ms
-            self.response.head, self.contact_ms = self.response.head.replace(old, new), contact_ms
+            new = _CONTACT, b"%d" % contact_ms
+            head = self.response.head
+            self.response.head = tuple(new if each[0] == _CONTACT else each for each in head)
+            self.contact_ms = contact_ms
         validator.count(1)
         return True

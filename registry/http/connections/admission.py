@@ -1,7 +1,6 @@
 """Decides whether an HTTP request starts now, starts later, or is refused.
 
-A connection (`registry.http.connections.protocol`) sees only its `Admission`. Behind that are three
-limits:
+A connection and the middleware see only its `Admission`. Behind that are three limits:
 
 * An address may have only so many connections (`ConnectionLimit`).
 * One iteration of the event loop parses only so many packets (`registry.runtime.pacing.bursts`).
@@ -11,11 +10,13 @@ limits:
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from registry.runtime.fair_queue import Flow, Ticket
@@ -128,17 +129,10 @@ class Admission:
             self.is_established = True
             self._accepted.establish()
 
-    def enter(
-        self,
-        method: str,
-        pattern: str,
-        query: bytes,
-        headers: Mapping[str, str],
-        body_bytes: float,
-        start: Step,
-        refuse: Step,
-    ) -> None:
-        """Ask to run a request. Either `start` or `refuse` is called, now or later.
+    async def enter(
+        self, method: str, pattern: str, query: bytes, headers: Mapping[str, str], body_bytes: float
+    ) -> bool:
+        """Wait until a request may run. Return False if it is refused.
 
         Call `leave` when the request ends. `pattern` is the path pattern of the endpoint, or "" for
         the route of a plugin.
@@ -149,17 +143,32 @@ class Admission:
         # Refuse at once if this kind of request (the flow) is being shed. Plugin routes are exempt:
         # they all share one flow, so one busy route would shut out the others.
         if pattern and lane.refuses(flow):
-            refuse()
-            return
+            return False
         self._entered = lane, flow
-        self._ticket = lane.enter(flow, start, refuse)
+        verdict: asyncio.Future[bool] = asyncio.Future()
+        decide = partial(self._decide, verdict)
+        self._ticket = lane.enter(flow, partial(decide, True), partial(decide, False))
         # A client may close its sending side and still wait for the response. Allow that for writes
         # and queued reads. Other reads are either answered immediately, or are blocking reads,
         # which must be cancelled when the client closes.
-        may_half_close = method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING)
-        self._half_closes_until_s = time.monotonic() + HALF_CLOSE_S if may_half_close else 0.0
+        self._half_closes_until_s = 0.0
+        if method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING):
+            self.allow_half_close()
         if self._bursts.has_ended:
             self.start_now()
+        elif self._ticket is None:
+            await asyncio.sleep(0)  # the lane measures what requests cost in the next iteration
+        return await verdict
+
+    def _decide(self, verdict: asyncio.Future[bool], may_run: bool) -> None:
+        if not may_run:
+            self.leave(was_refused=True)
+        if not verdict.done():  # the request may have been cancelled
+            verdict.set_result(may_run)
+
+    def allow_half_close(self) -> None:
+        """Treat an end of input within `HALF_CLOSE_S` as a half-close."""
+        self._half_closes_until_s = time.monotonic() + HALF_CLOSE_S
 
     def leave(self, *, was_refused: bool = False) -> None:
         """Remove the request from its queue or lane. Set `was_refused` if overload refused it."""
@@ -177,11 +186,12 @@ class Admission:
             return False
         return time.monotonic() < self._half_closes_until_s
 
-    def give_up(self) -> None:
-        """Refuse the request if it still waits, because its client has left."""
+    def give_up(self) -> bool:
+        """Refuse the request of a client that has left. Return False if none was waiting."""
         if ticket := self._waiting():
             self.leave(was_refused=ticket.queue.is_overloaded)
             ticket.refuse()
+        return ticket is not None
 
     def start_now(self) -> None:
         """Start a queued request now, because a stopping server waits only for started requests."""

@@ -20,7 +20,7 @@ from registry.agent.acl.revocation import PermissionsChanged
 from registry.errors import Overloaded, PermissionDenied
 from registry.http.api import ApiResponse, text_response
 from registry.http.connections.memory import FREE_BYTES
-from registry.http.dispatch.asgi import decode_headers, headers_of
+from registry.http.dispatch.asgi import decode_headers
 from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
 from registry.http.responses.errors import to_response
 from registry.http.responses.formatting import encode_head
@@ -161,7 +161,7 @@ def _finished(response: ApiResponse) -> ApiResponse:
 
 
 def _headers(response: ApiResponse) -> dict[str, str]:
-    return {name.lower(): value for name, value in decode_headers(headers_of(response))}
+    return dict(decode_headers(response.head))
 
 
 async def _each_part(response: ApiResponse, give: Callable[[bytes], Awaitable[None]]) -> None:

@@ -11,11 +11,14 @@ always closes the connection.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
+from registry.http.api import Head
 from registry.http.connections.admission import VITAL, ConnectionLimit, flow_of, urgency_of
-from registry.http.connections.protocol import RETRY_AFTER, last_response
+from registry.http.connections.heads import last_response
 from registry.http.dispatch.pipeline import RequestPipeline
+from registry.http.responses.formatting import STATUS_LINES
 from registry.runtime.fair_queue import Flow
 from registry.runtime.listener import Verdict
 from registry.runtime.shares import CallerPath, Urgency
@@ -54,11 +57,17 @@ def verdict_of(
         return None
     urgency, flow = kind
     if 0 < limit.maximum <= (count := limit.counts[caller[-1]]):
-        return None, last_response(429, limit.refusal(count + 1), RETRY_AFTER)
+        return None, last_response(429, limit.refusal(count + 1))
     if urgency is Urgency.BLOCKING:
         return None
     refusal = pipeline.waited_too_long
-    return flow, b"%bConnection: close\r\n\r\n%b" % (refusal.head, refusal.body)
+    return flow, _encoded(refusal.status, refusal.head, refusal.body)
+
+
+@lru_cache(maxsize=1)
+def _encoded(status: int, head: Head, body: bytes) -> bytes:
+    lines = b"".join(b"\r%b %b" % (name.as_spelled, value) for name, value in head)
+    return b"%b%b\r\nConnection: close\r\n\r\n%b" % (STATUS_LINES[status], lines, body)
 
 
 def _classify(

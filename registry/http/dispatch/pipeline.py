@@ -101,9 +101,8 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     #: The endpoint for the request. None if the request is redirected or not found.
     match: Match | None
     client: tuple[str, int] = ("", 0)
-    #: The body, if all of it had arrived when the request started. Otherwise `receive` has it.
+    #: The body, if a plugin has relayed it in one piece. Otherwise `receive` has it.
     body: bytes | None = None
-    send_early: Callable[[ApiResponse], object] | None = None  # see `ApiRequest`
     #: An ordered set of the data that the request accesses, as for the audit log. An interceptor
     #: that wants it sets an empty dict here, which the handler then fills.
     declared: dict[Subject, None] | None = None
@@ -399,7 +398,6 @@ class RequestPipeline:
             self._usual_options,
             shared=self._shared,
             responder=responder,
-            send_early=incoming.send_early if is_known_host and not self._interceptors else None,
             finish=self._finish,
             raw_target=(incoming.raw_path, incoming.query),
             subjects=Subjects(blocked, incoming.declared) if has_subjects else None,

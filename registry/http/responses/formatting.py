@@ -1,4 +1,4 @@
-"""Encodes a response's status line and headers, and escapes, indents and compresses its body."""
+"""Encodes a response's headers, and escapes, indents and compresses its body."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from collections import deque
 from collections.abc import Iterator
 from functools import lru_cache
 from http import HTTPStatus
+from itertools import starmap
 
 import msgspec
 
-from registry.http.api import ApiResponse
+from registry.http.api import ApiResponse, Head, HeaderName
 from registry.runtime.background import Throttle, in_background
 
 #: Longer bodies are compressed in a thread: they take more than a millisecond.
@@ -48,6 +49,10 @@ _WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")
 #: The pieces of a body are joined to this size, so that they need few writes.
 _JOINED_BYTES = 256 * 1024
 
+_TOKEN = re.compile(rb"[\w!#$%&'*+.^`|~-]+")
+_CONTROLS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]+")
+_CONTENT_LENGTH = HeaderName("Content-Length")
+
 _PHRASES = {status.value: status.phrase for status in HTTPStatus}
 STATUS_LINES = {
     status: f"HTTP/1.1 {status} {_PHRASES.get(status, '')}".encode() for status in range(100, 600)
@@ -62,18 +67,32 @@ class SharedPiece(bytes):
     deflated: tuple[bytes, bytes] | None = None
 
 
-def encode_head(response: ApiResponse) -> bytes:
-    """Return the status line and the headers with `Content-Length`, without the empty line."""
-    lines = list(map(": ".join, response.headers))
-    if "\n" in (text := "".join(lines)) or "\r" in text:  # line breaks in a value become spaces
-        lines = [" ".join(line.split()) if "\n" in line or "\r" in line else line for line in lines]
-    if not text.isascii() and not all(name.isascii() for name, _ in response.headers):
-        raise ValueError("the name of a header must be ASCII")
-    if response.stream is None and response.status not in (204, 304):  # RFC 9110, section 8.6
-        size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
-        lines.append(f"Content-Length: {size}")
-    text = "\r\n".join(["", *lines, ""])
-    return STATUS_LINES[response.status] + text.encode("utf-8", "surrogateescape")
+def encode_head(response: ApiResponse) -> Head:
+    """Return the headers with `Content-Length`. Raises `ValueError` if a name is not ASCII.
+
+    uvicorn fails a response with an invalid header. So control characters in a value become spaces,
+    and a header whose name is no token is left out.
+    """
+    headers = filter(None, starmap(_encode_header, response.headers))
+    if response.stream is not None or response.status in (204, 304):  # RFC 9110, section 8.6
+        return tuple(headers)
+    size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
+    return *headers, (_CONTENT_LENGTH, b"%d" % size)
+
+
+@lru_cache(maxsize=64)  # most headers repeat, and cached responses then share them
+def _encode_header(name: str, value: str) -> tuple[HeaderName, bytes] | None:
+    if (encoded := _encode_name(name)) is None:
+        return None
+    if not value.isprintable():
+        value = _CONTROLS.sub(" ", value).strip()
+    return encoded, value.encode("utf-8", "surrogateescape")
+
+
+@lru_cache(maxsize=256)
+def _encode_name(name: str) -> HeaderName | None:
+    encoded = HeaderName(name)
+    return encoded if _TOKEN.fullmatch(encoded) else None
 
 
 async def format_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:

@@ -62,6 +62,12 @@ class Stream(asyncio.Transport):
     def shutdown(self, how: int) -> None:
         self._arrive(_Flag.RESET)
 
+    def getsockname(self) -> Address:
+        return self._link[0]
+
+    def getpeername(self) -> Address:
+        return self._link[1]
+
     # -- sending -----------------------------------------------------------------------------
 
     def write(self, data: Any) -> None:

@@ -23,7 +23,8 @@ _respond, _cached_response = RequestPipeline.respond, RequestPipeline.cached_res
 
 
 def _bytes_of(response: ApiResponse) -> bytes:
-    return response.head + response.body + b"".join(response.pieces or ())
+    head = repr((response.status, response.head)).encode()
+    return head + response.body + b"".join(response.pieces or ())
 
 
 async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: TextIO) -> None:

@@ -260,9 +260,6 @@ SHOWN_BY = {
     ),
     "unit/http/test_connections.py::test_the_time_limits_of_heads_and_idle_connections_are_"
     "configurable": "http_config.read_header_timeout http_config.idle_timeout",
-    "unit/http/test_stock_protocol.py::test_a_disconnect_cancels_a_blocking_read": (
-        "http_config.protocol"
-    ),
     "unit/http/endpoints/test_endpoints.py::test_cached_reads_can_be_disabled": (
         "http_config.use_cache"
     ),

@@ -1,4 +1,4 @@
-"""The Starlette routes and mounted applications of plugins, through both protocol classes."""
+"""The Starlette routes and mounted applications of plugins."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
-from registry.config.values import AgentConfig, HttpConfig
+from registry.config.values import AgentConfig
 from registry.hooks import HttpRoute, PluginContext, hookimpl
 from registry.http.api import ApiRequest, ApiResponse, json_response
 from registry.http.operations import Operation, Parameter
@@ -42,11 +42,6 @@ from support.timing.waiting import until
 Serve = Callable[..., Awaitable[httpx.AsyncClient]]
 
 
-@pytest.fixture(params=["registry", "uvicorn"])
-def protocol(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 def plugin_with(*routes: HttpRoute) -> SimpleNamespace:
     return SimpleNamespace(registry_http_routes=hookimpl(lambda: routes))
 
@@ -59,14 +54,14 @@ def plugins() -> Iterator[Plugins]:
 
 
 @pytest.fixture
-async def serve(protocol: str, plugins: Plugins) -> AsyncIterator[Serve]:
+async def serve(plugins: Plugins) -> AsyncIterator[Serve]:
     """Return `await serve(route, …)`, which returns a client of a server with these routes."""
     async with AsyncExitStack() as stack:
 
         async def start(*routes: HttpRoute, **more: Any) -> httpx.AsyncClient:
             plugins.add("mine", plugin_with(*routes))
             mark_started(plugins, "registry_http_routes")
-            config = AgentConfig(node_name="node1", http_config=HttpConfig(protocol=protocol))
+            config = AgentConfig(node_name="node1")
             facade = make_facade(plugins=plugins, config=config, **more)
             server = await stack.enter_async_context(serving(facade))
             for route in plugins.http_routes():
@@ -108,7 +103,6 @@ async def test_a_plugin_may_add_routes_but_not_replace_any(serve: Serve, plugins
     assert errors(plugins) == ["GET /v1/kv/{key:path} is served twice", "/v1/kv/a is served twice"]
 
 
-@pytest.mark.parametrize("protocol", ["registry"])
 async def test_the_document_has_plugin_routes(serve: Serve) -> None:
     described = Operation(summary="Undo a change", parameters=(Parameter("at", "Which one."),))
     client = await serve(
@@ -199,7 +193,7 @@ async def test_a_handler_reads_and_writes_in_process(serve: Serve, datacenter: s
     assert response.headers["X-Consul-Index"] != "0"
 
 
-async def test_the_rules_of_the_api_apply_to_a_mount(protocol: str, tmp_path: Path) -> None:
+async def test_the_rules_of_the_api_apply_to_a_mount(tmp_path: Path) -> None:
     async def show(request: Request) -> Response:
         return JSONResponse(
             [request.state.api_request.token, request.auth.allows("key", "b", "read")]
@@ -211,7 +205,7 @@ async def test_the_rules_of_the_api_apply_to_a_mount(protocol: str, tmp_path: Pa
     async with guarded_agent(
         {"mine": plugin},
         tokens={},
-        http_config={"protocol": protocol, "block_endpoints": ["/v1/mine/c", "/v1/kv/d"]},
+        http_config={"block_endpoints": ["/v1/mine/c", "/v1/kv/d"]},
         audit={"enabled": True, "sink": {"file": {"path": str(log)}}},
         telemetry={"prometheus_retention_time": "1m"},
     ) as agent:
@@ -233,7 +227,7 @@ async def test_the_rules_of_the_api_apply_to_a_mount(protocol: str, tmp_path: Pa
 
 @pytest.mark.parametrize("is_mounted", [False, True])
 async def test_an_application_gets_no_path_with_a_second_meaning(
-    protocol: str, tmp_path: Path, is_mounted: bool
+    tmp_path: Path, is_mounted: bool
 ) -> None:
     root = tmp_path / "v1" / "files"
     for name in ("pub/a", "pub/secret", "pub/blocked", "priv/a"):
@@ -242,7 +236,7 @@ async def test_an_application_gets_no_path_with_a_second_meaning(
     mount = Mount("/v1/files", StaticFiles(directory=root))
     route = mount if is_mounted else Route("/v1/files/{name:path}", StaticFiles(directory=tmp_path))
     plugin = plugin_with(HttpRoute(route, needs=("key", "{argument}", "read")))
-    http_config = {"protocol": protocol, "block_endpoints": ["/v1/files/pub/blocked"]}
+    http_config = {"block_endpoints": ["/v1/files/pub/blocked"]}
     expected = {
         "pub/a": 200,
         "pub%2fa": 200,
@@ -286,7 +280,7 @@ async def test_a_body_with_two_lengths_is_rejected(serve: Serve) -> None:
 # Streams
 
 
-async def test_a_stream_that_loses_its_permissions_is_incomplete(protocol: str) -> None:
+async def test_a_stream_that_loses_its_permissions_is_incomplete() -> None:
     async def lines() -> AsyncIterator[bytes]:
         yield b"first"
         await asyncio.Future()
@@ -295,9 +289,7 @@ async def test_a_stream_that_loses_its_permissions_is_incomplete(protocol: str) 
         return StreamingResponse(lines())
 
     plugin = plugin_with(HttpRoute(Route("/v1/mine", export), needs=("key", "a", "read")))
-    async with guarded_agent(
-        {"mine": plugin}, tokens={}, http_config={"protocol": protocol}
-    ) as agent:
+    async with guarded_agent({"mine": plugin}, tokens={}) as agent:
         token = await agent.token(key="=a:read")
         async with agent.http.stream("GET", f"/v1/mine?token={token}") as response:
             await agent.change(token, key="=b:read")

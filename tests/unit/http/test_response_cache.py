@@ -14,6 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from starlette.middleware.base import BaseHTTPMiddleware
 
 from registry.config.values import AgentConfig, Performance
 from registry.errors import OutcomeUnknown
@@ -139,6 +140,24 @@ def test_the_memory_of_first_uses_is_bounded() -> None:
     assert len(table._seen) <= 100
 
 
+async def test_a_stock_middleware_sees_every_response(single: Server) -> None:
+    async def stamp(request: Any, call_next: Any) -> Any:
+        response = await call_next(request)
+        response.headers["Vary"] = "Seen"  # replaces our header
+        return response
+
+    facade = make_facade(backend=single, cache_validator=single.cache_validator)
+    async with serving(facade) as api, connect(api.port) as wire:
+        api.application.add_middleware(BaseHTTPMiddleware, dispatch=stamp)
+        responses = [await wire.request(put("a", b"2")), await warm(wire, get("kv/a?raw"))]
+        with counted_long_paths() as respond:
+            responses.append(await wire.request(get("kv/a?raw")))
+        assert (respond.call_count, responses[-1].body) == (0, b"2")
+        responses += [await wire.request(get(path)) for path in ("none", "snapshot")]
+        assert responses[-1].header("Transfer-Encoding") == "chunked"
+        assert [each.header("Vary") for each in responses] == ["Seen"] * 5
+
+
 async def test_headers_that_do_not_matter_keep_the_short_path(single: Server) -> None:
     headers = ("gzip", "br, gzip", "gzip;q=0.5\r\nTraceparent: 1", "gzip\r\nConnection: close")
     async with api_of(single) as (_, wire):
@@ -182,8 +201,9 @@ async def test_a_cached_response_waits_for_room_in_the_send_buffer(single: Serve
         await warm(wire, get("kv/a?raw"))
         (connection,) = api.state.connections
         connection.pause_writing()
-        with patch.object(connection, "_write") as write:
+        with patch.object(connection.flow, "write") as write:
             connection.data_received(get("kv/a?raw"))
+            await until(lambda: table_of(api).hits == 1)
         connection.resume_writing()
         assert ((await wire.response()).body, write.call_count) == (b"1", 0)
         assert table_of(api).hits == 1

@@ -98,12 +98,9 @@ def outcome(port: int, version: ssl.TLSVersion, keys: dict[str, str]) -> str:
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-@pytest.mark.parametrize("protocol", ["registry", "uvicorn"])
-def test_a_rejected_client_gets_the_alert(run: Any, protocol: str, tmp_path: Path) -> None:
+def test_a_rejected_client_gets_the_alert(run: Any, tmp_path: Path) -> None:
     authority, other = FileAuthority(tmp_path / "own"), FileAuthority(tmp_path / "other")
-    config = config_of(
-        authority.issue() | {"verify_incoming": True, "http_config": {"protocol": protocol}}
-    )
+    config = config_of(authority.issue() | {"verify_incoming": True})
     old, new = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
 
     async def serve() -> None:

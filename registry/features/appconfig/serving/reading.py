@@ -120,9 +120,6 @@ async def read_configuration(
     def ends_wait(reading: Reading) -> bool:
         return is_news(reading) or not applies(reading)
 
-    def fits(reading: Reading) -> bool:
-        return applies(reading) and not reading.matches(etags)
-
     if request.subjects is not None:
         prefixes = [*selection.prefixes, *([folder_of(selection.app)] if form.file else ())]
         request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
@@ -133,7 +130,7 @@ async def read_configuration(
         if reports and reading.index == options.min_index:
             _report(request, selection, form, reading)
         render = partial(renderer.for_group, request, query, form)
-        news = await wait.for_news(query, reading.index, render, ends_wait, fits)
+        news = await wait.for_news(query, reading.index, render, ends_wait)
         if news is not None and applies(news):
             reading = news
             break

@@ -30,7 +30,7 @@ from support.gossip.swim import SwimPool
 #: Large libraries that a server without security, checks and plugins does not need.
 UNUSED = {"cryptography", "dns.asyncquery", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}
 UNUSED |= {"dns._asyncio_backend"}  # it loads an HTTP client, if one is installed
-UNUSED |= {"h11", "uvicorn"}  # only for `http_config.protocol`
+UNUSED |= {"h11"}  # uvicorn's other parser
 
 #: Code that a plain client agent does not need either.
 UNUSED_BY_CLIENTS = {"dns.message", "psutil", "rocksdict", "registry.raft.core"}
