@@ -281,7 +281,6 @@ def _uvicorn_config(application: Starlette) -> uvicorn.Config:
         lifespan="off",
         workers=1,  # or uvicorn would read `WEB_CONCURRENCY`
         log_config=None,
-        access_log=False,  # a URL may contain a token
         proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
     )
     config.load()

@@ -62,6 +62,9 @@ class LimitedProtocol(HttpToolsProtocol):
         admission: Admission,
     ) -> None:
         super().__init__(config, state, {}, asyncio.get_running_loop())
+        # A URL may contain a token. `Config(access_log=False)` would only empty a global logger,
+        # which any other uvicorn in this process shares and sets up again.
+        self.access_log = False
         self.url = b""
         self.headers = []
         self.admission = admission

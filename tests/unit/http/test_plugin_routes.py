@@ -266,6 +266,14 @@ async def test_a_redirect_keeps_the_prefix_of_a_proxy(serve: Serve) -> None:
         assert (await client.get("/v1/mine/a/?b", headers=headers)).headers["Location"] == location
 
 
+async def test_a_second_read_of_the_body_does_not_wait(serve: Serve) -> None:
+    async def read_twice(request: Request) -> Response:
+        return Response(await request.body() + b"|" + await request.state.api_request.body())
+
+    client = await serve(HttpRoute(Route("/v1/mine", read_twice, methods=["PUT"])))
+    assert (await client.put("/v1/mine", content=b"a", timeout=10)).text == "a|"
+
+
 async def test_a_body_with_two_lengths_is_rejected(serve: Serve) -> None:
     client = await serve()
     reader, writer = await asyncio.open_connection("127.0.0.1", client.base_url.port)

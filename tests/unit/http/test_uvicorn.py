@@ -67,6 +67,7 @@ async def test_uvicorn_has_the_attributes_that_we_rely_on(server: HttpServer) ->
     assert stock.cycle.scope["headers"] is stock.headers
     for owner, names in (
         (stock, "app client connections cycle flow headers loop parser scope tasks transport url"),
+        (stock, "access_log"),
         (stock, "on_message_begin on_headers_complete on_body on_message_complete shutdown"),
         (stock.cycle, "body chunked_encoding disconnected expected_content_length keep_alive"),
         (stock.cycle, "message_event more_body receive response_complete response_started"),
@@ -174,6 +175,20 @@ async def test_a_request_from_netcat_is_answered(server: HttpServer, line: str) 
         wire.writer.write_eof()
         assert (await wire.response()).status == 200
         assert await wire.ended()
+
+
+async def test_the_access_log_is_left_to_other_servers_in_the_process(
+    serve: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    access = logging.getLogger("uvicorn.access")
+    caplog.set_level(logging.INFO, access.name)
+    monkeypatch.setattr(access, "handlers", [caplog.handler])
+    server = await serve()
+    async with connect(server.port) as wire:
+        await wire.request(request("GET /v1/kv/a?token=hush"))
+    access.info("a request of another server")
+    assert "another server" in caplog.text
+    assert "hush" not in caplog.text
 
 
 async def test_bad_requests_and_a_stop_leave_the_log_quiet(
