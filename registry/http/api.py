@@ -397,4 +397,5 @@ def authorized(handler: Handler, requires: Requires, path: tuple[Parameter, ...]
 
 def decode_path(raw: bytes) -> str:
     """Decode a request path. Invalid UTF-8 bytes are kept as surrogates."""
-    return (unquote_to_bytes(raw) if b"%" in raw else raw).decode("utf-8", "surrogateescape")
+    path = raw.decode("utf-8", "surrogateescape")  # `in` is much faster for text than for bytes
+    return unquote_to_bytes(raw).decode("utf-8", "surrogateescape") if "%" in path else path

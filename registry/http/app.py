@@ -5,7 +5,7 @@ Every route hands its requests to the pipeline, so the same rules apply to all o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from functools import partial
 from typing import Any, NoReturn
 
@@ -144,5 +144,5 @@ class CoreEndpoints(routing.BaseRoute):
     def url_path_for(self, name: str, /, **path_params: Any) -> NoReturn:
         raise routing.NoMatchFound(name, path_params)
 
-    async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await respond(self._pipeline, scope[MATCH], scope, receive, send)
+    def handle(self, scope: Scope, receive: Receive, send: Send) -> Coroutine[Any, Any, None]:
+        return respond(self._pipeline, scope[MATCH], scope, receive, send)

@@ -27,8 +27,8 @@ class CacheMiddleware:
 
     def __call__(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
         path, query = scope["raw_path"], scope["query_string"]
-        if len(path) + len(query) <= SHORT_URL_BYTES:
-            cached = self.pipeline.cached_response(scope["method"], path, query, headers_of(scope))
+        if scope["method"] == "GET" and len(path) + len(query) <= SHORT_URL_BYTES:
+            cached = self.pipeline.cached_response("GET", path, query, headers_of(scope))
             if cached is not None:
                 return send_whole(cached, scope, send)
         return self.app(scope, receive, send)

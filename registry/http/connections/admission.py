@@ -16,7 +16,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from registry.runtime.fair_queue import Flow, Ticket
@@ -99,6 +98,7 @@ class Admission:
         self._is_probe = False
         self._entered: tuple[Lane, Flow] | None = None
         self._ticket: Ticket | None = None  # the request's place in a queue; kept until `leave`
+        self._verdict: asyncio.Future[bool] | None = None  # whether the queued request may run
         self._half_closes_until_s = 0.0
 
     def pace(self, step: Step, packet: bytes = b"") -> None:
@@ -145,9 +145,7 @@ class Admission:
         if pattern and lane.refuses(flow):
             return False
         self._entered = lane, flow
-        verdict: asyncio.Future[bool] = asyncio.Future()
-        decide = partial(self._decide, verdict)
-        self._ticket = lane.enter(flow, partial(decide, True), partial(decide, False))
+        self._ticket = lane.enter(flow, self._decide, self._refuse)
         # A client may close its sending side and still wait for the response. Allow that for writes
         # and queued reads. Other reads are either answered immediately, or are blocking reads,
         # which must be cancelled when the client closes.
@@ -158,13 +156,19 @@ class Admission:
             self.start_now()
         elif self._ticket is None:
             await asyncio.sleep(0)  # the lane measures what requests cost in the next iteration
-        return await verdict
+        else:
+            self._verdict = asyncio.Future()
+            return await self._verdict
+        return True
 
-    def _decide(self, verdict: asyncio.Future[bool], may_run: bool) -> None:
-        if not may_run:
-            self.leave(was_refused=True)
-        if not verdict.done():  # the request may have been cancelled
-            verdict.set_result(may_run)
+    def _decide(self, *, may_run: bool = True) -> None:
+        """Wake the request if it waits in a queue, and has not been cancelled."""
+        if self._verdict is not None and not self._verdict.done():
+            self._verdict.set_result(may_run)
+
+    def _refuse(self) -> None:
+        self.leave(was_refused=True)
+        self._decide(may_run=False)
 
     def allow_half_close(self) -> None:
         """Treat an end of input within `HALF_CLOSE_S` as a half-close."""

@@ -53,7 +53,7 @@ def normalize_headers(target: bytes, version: str, headers: Headers, *, is_unix:
     length = b"0"
     for position, (name, value) in enumerate(headers):
         if name == b"host":
-            hosts.append(("host", value.rstrip(b" \t").decode("latin-1")))
+            hosts.append(value.rstrip(b" \t").decode("latin-1"))
         elif name == b"content-length":
             # Strip leading zeros, because `int` rejects a text with very many digits.
             length = value.strip().lstrip(b"0") or b"0"

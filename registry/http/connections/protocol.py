@@ -200,6 +200,11 @@ class LimitedProtocol(HttpToolsProtocol):
             (self.transport.resume_reading if has_room else self.transport.pause_reading)()
         self._memory.hold_requests(held_bytes, self._displace_requests)
 
+    def _on_body_read(self) -> None:
+        """Resume reading if there is room now. A body stays charged until it is answered."""
+        if not self._is_reading:
+            self._apply_limits()
+
     def _displace_requests(self) -> None:
         """Free memory for other clients. Answer 429 if no request was complete, else abort."""
         if self._is_parsing and self._queue in ([], [self._receiving]):
@@ -242,7 +247,7 @@ class LimitedProtocol(HttpToolsProtocol):
         may_stay = version == "1.1" and not is_connect and admission.is_established
         cycle.keep_alive = may_stay and parser.should_keep_alive()
         self._receiving = Exchange(
-            cycle, self.flow, admission, self._apply_limits, len(target), self._head_bytes, length
+            cycle, self.flow, admission, self._on_body_read, len(target), self._head_bytes, length
         )
         self._queue.append(self._receiving)
         self._head_bytes = 0
@@ -255,6 +260,8 @@ class LimitedProtocol(HttpToolsProtocol):
         exchange.body_bytes += len(body)
         if self._queue:  # the body of an answered request is discarded, and earns no time
             super().on_body(body)
+            if exchange.body_bytes == exchange.content_length:
+                return  # no further part needs a deadline
             now_s = self.loop.time()
             begun_s = exchange.body_begun_s = exchange.body_begun_s or now_s
             self.deadline_s = self._deadlines.of_next_part(begun_s, exchange.body_bytes, now_s)

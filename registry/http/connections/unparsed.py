@@ -38,13 +38,14 @@ class Unparsed(bytearray):
         """
         end = self.find(b"\r\n\r\n", 0, _PIECE_BYTES_MAX)
         piece = self.take(_PIECE_BYTES_MAX if end < 0 else end + 4)
+        if end >= 0 and piece.isascii():
+            self._is_in_request_line = False
+            return piece
         if not (is_between_requests or self._is_in_request_line):
             return piece
         start = len(piece) - len(piece.lstrip(b"\r\n")) if is_between_requests else 0
         end = piece.find(b"\n", start)
         self._is_in_request_line = end < 0
-        if piece.isascii():
-            return piece
         end = len(piece) if end < 0 else end
         return _NON_ASCII.sub(_escaped, bytes(piece[:end])) + piece[end:]
 

@@ -18,15 +18,12 @@ _CHARACTERS_MAX = 1024
 _ABSOLUTE_TARGET = re.compile(rb"([A-Za-z][A-Za-z0-9+.-]*+)://([^/?#]*+)").match
 
 
-def host_of(
-    target: bytes, version: str, headers: list[tuple[str, str]], *, is_unix: bool = False
-) -> str | None:
+def host_of(target: bytes, version: str, hosts: list[str], *, is_unix: bool = False) -> str | None:
     """Return the host that a request is for, or None if HTTP/1.0 names none.
 
-    If `target` is a full URL, its host overrides the `Host` header. The names in `headers` must be
-    in lower case. Raises `ValueError` with the text for a 400 response.
+    `hosts` has the values of the `Host` headers. If `target` is a full URL, its host overrides
+    them. Raises `ValueError` with the text for a 400 response.
     """
-    hosts = [value for name, value in headers if name == "host"]
     if len(hosts) > 1:
         raise ValueError("too many Host headers")
     if not hosts and version == "1.1":

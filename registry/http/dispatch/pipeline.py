@@ -325,7 +325,7 @@ class RequestPipeline:
         """
         if not path.startswith("/"):  # the target of CONNECT, or `*`
             return text_response("Not Found", 404)
-        if b"%" in incoming.raw_path and _BAD_ESCAPE.search(incoming.raw_path):
+        if _BAD_ESCAPE.search(incoming.raw_path):
             return text_response("400 Bad Request", 400)
         is_new = incoming.method == "PUT" and path.startswith(_NEW_NAMES)
         is_filtered = is_new and self._filter_unprintable and not incoming.is_from_agent

@@ -16,16 +16,14 @@ class Parameters:
     stored, sent and shown. `get_bytes` returns the original bytes.
     """
 
-    __slots__ = ("_first", "_values", "names", "unblocked")
+    __slots__ = ("_values", "names", "unblocked")
 
     def __init__(self, pairs: list[tuple[str, bytes]], unblocked: bytes = b"") -> None:
         #: The query string as it was sent, but without `index` and `wait`.
         self.unblocked = unblocked
-        self._first: dict[str, bytes] = {}
-        self._values: dict[str, list[str]] = {}
+        self._values: dict[str, list[bytes]] = {}
         for name, value in pairs:
-            self._first.setdefault(name, value)
-            self._values.setdefault(name, []).append(value.decode("utf-8", "replace"))
+            self._values.setdefault(name, []).append(value)
         self.names = self._values.keys()
 
     def __contains__(self, name: str) -> bool:
@@ -34,18 +32,19 @@ class Parameters:
     def get(self, name: str, default: str = "") -> str:
         """Return the first value of `name`, like Consul."""
         values = self._values.get(name)
-        return values[0] if values else default
+        return values[0].decode("utf-8", "replace") if values else default
 
     def get_bytes(self, name: str) -> bytes:
         """Return the bytes of the first value of `name`, or b"" if it is missing."""
-        return self._first.get(name, b"")
+        values = self._values.get(name)
+        return values[0] if values else b""
 
     def get_all(self, name: str) -> list[str]:
-        return list(self._values.get(name, ()))
+        return [value.decode("utf-8", "replace") for value in self._values.get(name, ())]
 
     def pairs(self) -> list[tuple[str, str]]:
         """Return a (name, value) pair for every value."""
-        return [(name, value) for name, values in self._values.items() for value in values]
+        return [(name, value) for name in self._values for value in self.get_all(name)]
 
 
 NO_PARAMETERS = Parameters([])
@@ -61,7 +60,7 @@ def parse_query(raw: bytes) -> Parameters:
 
 
 def _decode(raw: bytes) -> Parameters:
-    if b"%" in raw and _BAD_ESCAPE.search(raw):
+    if _BAD_ESCAPE.search(raw):
         raise ValueError("invalid URL escape in the query string")
     pairs, unblocked = [], []
     parts = raw.replace(b";", b"&").split(b"&", limits.PARAMETERS.maximum)
@@ -74,7 +73,7 @@ def _decode(raw: bytes) -> Parameters:
             if name not in ("index", "wait"):
                 unblocked.append(part)
     # `?datacenter=` is an alias of `?dc=`, which wins. Handlers and plugins read only `dc`.
-    if not any(name == "dc" and value for name, value in pairs):
+    if "datacenter" in dict(pairs) and not any(name == "dc" and value for name, value in pairs):
         pairs[:0] = [("dc", value) for name, value in pairs if name == "datacenter"][:1]
     return Parameters(pairs, b"&".join(unblocked))
 
@@ -86,6 +85,5 @@ _decode_short = lru_cache(maxsize=128)(_decode)
 
 
 def _unescaped(raw: bytes) -> bytes:
-    if b"+" in raw:
-        raw = raw.replace(b"+", b" ")
+    raw = raw.replace(b"+", b" ")
     return unquote_to_bytes(raw) if b"%" in raw else raw

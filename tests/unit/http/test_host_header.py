@@ -67,4 +67,4 @@ async def test_versions_and_targets(server: HttpServer, head: str, status: int) 
 
 
 def test_a_client_of_a_unix_socket_may_send_its_path() -> None:
-    assert host_of(b"/", "1.1", [("host", "/run/a.sock")], is_unix=True) == "/run/a.sock"
+    assert host_of(b"/", "1.1", ["/run/a.sock"], is_unix=True) == "/run/a.sock"
