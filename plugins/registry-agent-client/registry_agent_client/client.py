@@ -13,6 +13,7 @@ from typing import Any, Self, TypedDict, TypeVar, Unpack, overload
 from .config import Config, Follower, Source, Wanted, last_good_of, start_following
 from .connection import Connection
 from .discovery import Catalog, Discovery, Query
+from .errors import crash_name
 from .keys import Keys
 from .locks import DEFAULT_TTL, Contender, Lock, cancelled_when_lost
 from .portal import BlockFailed
@@ -115,24 +116,28 @@ class Registry:
         async with registration.kept():
             if service.check:
                 self._checked.add(registration)
+            # Workers that are forked now get this instance's release, and may fail to start on it.
+            if registration.gunicorn_address:
+                self._follow_as(service, reports=False)
             try:
                 yield service
-            except Exception as error:
-                await self._report_crash(service, error)
+            except (Exception, SystemExit) as error:
+                if not registration.has_left:
+                    await self._report_crash(service, error)
                 raise
             finally:
                 self._checked.discard(registration)
 
-    async def _report_crash(self, service: Service, error: Exception) -> None:
+    async def _report_crash(self, service: Service, error: BaseException) -> None:
         """If the application crashed on a canary release, report that it rejects the release.
 
         Otherwise the rollout would take the deregistration for a scale-down, and try another
         instance.
         """
-        kind = error.args[0] if isinstance(error, BlockFailed) else type(error)
-        if issubclass(kind, Exception) and not self._connection.is_inherited:
+        kind = error.args[0] if isinstance(error, BlockFailed) else crash_name(error)
+        if kind and not self._connection.is_inherited:
             for follower in list(self._followers.values()):
-                await follower.reject_canary(service.id, kind.__name__)
+                await follower.reject_canary(service.id, kind)
 
     def _check_services(self) -> list[asyncio.Event]:
         return [each.check_now() for each in self._checked]
@@ -143,9 +148,12 @@ class Registry:
 
     def _on_registered(self, service: Service) -> None:
         self._expected.discard(service.id)
+        self._follow_as(service, reports=True)
+
+    def _follow_as(self, service: Service, *, reports: bool) -> None:
         for (wanted, _, _), follower in self._followers.items():
             if wanted.instance == service.id or (wanted.app, wanted.instance) == (service.app, ""):
-                follower.follow_as(service.id)
+                follower.follow_as(service.id, reports=reports)
 
     @overload
     async def config(

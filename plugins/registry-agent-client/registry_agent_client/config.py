@@ -15,7 +15,7 @@ from . import threads
 from .connection import Connection, Freshness, Outage, Parameters, Watch, path_of, status_error
 from .conversion import convert, name_of, validate_type
 from .errors import ConfigRejected, Refused, RegistryError, Unavailable
-from .last_good import Document, LastGood
+from .last_good import Document, LastGood, SharedDocument
 from .tasks import Latest, Tasks, logger
 from .timing import pause
 
@@ -134,13 +134,17 @@ class Source(Generic[T]):
         Blocks. Raises `ConfigRejected`.
         """
         try:
-            value = convert(document.body, self._into)
+            value = self.converted(document)
         except ConfigRejected as error:
             which = f"release {document.release}" if document.release else "the configuration"
             text = f"{which} of {self.wanted.app} {error}"
             raise ConfigRejected(text, error.kind, error.setting) from None
         self.save(document)
         return value
+
+    def converted(self, document: Document) -> T:
+        """Return a document as the application's type. Blocks. Raises `ConfigRejected`."""
+        return convert(document.body, self._into)
 
     def save(self, document: Document) -> None:
         """Save a valid document as the last good configuration. Blocks."""
@@ -152,7 +156,7 @@ class Source(Generic[T]):
         """Return the configuration saved on disk, if it matches the application's type. Blocks."""
         if self._last_good and (document := self._last_good.load()):
             try:
-                return document, convert(document.body, self._into)
+                return document, self.converted(document)
             except ConfigRejected as error:
                 logger.warning("the configuration of %s on disk %s", self.wanted.app, error)
         return None
@@ -235,6 +239,9 @@ class Follower(Generic[T]):
         self._checks: list[asyncio.Event] = []  # set as each health check has run on the new value
         self._document, self._instance = document, source.wanted.instance
         self._value = Latest(value)
+        self._shared = SharedDocument()
+        self._from_parent: Document | None = None  # the parent's document, until it is in use
+        self._rejection: ConfigRejected | None = None  # of the last answer
         self._seen = document.body  # the last answer that was used or rejected
         self._sending = asyncio.Lock()  # keeps the reports in order
         self._status = Latest(
@@ -262,12 +269,19 @@ class Follower(Generic[T]):
         response = await connection.request("GET", self._source.path, parameters, accept=[_BROKEN])
         return response.content != self._seen
 
-    def follow_as(self, instance: str) -> None:
+    def validate_accepted(self, connection: Connection, app: str) -> None:
+        """Raise `ConfigRejected` if the newest configuration of `app` at this agent is rejected."""
+        own = self._source.connection
+        is_meant = (own.address, self._source.wanted.app) == (connection.address, app)
+        if is_meant and not own.is_closed and (error := self._rejection):
+            raise ConfigRejected(str(error), error.kind, error.setting)
+
+    def follow_as(self, instance: str, *, reports: bool = True) -> None:
         """Restart the watch and the release reports, on behalf of the service instance given."""
         for task in self._running:
             task.cancel()
         self._instance = instance
-        self._running = self._start(self._source.watch(instance), instance)
+        self._running = self._start(self._source.watch(instance), instance if reports else "")
 
     def after_fork(self, instances: Mapping[str, str]) -> asyncio.Task[None]:
         """Resume following in a forked child. The returned task ends after the first read.
@@ -277,6 +291,8 @@ class Follower(Generic[T]):
         self._instance = self._instance or instances.get(self._source.wanted.app, "")
         unreported = instances.values()
         self._thread = threads.current_id()
+        self._from_parent = self._shared.read()
+        self._shared = SharedDocument()
         self._value.after_fork()
         self._status.after_fork()
         self._checks, self._reportable = [], Latest(None)
@@ -300,7 +316,19 @@ class Follower(Generic[T]):
     def _start(self, watch: Watch, instance: str) -> list[asyncio.Task[None]]:
         return [self._tasks.start(self._follow(watch)), self._tasks.start(self._report(instance))]
 
+    async def _catch_up_with_parent(self) -> None:
+        """Use what the parent has accepted since the fork. The agent may no longer offer it."""
+        if (document := self._from_parent) and document != self._document:
+            with suppress(ConfigRejected):
+                if document.body != self._document.body:
+                    self._value.set(await asyncio.to_thread(self._source.converted, document))
+                self._document = document
+                # Do not use `set`, which would end the wait for the first read.
+                self._status.value = Status(document.release, digest=document.digest)
+        self._from_parent = None
+
     async def _follow(self, watch: Watch) -> None:
+        await self._catch_up_with_parent()
         while True:
             problem, offered = None, None
             response = None
@@ -314,6 +342,7 @@ class Follower(Generic[T]):
             if isinstance(problem, ConfigRejected) and status != self._status.value:
                 logger.error("keeping the last good configuration: %s", problem)
             self._status.set(status)
+            self._rejection = problem if isinstance(problem, ConfigRejected) else None
             self._seen = response.content if response else self._seen
             reportable = None if isinstance(problem, Unavailable) else status
             if reportable != self._reportable.value:
@@ -328,6 +357,7 @@ class Follower(Generic[T]):
             self._value.set(await asyncio.to_thread(self._source.accept, document))
             self._checks = self._start_checks()
         self._document = document
+        self._shared.write(document)
         logger.info(
             "new configuration: app=%s release=%s", self._source.wanted.app, document.release
         )

@@ -181,7 +181,7 @@ class Connection:
                     return await self.send(method, path, parameters, body, accept=accept)
             except retried as error:
                 if now() >= deadline:
-                    raise
+                    raise Unavailable(str(error)) from error.__cause__
                 asked_s = _asked_pause_s(error)
             await pause(next(failures), deadline - now(), asked_s)
 

@@ -62,3 +62,11 @@ class Forked(Closed):
 
     def __str__(self) -> str:
         return "this Registry was opened before a fork: open it in the child, or use SyncRegistry"
+
+
+def crash_name(error: BaseException) -> str:
+    """Return what a rejection calls this end of a program, or "" if it is no crash."""
+    if isinstance(error, SystemExit):
+        is_crash = bool(error.code) and not isinstance(error.__context__, KeyboardInterrupt)
+        return "exited" if is_crash else ""
+    return type(error).__name__ if isinstance(error, Exception) else ""

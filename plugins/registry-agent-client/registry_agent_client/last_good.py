@@ -1,11 +1,14 @@
-"""The last good configuration, in a file that only its user can read."""
+"""The last good configuration, in a file that only its user can read, and for forked children."""
 
 from __future__ import annotations
 
 import hashlib
+import mmap
 import os
+import struct
 import sys
 import tempfile
+import zlib
 from functools import partial
 from pathlib import Path
 from urllib.parse import quote
@@ -13,6 +16,11 @@ from urllib.parse import quote
 import msgspec
 
 from .tasks import logger
+
+#: The room for a `SharedDocument`. Only the part that is written takes memory.
+SHARED_BYTES_MAX = 16 * 2**20
+
+_HEADER = struct.Struct("II")  # the length and the checksum of a shared document
 
 
 class Document(msgspec.Struct, frozen=True):
@@ -22,6 +30,29 @@ class Document(msgspec.Struct, frozen=True):
     release: int | None
     is_canary: bool = False
     digest: str = ""
+
+
+class SharedDocument:
+    """The document that a process uses, in memory that its forked children can read at any time.
+
+    The cache file would not do: it may be turned off, or the children may run as another user.
+    """
+
+    def __init__(self) -> None:
+        self._memory = mmap.mmap(-1, _HEADER.size + SHARED_BYTES_MAX)
+
+    def write(self, document: Document) -> None:
+        content = msgspec.msgpack.encode(document)
+        record = _HEADER.pack(len(content), zlib.crc32(content)) + content[:SHARED_BYTES_MAX]
+        self._memory[: len(record)] = record
+
+    def read(self) -> Document | None:
+        """Return the last document; None if there is none, or it is too large or half written."""
+        length, checksum = _HEADER.unpack_from(self._memory)
+        content = self._memory[_HEADER.size : _HEADER.size + length]
+        if not content or zlib.crc32(content) != checksum:
+            return None
+        return msgspec.msgpack.decode(content, type=Document)
 
 
 class LastGood:

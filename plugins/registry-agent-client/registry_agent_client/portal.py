@@ -11,7 +11,7 @@ from typing import ParamSpec, TypeVar
 
 from . import forks, threads, uwsgi_server
 from .connection import CLEANUP_S
-from .errors import Closed
+from .errors import Closed, crash_name
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -140,8 +140,8 @@ class Portal:
         try:
             yield entered
         except BaseException as error:
-            # Pass on only the exception's type: a KeyboardInterrupt would stop the event loop.
-            leave(BlockFailed(type(error)))
+            # Pass on only the exception's name: a KeyboardInterrupt would stop the event loop.
+            leave(BlockFailed(crash_name(error)))
             raise
         leave(None)
 
@@ -158,5 +158,5 @@ class Portal:
 class BlockFailed(Exception):
     """Tells the event loop that a synchronous `with` block raised.
 
-    `args[0]` is the error's type.
+    `args[0]` is the error's `crash_name`.
     """

@@ -15,7 +15,7 @@ from typing import TypedDict
 
 import msgspec
 
-from . import ports, threads
+from . import gunicorn_server, ports, threads
 from .connection import ANSWER_S, CLEANUP_S, Connection, Outage, decode, path_of
 from .errors import RegistryError, Unavailable
 from .signals import Leaver, leaving_first
@@ -111,7 +111,11 @@ class Registration:
     ) -> None:
         self._tasks, self._worker = tasks, Worker(cache_dir, connection.address, service.id)
         self._heartbeats: asyncio.Task[None] | None = None
-        self._has_registered = self._has_left = False
+        self._has_registered = False
+        self.has_left = False
+        #: Where this process listens, if it is gunicorn's master.
+        self.gunicorn_address = gunicorn_server.master_address()
+        self._starts_critical = service.wait_for_port or bool(self.gunicorn_address)
         self._write_s = min(max(WRITE_S_MIN, seconds(service.ttl) / HEARTBEATS_PER_TTL), ANSWER_S)
         self._connection, self.service, self._on_registered = connection, service, on_registered
         self._check_id = f"service:{service.id}"
@@ -166,7 +170,7 @@ class Registration:
 
     async def _begin(self) -> None:
         try:
-            if not self.service.wait_for_port:
+            if not self._starts_critical:
                 await self._worker.join(CLEANUP_S)
                 await self._beat()
             # Register as critical until the port opens, unless the instance is registered already:
@@ -177,8 +181,11 @@ class Registration:
             self._outage.begin(error)  # let the application start while the agent is down
 
     async def _beat_forever(self) -> None:
-        if self.service.wait_for_port:
+        if self.gunicorn_address:
+            await gunicorn_server.wait_for_worker(self.gunicorn_address)
+        elif self.service.wait_for_port:
             await ports.wait_until_open(self.service.port)
+        if self._starts_critical:
             await self._worker.join(CLEANUP_S)
             self._is_due.set()
         interval_s = min(seconds(self.service.ttl) / HEARTBEATS_PER_TTL, HEARTBEAT_S_MAX)
@@ -205,7 +212,7 @@ class Registration:
             return
         self._is_registered, self._registered_with = False, token
         await self._register(update["Status"])
-        if self.service.wait_for_port:  # registering does not change an existing check's status
+        if self._starts_critical:  # registering does not change an existing check's status
             await self._update(update)
         self._is_registered = self._has_registered = True
         self._on_registered(self.service)
@@ -285,9 +292,9 @@ class Registration:
         return check.notes if check else None
 
     async def _leave(self, *, retries: bool) -> None:
-        if self._has_left:
+        if self.has_left:
             return
-        self._has_left = True
+        self.has_left = True
         if self._heartbeats:
             self._heartbeats.cancel()
             await asyncio.wait([self._heartbeats], timeout=CLEANUP_S)

@@ -19,6 +19,9 @@ from typing import NamedTuple
 from . import threads, uwsgi_server
 from .timing import now
 
+#: The signals besides SIGTERM that ask a server to stop.
+_OTHER_STOPS: list[int] = [each for each in signal.Signals if each.name in ("SIGINT", "SIGQUIT")]
+
 
 class Leaver(NamedTuple):
     """The shutdown step of one service instance.
@@ -35,10 +38,50 @@ def is_under_server() -> bool:
 
     A web server runs it in the main thread, and installs a SIGTERM handler.
     """
+    return _is_main_thread() and callable(server_handler())
+
+
+def server_handler() -> object:
+    """Return the program's own handler of SIGTERM."""
     handler = signal.getsignal(signal.SIGTERM)
-    if isinstance(handler, _Handler):
-        handler = handler.former
-    return _is_main_thread() and callable(handler)
+    return handler.former if isinstance(handler, _Handler) else handler
+
+
+@contextmanager
+def noting_stops() -> Iterator[None]:
+    """Note SIGINT and SIGQUIT during the block, for `ends_unasked`. They take effect as before."""
+    noted: dict[int, _Noting] = {}
+    if _is_main_thread() and isinstance(signal.getsignal(signal.SIGTERM), _Handler):
+        for number in _OTHER_STOPS:
+            former = signal.getsignal(number)
+            if callable(former) and not isinstance(former, _Handler | _Noting):
+                noted[number] = _Noting(former)
+                signal.signal(number, noted[number])
+    try:
+        yield
+    finally:
+        for number, handler in noted.items():
+            if _is_main_thread() and isinstance(signal.getsignal(number), _Noting):
+                signal.signal(number, handler.former)
+
+
+def ends_unasked() -> bool:
+    """Whether no signal has asked this process to stop. False if the client may have missed one."""
+    handlers = [signal.getsignal(signal.SIGTERM)]
+    handlers += filter(callable, map(signal.getsignal, _OTHER_STOPS))
+    return all(isinstance(each, _Handler | _Noting) and not each.was_called for each in handlers)
+
+
+class _Noting:
+    """A signal handler that remembers the signal, and passes it on at once."""
+
+    def __init__(self, former: Callable[[int, FrameType | None], object]) -> None:
+        self.former = former
+        self.was_called = False
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        self.was_called = True
+        self.former(number, frame)
 
 
 @contextmanager
@@ -68,7 +111,7 @@ class _Handler:
         self.leavers: list[Leaver] = []
         self.pid, self.former = os.getpid(), signal.getsignal(signal.SIGTERM)
         self._held: int | None = None
-        self._has_begun = False
+        self.was_called = False
         # Handle SIGINT only if it has the same handler as SIGTERM. Some programs go on after
         # Ctrl-C.
         is_same = signal.getsignal(signal.SIGINT) == self.former
@@ -85,8 +128,9 @@ class _Handler:
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
         is_own = self.pid == os.getpid()
-        if is_own and not self._has_begun:
-            self._has_begun, can_hold = True, not _is_event_loop(self.former)
+        if is_own and not self.was_called:
+            self.was_called = True
+            can_hold = not _is_event_loop(self.former)
             self._held = number if can_hold else None
             threads.start(self._leave)
             if can_hold:

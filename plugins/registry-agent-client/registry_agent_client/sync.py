@@ -14,7 +14,7 @@ from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
-from . import threads
+from . import gunicorn_server, signals, threads
 from .client import ClientOptions, ConfigOptions, Registry
 from .config import Config
 from .discovery import Discovery, Instance
@@ -164,6 +164,15 @@ class SyncRegistry:
         finally:
             self._portal.close()
 
+    def _close_at_exit(self) -> None:
+        """Close. A server that nobody has asked to stop has crashed, even without an exception.
+
+        The exit status would tell more, but Python does not show it to an exit handler.
+        """
+        is_server = any(each.service.port for each in self._registered.values())
+        is_unexpected = is_server and signals.ends_unasked() and not gunicorn_server.is_worker()
+        self._close(_fatal_error() or (SystemExit(1) if is_unexpected else None))
+
     def register(self, name: str, **options: Unpack[ServiceOptions]) -> Service:
         """Keep an instance registered until SIGTERM, or until the client closes. Raises `Refused`.
 
@@ -178,6 +187,8 @@ class SyncRegistry:
             registration = self._registry._registration(service)
             self._keep(registration)
             self._registered[key] = registration
+        if service.port:
+            self._new_block().enter_context(signals.noting_stops())
         return self._registered[key].service
 
     @contextmanager
@@ -239,7 +250,7 @@ open_clients: set[SyncRegistry] = set()
 def _close_clients() -> None:
     with ExitStack() as stack:
         for client in open_clients.copy():
-            stack.callback(client._close, _fatal_error())
+            stack.callback(client._close_at_exit)
 
 
 def _fatal_error() -> BaseException | None:

@@ -61,8 +61,8 @@ class LocalRegistry(SyncRegistry):
     def set_config(self, app: str, values: Mapping[str, object]) -> None:
         """Set values such as `{"db.pool": 5}` for all profiles, until the end of the test.
 
-        Returns when the clients of this process use the values, or have rejected them. Raises
-        `Refused` if the agent does not release them.
+        Returns when the clients of this process use the values. Raises `ConfigRejected` if a client
+        rejects them, and `Refused` if the agent does not release them.
         """
         path = path_of("/v1/appconfig", app)
         found = self._portal.call(self._connection.request, "GET", path, accept=[404, 422])
@@ -74,6 +74,8 @@ class LocalRegistry(SyncRegistry):
         ]
         self._release(Set=overrides)
         self._changed.update((app, name) for name in values)
+        for follower in list(followers):
+            follower.validate_accepted(self._connection, app)
 
     def _release(self, **body: object) -> None:
         body |= {"Now": True, "Message": "Test"}

@@ -185,6 +185,12 @@ def test_only_a_leader_takes_a_watch_back_to_a_lower_index() -> None:
     assert error_after(8, "true") == ""
 
 
+async def test_a_call_that_gives_up_raises_the_documented_error() -> None:
+    with pytest.raises(Unavailable, match="cannot connect") as raised:
+        await Connection("127.0.0.1:1", "", 0).request("GET", "/v1/kv/a")
+    assert raised.type is Unavailable
+
+
 async def test_a_retry_waits_as_long_as_the_agent_asks(monkeypatch: pytest.MonkeyPatch) -> None:
     answers = [httpx.Response(429, headers={"Retry-After": "2"}), httpx.Response(200)]
     monkeypatch.setattr(Connection, "_exchange", AsyncMock(side_effect=answers * 2))

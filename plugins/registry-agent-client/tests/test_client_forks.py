@@ -121,6 +121,26 @@ SCENES = {
             found.pick(wait="60s")
             in_child(use)
     """,
+    "an idle child gets what its parent has accepted since the fork": """
+        import logging
+        logging.disable()
+        registry = SyncRegistry()
+        settings = registry.config(name, into=dict[str, int], on_disk=False)
+        for port, problem in [(2, "cannot connect"), (3, "does not fit")]:
+            may_read = multiprocessing.get_context("fork").Event()
+            if not os.fork():
+                may_read.wait()
+                if problem == "cannot connect":
+                    registry._registry._connection._url = "http://127.0.0.1:1"
+                assert settings.value == {"port": port} and problem in settings.error
+                os._exit(0)
+            release(port)
+            wait_until(lambda: settings.value == {"port": port} and not settings.error, "the value")
+            release("misspelt")
+            wait_until(lambda: settings.error, "the rejection")
+            may_read.set()
+            assert os.wait()[1] == 0
+    """,
     "a fork waits until the thread holds no mutex": """
         mutex, is_held, forks_now = threading.Lock(), threading.Event(), threading.Event()
         os.register_at_fork(before=forks_now.set)
@@ -208,7 +228,10 @@ def test_eventlet_is_refused_once_it_has_patched(
 
 ON_A_CANARY = """
 registry = SyncRegistry()
-registry.register(name, id=name, ttl="1h")
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+signal.signal(signal.SIGQUIT, lambda *_: sys.exit(1))
+registry.register(name, id=name, ttl="1h", port=int(sys.argv[2]))
 settings = registry.config(name)
 status = lambda: agent.get(f"/v1/release/status/{name}").json()["Instances"]
 wait_until(lambda: any(it.get("Release") for it in status()), "the first report")
@@ -221,18 +244,25 @@ print(settings.release)
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("end", "errors"),
+    ("port", "end", "errors"),
     [
-        ("1 / 0", ["ZeroDivisionError"]),
-        ("with registry: 1 / 0", ["ZeroDivisionError"]),
-        ("raise KeyboardInterrupt", []),
-        ("import code; code.InteractiveInterpreter().runsource('1 / 0')", []),
+        (0, "1 / 0", ["ZeroDivisionError"]),
+        (0, "with registry: 1 / 0", ["ZeroDivisionError"]),
+        (0, "with registry: sys.exit(3)", ["exited"]),
+        (80, "sys.exit(3)", ["exited"]),
+        (80, "with registry: sys.exit(0)", []),
+        (80, "signal.raise_signal(signal.SIGTERM); threading.Event().wait()", []),
+        (80, "signal.raise_signal(signal.SIGQUIT)", []),
+        (80, "with raises(KeyboardInterrupt, ''): signal.raise_signal(signal.SIGINT)", []),
+        (80, "signal.signal(signal.SIGTERM, print)", []),  # the client may have missed a signal
+        (80, "raise KeyboardInterrupt", []),
+        (0, "import code; code.InteractiveInterpreter().runsource('1 / 0')", []),
     ],
 )
 def test_only_a_crash_of_the_program_rejects_a_canary(
-    agent: Client, name: str, end: str, errors: list[str]
+    agent: Client, name: str, port: int, end: str, errors: list[str]
 ) -> None:
-    words = [sys.executable, "-c", PRELUDE + ON_A_CANARY + end, name]
+    words = [sys.executable, "-c", PRELUDE + ON_A_CANARY + end, name, str(port)]
     done = subprocess.run(words, capture_output=True, text=True, timeout=100)
     assert done.stdout, done.stderr
 

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.slow
 PAGE = (DOCS / "python.md").read_text()
 FILES = dict(re.findall(r"(?ms)^```\w+\n# (\S+)\n(.*?)^```", PAGE))
 (EARLY_PATCH,) = re.findall(r"(?ms)^(from gevent .*?)^```", PAGE)
+(VIEW_CHECK,) = re.findall(r"(?ms)^(import httpx.*?)^```", PAGE)
 
 #: The programs of this folder run the application. Set it to try another Python's environment.
 PROGRAMS = os.environ.get("REGISTRY_TEST_APPLICATION_BIN") or str(Path(sys.executable).parent)
@@ -211,6 +212,48 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
         assert agent.get("/v1/agent/services").json() == {}
 
 
+SLOW_AND_FRAGILE = """
+import time
+Path("loading").touch()
+while not Path("may-load").exists():
+    time.sleep(0.02)
+assert GREETING_AT_START != "fatal"
+"""
+
+
+@pytest.mark.parametrize("has_check", [False, True])
+def test_gunicorn_depends_on_a_worker_that_boots(agent: Client, port: int, has_check: bool) -> None:
+    def statuses() -> list[str]:
+        return [each["Status"] for each in agent.get("/v1/agent/checks").json().values()]
+
+    def runs(number: int) -> bool:
+        instances = agent.get("/v1/release/status/web").json()["Instances"]
+        is_passing = agent.get("/v1/health/service/web", {"passing": True}).json()
+        return is_passing and [each.get("Release") for each in instances] == [number]
+
+    def has_failed() -> bool:
+        return agent.get("/v1/release/state/2").json()["Applications"][0]["State"] == "failed"
+
+    if has_check:
+        run("python manage.py migrate")
+        hooks = Path("gunicorn.conf.py").read_text().replace("port=", "check=view_answers, port=")
+        Path("gunicorn.conf.py").write_text(VIEW_CHECK.replace("8000", str(port)) + hooks)
+    with Path("mysite/settings.py").open("a") as file:
+        file.write(SLOW_AND_FRAGILE)
+    with serving("gunicorn mysite.wsgi -w1") as server:
+        wait_until(Path("loading").exists, "the worker", seconds=90)
+        assert statuses() == ["critical"]
+        Path("may-load").touch()
+        wait_until(lambda: runs(1), "the instance", seconds=90)
+
+        release(agent, "greeting: fatal")
+        wait_until(lambda: runs(2), "the canary", seconds=90)
+        psutil.Process(server.pid).children()[0].terminate()
+        assert server.wait(90) == 3
+        wait_until(has_failed, "the release to be taken back")
+        assert statuses() == []
+
+
 @pytest.mark.parametrize("processes", ["--master -p2", "-p2"])
 def test_uwsgi_without_lazy_apps_names_the_remedy(agent: Client, port: int, processes: str) -> None:
     options = f"--enable-threads --need-app --http-socket 127.0.0.1:{port} --module uwsgi_app"
@@ -220,6 +263,7 @@ def test_uwsgi_without_lazy_apps_names_the_remedy(agent: Client, port: int, proc
 
 MORE_TESTS = """
 import pytest
+from registry_agent_client import ConfigRejected
 from registry_setup import config, registry
 
 @pytest.mark.parametrize("greeting", ["hi", "hello", "hi"])
@@ -235,7 +279,9 @@ def test_an_application_without_files(local_registry, name):
     assert registry.config("other").value == {"db": {name: 5}}
 
 def test_a_value_that_does_not_fit(local_registry):
-    local_registry.set_config("web", {"greeting": [1]})
+    with pytest.raises(ConfigRejected, match="greeting"):
+        local_registry.set_config("web", {"greeting": [1]})
+    local_registry.set_config("other", {"greeting": [1]})
     assert config.value.greeting == "hello" and "does not fit" in config.error
 """
 
