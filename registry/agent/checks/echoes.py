@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import product
 from urllib.parse import unquote_plus
 
-from registry.redaction import MASK
+from registry.redaction import MASK, sounds_secret
 
 #: The headers and values that may appear in a check's output. Anything else may be a key.
 _PUBLIC_HEADERS = re.compile(r"host|user-agent|(accept|content|x-forwarded)(-.+)?", re.IGNORECASE)
@@ -22,9 +22,15 @@ _HTML_ENTITY = re.compile(r"&#?\w{1,8};")
 
 def secrets_of(headers: Iterable[tuple[str, str]]) -> list[str]:
     """Return the values to hide, also without a scheme such as "Bearer", the longest first."""
-    values = (value for name, value in headers if not _PUBLIC_HEADERS.fullmatch(name))
+    values = (value for name, value in headers if _may_be_key(name, value))
     parts = (part for value in values for part in (value, value.partition(" ")[2]))
     return sorted((each for each in parts if each not in _PUBLIC_VALUES), key=len, reverse=True)
+
+
+def _may_be_key(header: str, value: str) -> bool:
+    if len(value) <= _SHORT_LENGTH_MAX:  # too short for a key, unless the header says otherwise
+        return sounds_secret(header)
+    return not _PUBLIC_HEADERS.fullmatch(header)
 
 
 def hide_secrets(text: str, secrets: Sequence[str]) -> str:
