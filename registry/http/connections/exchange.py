@@ -76,6 +76,8 @@ class Exchange(msgspec.Struct, eq=False):
             cycle.keep_alive = False
         finally:
             extensions.clear()  # break the reference cycle
+            if self._ends_with_close and cycle.response_complete:
+                self.output.set_reset_on_close(False)
             if not cycle.disconnected:
                 on_end()
 
@@ -116,6 +118,7 @@ class Exchange(msgspec.Struct, eq=False):
         if cycle.scope["http_version"] != "1.1" and b"content-length" not in dict(headers):
             cycle.chunked_encoding = False  # uvicorn would send chunks, which HTTP/1.0 lacks
             self._ends_with_close = True
+            self.output.set_reset_on_close(True)  # or a cut body would look complete
         cycle.waiting_for_100_continue = False  # so that the next write is the head
         self.output.expect_head(headers, has_body=cycle.scope["method"] != "HEAD")
         return headers

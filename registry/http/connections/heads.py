@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 
 import httptools
@@ -31,6 +32,8 @@ def rejection_of(error: Exception) -> tuple[int, str]:
         return cause.status, cause.text
     if isinstance(cause, httptools.HttpParserInvalidURLError):
         return 400, "400 Bad Request: invalid URL; percent-encode its special characters"
+    if re.search("expected CR", str(cause), re.IGNORECASE):
+        return 400, "400 Bad Request: end each line with CRLF"
     return 400, "400 Bad Request"
 
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from uvicorn.protocols.http.flow_control import FlowControl
@@ -57,6 +60,12 @@ class Output(FlowControl):
             self._wire.writelines((head, data))
         elif head or data:
             self._wire.write(head + data)
+
+    def set_reset_on_close(self, is_on: bool) -> None:
+        """Choose whether the client sees an error when the connection closes, or the agent dies."""
+        if not self.is_closing() and (sock := self._wire.get_extra_info("socket")):
+            with suppress(OSError):  # the client may have left
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_on, 0))
 
     def close(self) -> None:
         """Do nothing: the connection closes itself, once that cannot destroy the response."""

@@ -7,6 +7,8 @@ import asyncio
 import logging
 import subprocess
 import sys
+from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from contextvars import ContextVar
 from typing import Any
 from unittest.mock import Mock
@@ -224,3 +226,34 @@ async def test_a_target_may_have_non_ascii_bytes(echo: HttpServer, packet_bytes:
             seen = (await wire.response()).body.decode()
             assert '"a":"维护"' in seen
             assert '"body":"GET /é","q":"中文"' in seen
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_an_http_1_0_client_can_tell_a_cut_stream(server: HttpServer, is_cut: bool) -> None:
+    routes = Routes()
+    has_begun = asyncio.Event()
+
+    async def parts() -> AsyncIterator[bytes]:
+        yield b"first"
+        await has_begun.wait()
+        if is_cut:
+            raise OSError("planted")
+        yield b"last"
+
+    @routes.get("/download")
+    async def download(request: ApiRequest) -> ApiResponse:
+        return ApiResponse(200, stream=parts())
+
+    server.request_pipeline.router.include(routes)
+    async with connect(server.port) as wire:
+        wire.writer.write(b"GET /download HTTP/1.0\r\n\r\n")
+        await wire.reader.readuntil(b"first")
+        has_begun.set()
+        with pytest.raises(ConnectionResetError) if is_cut else nullcontext():
+            assert await wire.reader.read() == b"last"
+
+
+async def test_a_bare_line_feed_is_refused_with_the_remedy(server: HttpServer) -> None:
+    async with connect(server.port) as wire:
+        response = await wire.request(b"GET /v1/status/leader HTTP/1.0\n\n")
+    assert (response.status, response.body) == (400, b"400 Bad Request: end each line with CRLF")
