@@ -44,7 +44,11 @@ class Parameters:
 
     def pairs(self) -> list[tuple[str, str]]:
         """Return a (name, value) pair for every value."""
-        return [(name, value) for name in self._values for value in self.get_all(name)]
+        return [
+            (name, value.decode("utf-8", "replace"))
+            for name, values in self._values.items()
+            for value in values
+        ]
 
 
 NO_PARAMETERS = Parameters([])
