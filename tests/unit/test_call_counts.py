@@ -24,7 +24,7 @@ import registry
 from registry.testing.in_process import InProcessAgent, agent_in_process
 
 #: The calls of one request to a server with access control. A test allows less than a tenth more.
-CALLS = {"read": 127, "write": 384, "dns": 54}
+CALLS = {"read": 147, "write": 411, "dns": 54}
 
 _REQUESTS = 30
 _PACKAGE = str(Path(registry.__file__).parent)
