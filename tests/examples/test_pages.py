@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -83,8 +84,8 @@ def test_a_reader_can_follow_the_readme(shell: str, tmp_path: Path) -> None:
 def test_the_commands_in_the_sentences_of_the_readme_work(tmp_path: Path) -> None:
     pytest.importorskip("zensical", reason="the extra `docs` is not installed")
     copy_demo(tmp_path)
+    shutil.rmtree(tmp_path / "tests")  # it lacks the tools that build the manual
     (tmp_path / "tests").symlink_to(REPOSITORY / "tests")
-    (tmp_path / ".venv/.docs").touch()
     (plugin,) = re.findall(r"(?ms)^```python\n(# ports.py.*?)^```", README.read_text())
     (tmp_path / "my-plugins").mkdir()
     (tmp_path / "my-plugins/ports.py").write_text(plugin)
