@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 import time
 from collections.abc import Iterable
 from typing import Any
@@ -84,8 +85,8 @@ class WebFleet:
         return found
 
     def _follow(self) -> None:
-        for name in self.health:
-            if self.report.get("follows", True) or not self._values:
+        if self.report.get("follows", True) or not self._values:
+            for name in self.health:
                 report = report_of("web", name, name, release=self.served(name), **self.report)
                 self.replica.apply(report)
 
@@ -428,14 +429,14 @@ def test_the_work_of_a_release_grows_in_line_with_its_rollouts() -> None:
 
 @pytest.mark.slow
 def test_the_work_for_a_failing_instance_does_not_grow_with_the_fleet() -> None:
-    def cpu_s(count: int) -> float:
+    def calls(count: int) -> int:
         site = WebFleet(0, follows=False)
         site.release()  # from now on, no instance reports
         site.set_all(names := [f"i{number}" for number in range(count)], PASSING)
         site.release()
         assert len(trials_of(site.reader, "web")) == count
-        began_s = time.process_time()
-        site.set_all(names[:100], CRITICAL)
-        return time.process_time() - began_s
+        with cProfile.Profile() as profile:
+            site.set_all(names[:100], CRITICAL)
+        return sum(entry.callcount for entry in profile.getstats())
 
-    assert cpu_s(3000) < 2 * cpu_s(100)
+    assert calls(3000) < 2 * calls(100)
