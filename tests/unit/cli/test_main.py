@@ -11,6 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from registry import __version__
@@ -19,7 +20,7 @@ from registry.cli.main import main
 from registry.cli.table import COMMANDS, GROUPS, load
 from registry.hooks import CliCommand
 from registry.testing.command_line import RunCommand, Stub
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
 
 PROGRAM = [sys.executable, "-m", "registry"]
 
@@ -607,6 +608,10 @@ def test_an_interrupt_causes_no_traceback() -> None:
         assert process.stdout is not None
         assert process.stderr is not None
         assert process.stdout.readline() == b"reading\n"
+        # Python does not notice a signal that arrives just before it enters a blocking call.
+        state = psutil.Process(process.pid).status
+        if sys.platform == "linux":  # macOS reports a waiting process as running
+            wait_until(lambda: state() == psutil.STATUS_SLEEPING, "the read blocks")
         process.send_signal(signal.SIGINT)
         assert process.stderr.read() == b""
     assert process.returncode == 130
