@@ -310,7 +310,8 @@
         expect:
           exit: 0
           stdout: ['{}']
-          stderr: [Warning! ACLs hide results that the token is not allowed to read.]
+          stderr: [Warning! ACLs hide results that the token is not allowed to read.,
+              'The watch needs a token with service:read on all its data.']
 
 - what: '`kv export` fails unless the token may read everything under the prefix, or `-partial` is given'
   why: An incomplete backup must not look good
