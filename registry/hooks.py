@@ -44,7 +44,7 @@ import pluggy
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.plugin_api import Api, HttpRelay, PluginStore, Rule
 from registry.values.findings import Finding as Finding
-from registry.values.first_bytes import is_own_first_byte
+from registry.values.wire.first_bytes import is_own_first_byte
 
 if TYPE_CHECKING:
     from asyncio import Task

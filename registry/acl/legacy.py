@@ -8,7 +8,7 @@ from typing import Any
 
 from registry.acl.rules import NAMED, named_blocks, read_document
 from registry.errors import InvalidRules
-from registry.values.hcl import quote_hcl, top_level_parts
+from registry.values.text.hcl import quote_hcl, top_level_parts
 
 
 def translate_rules(text: str) -> str:

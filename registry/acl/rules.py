@@ -7,9 +7,9 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from registry.errors import HclError, InvalidRules
-from registry.values import limits
-from registry.values.hcl import HclReader, quote_hcl
-from registry.values.quote import quote
+from registry.values.sizes import limits
+from registry.values.text.hcl import HclReader, quote_hcl
+from registry.values.text.quote import quote
 
 #: `NAMED` resources have rules for names or prefixes. `UNNAMED` resources have a single rule.
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")

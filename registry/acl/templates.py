@@ -9,8 +9,8 @@ import re
 from typing import Final, NamedTuple
 
 from registry.values.acl import AclRole, TemplatedPolicy, Token
-from registry.values.hcl import quote_hcl
-from registry.values.quote import quote
+from registry.values.text.hcl import quote_hcl
+from registry.values.text.quote import quote
 
 VARIABLE: Final = "{{.Name}}"
 SERVICE_TEMPLATE: Final = "builtin/service"

@@ -13,7 +13,7 @@ from typing import Final
 from registry.acl.permissions import ACCESSES, READ_ALL, Decision, Permission, Permissions
 from registry.acl.rules import NAMED, UNNAMED
 from registry.values.acl import TokenUsage
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: The most permissions recorded for one token. A policy could not hold many more rules.
 TOKEN_PERMISSIONS_MAX: Final = 2000

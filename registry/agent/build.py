@@ -69,7 +69,7 @@ from registry.plugins.lifecycle import Lifecycle
 from registry.runtime.supervisor import Work, current_supervisor, supervise
 from registry.server.acl.observer import PermissionsObserver
 from registry.storage.store import Store
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.change_feed import RowView

@@ -64,7 +64,7 @@ from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.forwarding import Hold
 from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.agent.client")
 

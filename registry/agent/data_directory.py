@@ -12,7 +12,7 @@ from pathlib import Path
 from registry.config.data_dir import LAYOUT_FILE, LAYOUT_PREFIX, SUBDIRECTORY, own_directory
 from registry.errors import OtherFormat, StorageError
 from registry.runtime.private_files import make_private_directory, open_private, sync_directory
-from registry.values.format import format_error
+from registry.values.wire.format import format_error
 
 #: Files that only our agent writes. They tell our data directory from Consul's.
 _OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.crc")

@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.server.reading.query_cache import QueryCache
     from registry.state.machine import StateMachine
     from registry.values.catalog import Check
-    from registry.values.metric_specs import MetricSpec
+    from registry.values.reporting.metric_specs import MetricSpec
 
 
 class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):

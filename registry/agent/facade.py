@@ -30,7 +30,7 @@ from registry.raft.shell.reports import LogStatus
 from registry.runtime.shares import CallBudget
 from registry.server.reading.cache_validator import CacheValidator
 from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 T = TypeVar("T")
 

@@ -37,8 +37,8 @@ from registry.errors import RegistryError
 from registry.membership.agent_tags import PROOF_TAG, proof_tag
 from registry.runtime.supervisor import Supervisor, Work, supervise
 from registry.runtime.tasks import is_set_within, main_cause, task_group
-from registry.values.durations import SECOND
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

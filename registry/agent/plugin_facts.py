@@ -12,8 +12,8 @@ from registry.config.discovery import JOIN_KEYS
 from registry.config.values import AgentConfig, Tokens
 from registry.plugin_api import Api, HttpRelay, PluginStore
 from registry.plugins.lifecycle import AgentFacts, SendCall
-from registry.values.discovery import redact_join
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
+from registry.values.text.discovery import redact_join
 
 
 def agent_facts(

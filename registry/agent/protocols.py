@@ -11,8 +11,8 @@ from registry.calls.base import Call
 from registry.calls.datacenters import DatacenterServers
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.coordinates import Coordinate
-from registry.values.fingerprints import Fingerprints
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.fingerprints import Fingerprints
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member
 
 T = TypeVar("T")

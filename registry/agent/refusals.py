@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 
 class Refusals:

@@ -48,7 +48,7 @@ from registry.errors import ConfigError, RegistryError
 from registry.plugins.lifecycle import Lifecycle
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.values.catalog import fold
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

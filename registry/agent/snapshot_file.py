@@ -42,7 +42,7 @@ from registry.state.machine import SCHEMA
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch, Store
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 #: Largest uncompressed `state.bin`, as a protection from zip bombs.
 STATE_BYTES_MAX = 8 << 30

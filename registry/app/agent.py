@@ -42,7 +42,7 @@ _REPORT_CHARACTERS_MAX = 1000
 def run(arguments: Sequence[str]) -> int:
     """Run an agent with the arguments after `registry agent`, and return its exit status.
 
-    Raises `RegistryError`, or `registry.values.goflags.HelpWanted`.
+    Raises `RegistryError`, or `registry.values.text.goflags.HelpWanted`.
     """
     status_of_run: list[int] = []
     with EarlySignals() as signals:

@@ -14,7 +14,7 @@ from registry.errors import RemoteProtocolError, ServerTooOld
 from registry.rpc.stream import Hello
 from registry.state.acl.declarations import validate_declared
 from registry.storage.store import Reader
-from registry.values.levels import Need, need_of
+from registry.values.fields.levels import Need, need_of
 
 WITH_TOKEN = "with-token"
 

@@ -10,7 +10,7 @@ from registry.acl.permissions import Permissions
 from registry.calls.base import Call, LeaderCall
 from registry.state.acl.declarations import any_token
 from registry.storage.store import Reader
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 
 #: Time limit for the members of both gossip pools of a large datacenter to answer.
 KEYS_LIMIT_S: Final = 60.0

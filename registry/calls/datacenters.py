@@ -7,7 +7,7 @@ import msgspec
 from registry.calls.base import Call, encode
 from registry.state.acl.declarations import any_token, needs
 from registry.state.catalog.coordinates import NodeCoordinate
-from registry.values.levels import NO_NEED, Need
+from registry.values.fields.levels import NO_NEED, Need
 
 
 class DatacenterServers(msgspec.Struct, frozen=True, array_like=True):

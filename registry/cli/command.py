@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from registry.cli.output import warn
 from registry.errors import RegistryError
-from registry.values.goflags import Flag, ParsedFlags, help_text, switch
+from registry.values.text.goflags import Flag, ParsedFlags, help_text, switch
 
 if TYPE_CHECKING:
     from registry.client import Client
@@ -24,7 +24,7 @@ QUERY_FAILED = f"Error querying {PROGRAM} agent"
 
 def duration(value: str) -> int:
     """Parse a flag value such as `2s` (in `-wait=2s`) to nanoseconds."""
-    from registry.values.durations import parse_duration
+    from registry.values.text.durations import parse_duration
 
     try:
         return parse_duration(value)

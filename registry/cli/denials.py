@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from registry.cli.output import warn
 from registry.client import AgentUnreachable, ApiError
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 
 def explain_error(error: BaseException | None) -> None:

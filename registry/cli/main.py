@@ -20,7 +20,7 @@ from registry.cli.command import (
 from registry.cli.output import drop_output, warn, write_utf8
 from registry.cli.table import COMMANDS, GROUPS, PACKAGES, load, longest_name
 from registry.errors import RegistryError, closest_name, did_you_mean
-from registry.values.goflags import FlagError, HelpWanted, parse_flags
+from registry.values.text.goflags import FlagError, HelpWanted, parse_flags
 
 HELP_FLAGS = ("-h", "-help", "--help")
 HELP_WORDS = (*HELP_FLAGS, "help")

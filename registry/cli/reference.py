@@ -11,7 +11,7 @@ from registry.app.reference.writing import blocks, code_block, escaped, link, ou
 from registry.cli.command import CLIENT_FLAGS, PARTITION_FLAG, PROGRAM, SERVER_FLAGS
 from registry.cli.table import COMMANDS, GROUPS, load
 from registry.config.flags import AGENT_FLAGS
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 #: `CommandSpec.http` -> the headings of the shared flags that the command takes.
 _SHARED = {"": [], "client": ["HTTP API options"], "server": ["HTTP API options", "Server options"]}

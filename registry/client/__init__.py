@@ -19,7 +19,7 @@ from registry.client.connector import AgentUnreachable, Connector, Settings, env
 from registry.client.event_stream import StreamEvent, read_events
 from registry.errors import RegistryError, Rejected, RemoteProtocolError
 from registry.runtime.backoff import retry_pause_s
-from registry.values.paths import key_path
+from registry.values.text.paths import key_path
 
 __all__ = [
     "AgentUnreachable",

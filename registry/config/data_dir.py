@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from registry.values.format import FORMAT
+from registry.values.wire.format import FORMAT
 
 #: An empty marker file, such as `layout-5`, shows that a directory is ours and names its format.
 LAYOUT_PREFIX = "layout-"

@@ -17,7 +17,7 @@ from registry.config.dialects import FILE
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.key_table import KEYS, ROOT, Key
 from registry.errors import closest_name, did_you_mean
-from registry.values.decoding import ListKind, MapKind
+from registry.values.fields.decoding import ListKind, MapKind
 
 #: The key by which a file names its JSON Schema, for editors. The agent ignores it.
 SCHEMA_KEY = "$schema"

@@ -17,7 +17,7 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.plugins.isolation import IsolatedTransform
-from registry.values.api_names import api_name
+from registry.values.text.api_names import api_name
 
 _DEFAULTS = CheckDefinition()
 

@@ -28,10 +28,10 @@ from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
 from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckField, CheckType
-from registry.values.api_names import api_name
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
-from registry.values.decoding import Kind, ListKind, MapKind, Member, ObjectKind
+from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS
+from registry.values.text.api_names import api_name
 from registry.values.watch_types import WATCH_TYPES
 
 DefinitionOrigin = Literal["file", "http"]

@@ -19,7 +19,6 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, TooLarge
-from registry.values import limits
 from registry.values.catalog import (
     PORT_MAX,
     CheckSpec,
@@ -29,8 +28,9 @@ from registry.values.catalog import (
     shares_error,
     weights_error,
 )
-from registry.values.durations import SECOND, format_duration
 from registry.values.proxy_rules import mesh_error
+from registry.values.sizes import limits
+from registry.values.text.durations import SECOND, format_duration
 
 DNS_LABEL_LENGTH_MAX = 63
 _DNS_NAME_BYTES_MAX = 253 - len(".service.consul")

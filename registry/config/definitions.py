@@ -9,8 +9,8 @@ from __future__ import annotations
 import msgspec
 
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
-from registry.values.durations import SECOND
-from registry.values.limits import CHECK_NAME
+from registry.values.sizes.limits import CHECK_NAME
+from registry.values.text.durations import SECOND
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -10,7 +10,7 @@ from registry.errors import PluginError
 from registry.hooks import DiscoveryFailed
 from registry.plugins import Plugins
 from registry.plugins.join_providers import provider_named
-from registry.values.discovery import is_discovery, parse_discovery
+from registry.values.text.discovery import is_discovery, parse_discovery
 
 JOIN_KEYS = ("retry_join", "retry_join_wan", "start_join", "start_join_wan")
 

@@ -14,7 +14,7 @@ from registry.config.tls import LISTENERS
 from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
-from registry.values.certificate_names import client_name_error, covers, server_name
+from registry.values.encryption.certificate_names import client_name_error, covers, server_name
 
 _Errors = Iterator[tuple[str, str]]
 

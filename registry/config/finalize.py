@@ -25,7 +25,7 @@ from registry.config.rules import config_warnings, validate_config
 from registry.config.validation_report import Finding, Verdict
 from registry.config.values import DEV_TIMING, Addresses, AgentConfig
 from registry.errors import ConfigError
-from registry.values.value_room import LARGEST, USUAL
+from registry.values.sizes.value_room import LARGEST, USUAL
 
 #: The tags that the agent adds to `tagged_addresses`, and the fields that they repeat.
 OWN_ADDRESSES = {

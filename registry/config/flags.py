@@ -12,8 +12,8 @@ import msgspec
 
 from registry.config.key_table import KEYS
 from registry.config.merging import merged, nested
-from registry.values.durations import parse_duration
-from registry.values.goflags import Flag, FlagError, boolean, help_text, integer, parse_flags
+from registry.values.text.durations import parse_duration
+from registry.values.text.goflags import Flag, FlagError, boolean, help_text, integer, parse_flags
 
 #: The name of this source in errors.
 COMMAND_LINE = "command line"
@@ -217,7 +217,7 @@ AGENT_FLAGS = (
 def parse_agent_flags(arguments: Sequence[str]) -> AgentFlags:
     """Parse the arguments after `registry agent`.
 
-    Raises `FlagError`, or `registry.values.goflags.HelpWanted`.
+    Raises `FlagError`, or `registry.values.text.goflags.HelpWanted`.
     """
     parsed = parse_flags([entry.flag for entry in AGENT_FLAGS], arguments)
     if parsed.arguments:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from registry.errors import ConfigError, HclError
-from registry.values.hcl import HclReader, parse_integer, without_surrogates
+from registry.values.text.hcl import HclReader, parse_integer, without_surrogates
 
 Load = Callable[[Path, str], Mapping[str, Any]]
 

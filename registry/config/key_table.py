@@ -25,7 +25,7 @@ from msgspec.structs import FieldInfo, fields
 from registry.config.key_verdicts import ROWS
 from registry.config.merging import key_name, named_section
 from registry.config.values import OLD_TLS_NAMES, AgentConfig
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 
 #: The keys that hold definitions, and their kinds.
 _DEFINITIONS = {

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from registry.config.values import AgentConfig
-from registry.values.durations import SECOND
 from registry.values.kv_versions import PREFIXES_MAX
+from registry.values.text.durations import SECOND
 
 #: The range of `versions_max`. At least 2, so that a deleted key keeps its last value. The upper
 #: limit exists because each write decodes the key's list of versions.

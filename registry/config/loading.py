@@ -120,7 +120,7 @@ def load_config(
     """Return the configuration for the arguments after `registry agent`.
 
     Only reads files. Raises `ConfigError` with one line that names file, line and key, or
-    `registry.values.goflags.HelpWanted`.
+    `registry.values.text.goflags.HelpWanted`.
     """
     return load_flags(parse_agent_flags(arguments), plugins, host=host)
 

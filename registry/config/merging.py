@@ -11,7 +11,7 @@ from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
-from registry.values.durations import parse_duration
+from registry.values.text.durations import parse_duration
 
 StructT = TypeVar("StructT", bound=msgspec.Struct)
 

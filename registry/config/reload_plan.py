@@ -19,7 +19,7 @@ from registry.config.loading import LoadedConfig
 from registry.config.merging import flattened, key_name, with_field_of
 from registry.config.values import AgentConfig
 from registry.redaction import redact_urls
-from registry.values.durations import format_duration
+from registry.values.text.durations import format_duration
 
 ItemKind = Literal["service", "check", "watch", "key", "file", "plugin"]
 ItemChange = Literal["added", "changed", "removed"]

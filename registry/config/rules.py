@@ -39,7 +39,7 @@ from registry.config.web_ui import ui_path
 from registry.errors import SecretUnavailable
 from registry.runtime.key_files import read_keys
 from registry.values.catalog import PORT_MAX, metadata_error
-from registry.values.durations import HOUR
+from registry.values.text.durations import HOUR
 
 SYSLOG_FACILITIES = (
     *("KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON"),

@@ -11,7 +11,7 @@ from registry.config.key_table import KEYS, OLD_NAMES
 from registry.config.key_verdicts import ROWS
 from registry.config.merging import flattened
 from registry.config.values import AgentConfig
-from registry.values.durations import parse_duration
+from registry.values.text.durations import parse_duration
 
 
 def refused_keys(ignored: Mapping[str, Any]) -> Iterator[InvalidKey]:

@@ -20,12 +20,12 @@ from msgspec import Struct, field
 
 from registry import COMPATIBLE_VERSION
 from registry.plugins.settings import PluginSelection
-from registry.values.bounds import Unsigned
 from registry.values.catalog import Locality
-from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
+from registry.values.fields.bounds import Unsigned
+from registry.values.health.traffic import stated_locality
 from registry.values.kv_versions import KvVersions
-from registry.values.traffic import stated_locality
-from registry.values.value_room import ValueRoom
+from registry.values.sizes.value_room import ValueRoom
+from registry.values.text.durations import HOUR, MILLISECOND, MINUTE, SECOND
 
 # Markers for the `Annotated` fields below. `key_table.Key` explains each.
 RELOADS, SECRET = ("reloads", True), ("is_secret", True)

@@ -44,7 +44,7 @@ from registry.http.subjects import Subject, Subjects
 from registry.plugin_api import Result
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.values.annotations import return_type
+from registry.values.fields.annotations import return_type
 
 T = TypeVar("T")
 

@@ -22,7 +22,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied, RegistryError
 from registry.http.requests.query_string import Parameters
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 T = TypeVar("T")
 

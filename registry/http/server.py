@@ -41,8 +41,8 @@ from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, Screen
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.pacing.bursts import BurstQueue
-from registry.values import limits
-from registry.values.durations import SECOND
+from registry.values.sizes import limits
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.http")
 

@@ -27,7 +27,7 @@ from registry.http.schemas.catalog_objects import (
 )
 from registry.runtime.background import in_background
 from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 from registry.values.watch_types import encode, for_handler
 
 #: Watch type -> the function that converts one item of the result to its API object.

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from registry.values.durations import MILLISECOND, format_duration, parse_duration
-from registry.values.format import FORMAT
+from registry.values.text.durations import MILLISECOND, format_duration, parse_duration
+from registry.values.wire.format import FORMAT
 
 SERVER_ROLE, CLIENT_ROLE = "consul", "node"
 

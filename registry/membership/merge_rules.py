@@ -20,8 +20,8 @@ from registry.membership.agent_tags import (
     read_server,
 )
 from registry.values.catalog import Service
-from registry.values.format import format_error
 from registry.values.members import Member, MemberStatus
+from registry.values.wire.format import format_error
 
 #: An error names at most this many members.
 NAMES_MAX = 7

@@ -15,7 +15,7 @@ from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.filters import PatternCompiler
 from registry.membership.swim.config import SwimConfig
 from registry.values.members import Member
-from registry.values.recorder import NullRecorder, Recorder
+from registry.values.reporting.recorder import NullRecorder, Recorder
 
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 

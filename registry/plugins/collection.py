@@ -32,7 +32,7 @@ from registry.plugins.server_protocols import IsolatedServerProtocol
 from registry.plugins.service_sources import IsolatedSource
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
 from registry.plugins.threads import CLOSE_LIMIT_S
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.plugins")
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from registry.hooks import DiscoveryFailed, DiscoveryProvider
 from registry.plugins.record import PluginRecord
-from registry.values.discovery import without_credentials
+from registry.values.text.discovery import without_credentials
 
 #: Time limit for one look-up, which may need several requests to a cloud.
 DISCOVER_LIMIT_S = 60.0

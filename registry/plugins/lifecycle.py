@@ -25,7 +25,7 @@ from registry.plugins.service_sources import ServiceLists, SourceRunner
 from registry.plugins.supervisor import PluginSupervisor
 from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.runtime.tasks import run_on
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 logger = logging.getLogger("registry.plugins")
 

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Mapping
 from contextlib import suppress
 
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 #: Most series per plugin; further series are dropped. Plugins and core share a few thousand.
 SERIES_MAX = 256

@@ -15,7 +15,7 @@ from registry.errors import RegistryError, StorageError
 from registry.hooks import PluginContext, ServiceSource, SourcedCheck, SourcedService
 from registry.plugins.fields import field_error, struct_error
 from registry.plugins.record import PluginRecord
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.plugins")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.raft.messages import Segment
-from registry.values.value_room import USUAL
+from registry.values.sizes.value_room import USUAL
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):

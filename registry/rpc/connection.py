@@ -15,7 +15,7 @@ from registry.rpc import stream
 from registry.rpc.faults import error_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import AnyFrame, ConnectionLimits, Hello, Side, Stream, StreamPhase
-from registry.values.source_address import source_address
+from registry.values.wire.source_address import source_address
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.channel import DiallingChannel

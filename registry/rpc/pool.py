@@ -23,7 +23,7 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
 from registry.runtime.backoff import Backoff
 from registry.runtime.tasks import shielded
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.rpc")
 

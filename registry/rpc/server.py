@@ -57,12 +57,12 @@ from registry.runtime.shares import (
     current_caller,
     error_for_caller,
 )
-from registry.values.first_bytes import is_own_first_byte
-from registry.values.format import format_error
-from registry.values.limits import CALL
-from registry.values.publisher import Publisher
-from registry.values.recorder import Recorder
-from registry.values.value_room import LARGEST
+from registry.values.reporting.publisher import Publisher
+from registry.values.reporting.recorder import Recorder
+from registry.values.sizes.limits import CALL
+from registry.values.sizes.value_room import LARGEST
+from registry.values.wire.first_bytes import is_own_first_byte
+from registry.values.wire.format import format_error
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.channel import AcceptingChannel

@@ -29,9 +29,9 @@ import msgspec
 
 from registry.errors import LocalProtocolError, Overloaded, RemoteProtocolError, TooLarge
 from registry.rpc.faults import Fault, fault_of
-from registry.values.format import FORMAT, format_error
-from registry.values.limits import CALL
-from registry.values.value_room import HOW_TO_RAISE
+from registry.values.sizes.limits import CALL
+from registry.values.sizes.value_room import HOW_TO_RAISE
+from registry.values.wire.format import FORMAT, format_error
 
 #: The first bytes that a dialler sends, so that other protocols are detected before any parsing.
 PREFACE = b"registry-rpc\n"

@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from registry.errors import Rejected
-from registry.values.certificate_names import dns_name_error
-from registry.values.fingerprints import fingerprint
+from registry.values.encryption.certificate_names import dns_name_error
+from registry.values.encryption.fingerprints import fingerprint
 
 #: Certificates are backdated by this much, for hosts whose clocks are behind.
 CLOCK_SKEW = timedelta(minutes=5)

@@ -6,7 +6,7 @@ from base64 import b64decode
 from pathlib import Path
 
 from registry.errors import SecretUnavailable
-from registry.values.fingerprints import fingerprint
+from registry.values.encryption.fingerprints import fingerprint
 
 _KEY_BYTES = 32
 _REMEDY = "copy that of another server, or for a new cluster run: registry keygen"

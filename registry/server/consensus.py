@@ -14,7 +14,7 @@ from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Configuration, Entry, LogPosition, Segment
 from registry.raft.ready import RoleChange
 from registry.raft.shell.reports import EngineHealth, FollowerView, LogStatus
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 
 class Consensus(Protocol):

@@ -43,7 +43,7 @@ from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.values.coordinates import Coordinate
-from registry.values.levels import Need
+from registry.values.fields.levels import Need
 from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")

@@ -37,7 +37,7 @@ from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
 from registry.state.pages import Pages
 from registry.state.results import encode_result
-from registry.values import limits
+from registry.values.sizes import limits
 
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
 DUMPS_MAX = 4

@@ -41,9 +41,9 @@ from registry.state.sessions import (
     find_session,
 )
 from registry.state.topics import ALL
-from registry.values.durations import SECOND
-from registry.values.recorder import Recorder, timed
+from registry.values.reporting.recorder import Recorder, timed
 from registry.values.session import Session
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.server.expiry")
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.server.secrets.keeper import SecretKeeper
     from registry.server.settings import ServerSettings
     from registry.server.writing.steps import WriteStep
-    from registry.values.recorder import Recorder
+    from registry.values.reporting.recorder import Recorder
 
 
 class ServerParts(msgspec.Struct, frozen=True, kw_only=True):

@@ -21,8 +21,8 @@ from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.peers.members import MemberPool
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.machine import StateMachine
-from registry.values.gossip_keys import PoolKeys
-from registry.values.recorder import Recorder
+from registry.values.encryption.gossip_keys import PoolKeys
+from registry.values.reporting.recorder import Recorder
 
 #: Applies the rate limits, and raises `RateLimited`. The arguments are a request, its consistency
 #: mode and whether this server leads.

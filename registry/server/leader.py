@@ -45,7 +45,7 @@ from registry.state.kv import (
 from registry.state.level import RaiseLevel, state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
-from registry.values.recorder import Recorder, timed
+from registry.values.reporting.recorder import Recorder, timed
 
 logger = logging.getLogger("registry.server.leader")
 

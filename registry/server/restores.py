@@ -32,7 +32,7 @@ from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Refused
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.topics import ALL
-from registry.values.levels import Need
+from registry.values.fields.levels import Need
 
 logger = logging.getLogger("registry.server.restores")
 

@@ -19,7 +19,7 @@ from registry.state.tables import PlainRows, index_row
 from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
-from registry.values.bounds import TimeMs
+from registry.values.fields.bounds import TimeMs
 
 _Record = TypeVar("_Record", bound=msgspec.Struct)
 

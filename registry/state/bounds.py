@@ -19,8 +19,8 @@ from typing import Annotated, Any, Final, Union
 
 import msgspec
 
-from registry.values.annotations import struct_fields
-from registry.values.bounds import Bound
+from registry.values.fields.annotations import struct_fields
+from registry.values.fields.bounds import Bound
 
 #: The deepest nesting of untyped data. Without a limit, decoding could overflow the stack on some
 #: servers but not on others.

@@ -37,7 +37,7 @@ from registry.state.overlay import DeletedRange
 from registry.state.topics import ALL
 from registry.storage.keys import AGENT, encode_parts, encode_u64
 from registry.storage.store import Batch, Snapshot, Store, prefix_stop
-from registry.values.bounds import Bound, Unsigned
+from registry.values.fields.bounds import Bound, Unsigned
 
 #: Prefixes of the tables whose changes are recorded.
 FOLLOWED: Final = (ENTRIES, NODES.prefix, SERVICES.prefix, CHECKS.prefix)

@@ -19,7 +19,7 @@ from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
-from registry.values.bounds import Bound
+from registry.values.fields.bounds import Bound
 
 TOPIC: Final = table_topic("cluster")
 

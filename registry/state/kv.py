@@ -46,7 +46,7 @@ from registry.state.tables import (
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 
 #: How long a deleted key's tombstone is kept. Meanwhile it counts for the index of listings.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000

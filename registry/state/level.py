@@ -2,9 +2,10 @@
 
 A command in the log must keep its meaning; otherwise servers of different versions reach different
 states. So each new command, query, call and field declares the level that introduced it
-(`registry.values.levels`), and each server announces the level of its version. The leader proposes
-a command only if all servers have the level that it needs (`registry.server.writing.levels`). An
-agent sends a request only to a server that has its level (`registry.calls.base.Call.need`).
+(`registry.values.fields.levels`), and each server announces the level of its version. The leader
+proposes a command only if all servers have the level that it needs
+(`registry.server.writing.levels`). An agent sends a request only to a server that has its level
+(`registry.calls.base.Call.need`).
 
 The state has a level too. The leader raises it once all servers support a higher level, and before
 any command needs it. Code in `apply` can check `state_level` to switch to a new behaviour, so that
@@ -21,8 +22,8 @@ from registry.state.base import Command, Transaction
 from registry.state.tables import PlainRows, u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
-from registry.values.levels import Need, need_of
+from registry.values.fields.bounds import Unsigned
+from registry.values.fields.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
 FEATURE_LEVEL: Final = 1

@@ -1,4 +1,4 @@
-"""Applies `registry.values.limits` to the commands of callers, before they are proposed.
+"""Applies `registry.values.sizes.limits` to the commands of callers, before they are proposed.
 
 A server's own tasks are not limited, and neither is `apply`.
 """
@@ -14,8 +14,8 @@ from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvCas, KvSet
 from registry.state.txn import Txn, value_writes
-from registry.values.limits import KEY, validate_copied_tags, validate_sizes
-from registry.values.value_room import USUAL
+from registry.values.sizes.limits import KEY, validate_copied_tags, validate_sizes
+from registry.values.sizes.value_room import USUAL
 
 #: The verbs of a transaction that can store a new name.
 _STORING_VERBS: Final = frozenset(("set", "cas", "lock"))

@@ -25,9 +25,9 @@ from registry.state.kv import KeyCommand, KeyWrite, KvEntry
 from registry.state.sessions import find_session
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
-from registry.values.quote import quote
+from registry.values.fields.bounds import Unsigned
 from registry.values.session import Session
+from registry.values.text.quote import quote
 
 #: `HeldLocks` names at most this number of keys for each session, and counts the others.
 KEYS_NAMED_MAX: Final = 100

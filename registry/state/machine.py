@@ -56,7 +56,7 @@ from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 from registry.storage.throttled import ThrottledReader
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 #: The tables, commands and queries: those of the core, and those that features have added.
 SCHEMA: Final = Schema(

@@ -12,7 +12,7 @@ from registry.state.base import Command, Query, Transaction
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 
 _KEY = "autopilot"
 

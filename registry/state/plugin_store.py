@@ -18,8 +18,8 @@ from registry.state.tables import Table, rows_under
 from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR, encode_part
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
-from registry.values.quote import quote
+from registry.values.fields.bounds import Unsigned
+from registry.values.text.quote import quote
 
 #: Limits on each plugin's keys and bytes (keys plus values), which keep a listing short. `apply`
 #: depends on them, so changing them needs a new command.

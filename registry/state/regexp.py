@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Any
 
 from registry.errors import StorageError
-from registry.values import limits
+from registry.values.sizes import limits
 
 #: Longer patterns are rejected before they are compiled.
 LENGTH_MAX = limits.PATTERN.maximum

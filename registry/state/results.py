@@ -18,8 +18,8 @@ import msgspec
 from registry.errors import Corrupt
 from registry.state.base import Command, Listing, Query, Refused
 from registry.state.txn import KvResult, TxnError, TxnOutcome
-from registry.values.annotations import return_type
 from registry.values.catalog import Check, Node, Service
+from registry.values.fields.annotations import return_type
 
 _encoder = msgspec.msgpack.Encoder()
 

@@ -44,9 +44,9 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL
-from registry.values.durations import MILLISECOND
 from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
-from registry.values.uuids import loose_uuid_error
+from registry.values.text.durations import MILLISECOND
+from registry.values.text.uuids import loose_uuid_error
 
 #: The longest lock delay. A longer delay is accepted, but cut to this when the session ends.
 LOCK_DELAY_MAX_MS: Final = 60 * 1000

@@ -35,11 +35,11 @@ from registry.state.catalog.records import (
 from registry.state.kv import KeyCommand, KeyWrite, KvEntry
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
-from registry.values import limits
-from registry.values.bounds import Bound, Unsigned
 from registry.values.catalog import Check, Node, Service
-from registry.values.quote import quote
-from registry.values.uuids import strict_uuid_error
+from registry.values.fields.bounds import Bound, Unsigned
+from registry.values.sizes import limits
+from registry.values.text.quote import quote
+from registry.values.text.uuids import strict_uuid_error
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = limits.TRANSACTION.maximum

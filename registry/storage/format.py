@@ -1,4 +1,4 @@
-"""Stores the format version (`registry.values.format`) in a new store, and checks it on opening."""
+"""Stores the format version (`values.wire.format`) in a new store, and checks it on opening."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 from registry.errors import Corrupt, DamagedStore, OtherFormat
 from registry.storage.keys import META
 from registry.storage.store import Batch, Store
-from registry.values.format import FORMAT, format_error
+from registry.values.wire.format import FORMAT, format_error
 
 FORMAT_KEY = META + b"format"
 

@@ -31,7 +31,7 @@ from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 T = TypeVar("T")
 

@@ -23,8 +23,8 @@ from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
-from registry.values.fingerprints import Fingerprints
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.fingerprints import Fingerprints
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"

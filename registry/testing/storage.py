@@ -34,7 +34,7 @@ from registry.errors import Locked, OtherFormat, StorageError
 from registry.storage.format import FORMAT_KEY
 from registry.storage.store import Batch, Reader, Store
 from registry.testing.storage_writer import check_whole
-from registry.values.format import FORMAT
+from registry.values.wire.format import FORMAT
 
 #: The sizes of keys and values that the contract tests. The key is far longer than the HTTP API
 #: accepts, and the value has the default of `limits.kv_max_value_size`. `EXTRA_BYTES` leaves ample

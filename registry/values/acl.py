@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from registry.values.bounds import Bound, TimeMs, Unsigned
+from registry.values.fields.bounds import Bound, TimeMs, Unsigned
 
 MANAGEMENT_POLICY_ID: Final = "00000000-0000-0000-0000-000000000001"
 MANAGEMENT_POLICY_NAME: Final = "global-management"

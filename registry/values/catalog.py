@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from registry.values.bounds import Unsigned
-from registry.values.limits import CHECK_NAME
-from registry.values.quote import quote
+from registry.values.fields.bounds import Unsigned
+from registry.values.sizes.limits import CHECK_NAME
+from registry.values.text.quote import quote
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 

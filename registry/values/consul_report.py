@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from registry.values.limits import printable
-from registry.values.quote import quote
+from registry.values.sizes.limits import printable
+from registry.values.text.quote import quote
 
 #: The KV key with the plan of a switch to Consul. It stays readable after the hand-over.
 HANDOVER_KEY: Final = "registry-to-consul"

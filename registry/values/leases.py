@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from registry.values.bounds import TimeMs, Unsigned
 from registry.values.catalog import PASSING, Service
+from registry.values.fields.bounds import TimeMs, Unsigned
 
 #: The type of a lease's check, and its output once the lease has lapsed.
 LEASE_TYPE: Final = "lease"

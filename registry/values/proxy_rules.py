@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from registry.values.catalog import PORT_MAX
 from registry.values.proxy_settings import Settings
-from registry.values.quote import listed, quote
+from registry.values.text.quote import listed, quote
 
 PROXY_KIND: Final = "connect-proxy"
 GATEWAY_KINDS: Final = ("mesh-gateway", "terminating-gateway", "ingress-gateway")

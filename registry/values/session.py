@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.values.bounds import Unsigned
-from registry.values.durations import HOUR
+from registry.values.fields.bounds import Unsigned
+from registry.values.text.durations import HOUR
 
 RELEASE, DELETE = "release", "delete"
 

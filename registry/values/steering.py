@@ -11,7 +11,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple, replace
 
-from registry.values.bounds import TimeMs
 from registry.values.catalog import (
     CRITICAL,
     SERVICE_MAINTENANCE_PREFIX,
@@ -22,6 +21,7 @@ from registry.values.catalog import (
     Weights,
     fold,
 )
+from registry.values.fields.bounds import TimeMs
 
 #: A drain shows as a check whose id is this prefix plus the instance's id. With this prefix,
 #: clients treat the drain as maintenance mode.

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from registry.values.paths import key_path
+from registry.values.text.paths import key_path
 
 #: How many event ids a watch remembers. This is more than an agent lists or gossip can resend.
 _SEEN_EVENTS_MAX = 2048

@@ -53,9 +53,9 @@ from registry.membership.swim.wire import (
 )
 from registry.state.regexp import compile_pattern
 from registry.testing.ports import free_ports
-from registry.values.gossip_keys import KeyOperation
+from registry.values.encryption.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.gossip.gossip_profiles import CONSUL_DEV
 from support.platforms.linux import needs_loopback_addresses
 from support.timing.waiting import until

@@ -17,7 +17,7 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from registry.values.value_room import LARGEST
+from registry.values.sizes.value_room import LARGEST
 
 RAISED = {"kv_max_value_size": LARGEST.value_bytes, "txn_max_req_len": LARGEST.txn_bytes}
 

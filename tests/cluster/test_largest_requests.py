@@ -19,7 +19,7 @@ import pytest
 from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from registry.values import limits
+from registry.values.sizes import limits
 from support.inputs.largest_requests import Shape, costliest_filter, send, shapes_of, tiny_chunks
 
 MASTER = "5f0c1f0e-9b1d-4c57-8a55-0d3f6c2b7e41"

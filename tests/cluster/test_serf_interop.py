@@ -34,7 +34,7 @@ from registry.membership.serf.values import (
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.pool import GossipPool
 from registry.state.regexp import compile_pattern
-from registry.values.gossip_keys import KeyOperation
+from registry.values.encryption.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from support.gossip.gossip_profiles import SERF_LOCAL
 from support.timing.waiting import until

@@ -12,7 +12,7 @@ from registry.server.peers.members import validate_level
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.raft_transport import RpcTransport
 from registry.server.writing.levels import FeatureLevels
-from registry.values.levels import need_of
+from registry.values.fields.levels import need_of
 
 MEMBER_RULES = {
     "old-joiner": Rule(

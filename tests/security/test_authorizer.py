@@ -39,7 +39,7 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.kv import KvGet, KvReap, KvRelease, KvSet
 from registry.state.level import RaiseLevel
 from registry.values.catalog import Service
-from registry.values.gossip_keys import KeyOperation
+from registry.values.encryption.gossip_keys import KeyOperation
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent, rules
 from support.timing.waiting import until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from registry.errors import ConfigError
-from registry.values.goflags import (
+from registry.values.text.goflags import (
     Flag,
     FlagError,
     HelpWanted,

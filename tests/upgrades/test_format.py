@@ -13,7 +13,7 @@ from registry.agent.process.startup import read_startup
 from registry.config.data_dir import LAYOUT_FILE
 from registry.errors import Corrupt, OtherFormat
 from registry.testing.process import AgentProcess
-from registry.values.format import FORMAT
+from registry.values.wire.format import FORMAT
 from support.agents.state import Replica
 from support.upgrades.stored import DIRECTORY, recorded_in
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from msgspec import UNSET, UnsetType, defstruct
 
-from registry.values.bounds import Unsigned
-from registry.values.levels import Since
+from registry.values.fields.bounds import Unsigned
+from registry.values.fields.levels import Since
 from support.upgrades.shapes import RECORD, Shapes, differences, present
 
 GUIDE = 'See "How to extend it" in registry/state/DESIGN.md.'

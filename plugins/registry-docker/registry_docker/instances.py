@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from registry.hooks import SourcedCheck, SourcedService
 from registry.membership.addresses import format_address
 from registry.values.catalog import SERVERS_SERVICE_ID, fold
-from registry.values.durations import parse_duration
+from registry.values.text.durations import parse_duration
 
 from .container import Container
 from .settings import Settings

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from registry.values.catalog import CRITICAL, PORT_MAX, InstanceHealth, is_maintenance_id
+from registry.values.health.traffic import locality_of
 from registry.values.leases import LAPSED, lease_check_id, lease_node
 from registry.values.steering import adjustment_of
-from registry.values.traffic import locality_of
 
 from . import drains
 from .instances import PREFIX, RENEWAL_S, DataCenter, Instance, Port, Registration, from_catalog

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from math import inf
 
-from registry.values.bounded_dict import BoundedDict
 from registry.values.catalog import InstanceHealth
+from registry.values.sizes.bounded_dict import BoundedDict
 
 from . import formats
 from .documents import Document, document

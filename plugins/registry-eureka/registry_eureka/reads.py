@@ -17,8 +17,8 @@ from registry.errors import PermissionDenied, Unavailable
 from registry.hooks import PluginContext
 from registry.plugin_api import Api, Result
 from registry.runtime.tasks import task_group
-from registry.values.bounded_dict import BoundedDict
 from registry.values.catalog import InstanceHealth
+from registry.values.sizes.bounded_dict import BoundedDict
 
 from . import formats
 from .documents import document, registration_of

@@ -14,8 +14,8 @@ import msgspec
 
 from registry.hooks import PluginContext
 from registry.plugin_api import TimelineEntries, TimelineEntry
-from registry.values.bounded_dict import BoundedDict
 from registry.values.catalog import CRITICAL
+from registry.values.sizes.bounded_dict import BoundedDict
 
 from . import messages
 from .incidents import Incidents

@@ -54,10 +54,10 @@ from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within
 from registry.state.acl.grants import Grant, ResolveToken, permissions_of
 from registry.state.base import ReadOptions
-from registry.values.bounded_dict import BoundedDict
-from registry.values.durations import SECOND
-from registry.values.publisher import Publisher
-from registry.values.recorder import NullRecorder, Recorder
+from registry.values.reporting.publisher import Publisher
+from registry.values.reporting.recorder import NullRecorder, Recorder
+from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

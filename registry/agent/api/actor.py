@@ -37,7 +37,7 @@ from registry.runtime.shares import CallBudget, CallerPath, Urgency, current_cal
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 T = TypeVar("T")
 C = TypeVar("C", bound=Command)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from registry.errors import Rejected
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 
 def name_bytes(name: object) -> bytes:

@@ -19,8 +19,8 @@ from registry.state.sessions import (
     SessionList,
     SessionRenew,
 )
-from registry.values.durations import MILLISECOND, format_duration
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, Session
+from registry.values.text.durations import MILLISECOND, format_duration
 
 
 class AgentSessions(msgspec.Struct, frozen=True):

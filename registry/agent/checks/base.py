@@ -26,7 +26,7 @@ from registry.agent.records import LocalCheck, LocalService
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.state.topics import Waiter
-from registry.values.durations import format_duration
+from registry.values.text.durations import format_duration
 
 #: Default time limits of a run (compatibility.md, section 9).
 SCRIPT_TIMEOUT_NS = 30_000_000_000

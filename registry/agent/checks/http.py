@@ -24,7 +24,7 @@ from registry.config import check_types
 from registry.hooks import CheckResult
 from registry.redaction import redact_url
 from registry.values.catalog import CRITICAL, PASSING, WARNING
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.agent")
 

@@ -29,7 +29,7 @@ from registry.errors import Overloaded, RegistryError
 from registry.hooks import CheckResult, CheckRunner
 from registry.runtime import open_files
 from registry.values.catalog import CRITICAL
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

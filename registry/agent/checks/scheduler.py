@@ -25,7 +25,7 @@ from registry.hooks import CheckResult
 from registry.redaction import redact_url
 from registry.runtime.supervisor import OnFailure, current_supervisor
 from registry.values.catalog import CRITICAL, WARNING
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -9,7 +9,7 @@ from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 _EXPIRED = "TTL expired"
 _BEFORE_OUTPUT = " (last output before timeout follows): "

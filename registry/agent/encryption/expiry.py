@@ -25,7 +25,7 @@ from registry.config.tls import (
     uses_issued,
 )
 from registry.config.values import AgentConfig
-from registry.values.certificate_expiry import DAY_S, EXPIRY_TAGS, Expiry
+from registry.values.encryption.certificate_expiry import DAY_S, EXPIRY_TAGS, Expiry
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate

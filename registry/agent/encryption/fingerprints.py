@@ -13,7 +13,7 @@ import msgspec
 
 from registry.config.tls import authority_files, uses_issued
 from registry.config.values import AgentConfig
-from registry.values.fingerprints import Fingerprints, fingerprint
+from registry.values.encryption.fingerprints import Fingerprints, fingerprint
 
 
 class LoadedFiles:

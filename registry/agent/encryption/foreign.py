@@ -14,7 +14,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.state.authority import stored_authority
 from registry.storage.store import Reader
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 logger = logging.getLogger("registry.agent")
 

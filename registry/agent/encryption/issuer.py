@@ -20,7 +20,7 @@ from registry.server.host import CallTable, ReplicatedState
 from registry.state.authority import AgentAuthority, CreateAuthority, stored_authority
 from registry.state.base import ReadOptions
 from registry.storage.store import Reader
-from registry.values.certificate_names import client_name_error
+from registry.values.encryption.certificate_names import client_name_error
 
 logger = logging.getLogger("registry.agent")
 

@@ -15,8 +15,8 @@ from registry.errors import Corrupt, StorageError
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import cluster_of, is_cluster_id, is_server
 from registry.runtime.checksummed_files import crc_path, read_checksummed, write_checksummed
-from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
+from registry.values.sizes.bounded_dict import BoundedDict
 
 logger = logging.getLogger("registry.agent")
 

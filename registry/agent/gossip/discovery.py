@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import DiscoveryFailed, DiscoveryProvider
 from registry.plugins.join_providers import provider_named
-from registry.values.discovery import parse_discovery
+from registry.values.text.discovery import parse_discovery
 
 logger = logging.getLogger("registry.agent")
 

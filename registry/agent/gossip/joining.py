@@ -29,8 +29,8 @@ from registry.config.values import AgentConfig
 from registry.errors import OtherCluster, RegistryError, Unavailable
 from registry.hooks import DiscoveryProvider
 from registry.runtime.backoff import Backoff
-from registry.values.discovery import is_discovery
-from registry.values.durations import SECOND
+from registry.values.text.discovery import is_discovery
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

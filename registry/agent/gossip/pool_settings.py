@@ -20,8 +20,8 @@ from registry.membership.settings import Network, PoolSettings
 from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
 from registry.state.level import announced_level
 from registry.state.regexp import compile_pattern
-from registry.values.durations import MILLISECOND
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
+from registry.values.text.durations import MILLISECOND
 
 
 def lan_settings(

@@ -34,12 +34,12 @@ from registry.membership.serf.values import MemberEvent, MemberEventKind, QueryE
 from registry.membership.shell.pool import GossipPool
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import task_group
-from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
-from registry.values.fingerprints import QUERY, Fingerprints
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.certificate_expiry import EXPIRY_TAGS
+from registry.values.encryption.fingerprints import QUERY, Fingerprints
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
 

@@ -8,7 +8,7 @@ from registry.agent.gossip.events import PREFIX
 from registry.agent.gossip.pools import Pools
 from registry.calls.credentials import KeysCall
 from registry.server.datacenters import WanPool
-from registry.values.gossip_keys import PoolKeys
+from registry.values.encryption.gossip_keys import PoolKeys
 from registry.values.members import Member
 
 

@@ -72,10 +72,10 @@ from registry.values.catalog import (
     Weights,
     fold,
 )
-from registry.values.durations import SECOND
-from registry.values.limits import LIST
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
+from registry.values.sizes.limits import LIST
 from registry.values.steering import as_registered, is_drain
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -29,7 +29,7 @@ from registry.runtime.private_files import (
 )
 from registry.runtime.tasks import wait_despite_cancellation
 from registry.values.catalog import CRITICAL
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -16,7 +16,7 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import Decision, PermissionDenied, Rejected
 from registry.values.acl import HIDDEN
 from registry.values.catalog import SERF_CHECK_ID, aliases_of, is_maintenance_id
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 
 class LocalPermissions:

@@ -23,7 +23,7 @@ from registry.errors import Rejected
 from registry.hooks import CheckRunner, CheckType, SourcedService
 from registry.plugins.isolation import IsolatedCheckType
 from registry.values.catalog import ServiceAddress, usual_port
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

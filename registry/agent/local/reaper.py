@@ -10,7 +10,7 @@ from registry.agent.clock import Clock, pause
 from registry.agent.records import FROM_FILE, LocalCheck, LocalService
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

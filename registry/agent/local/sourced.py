@@ -20,7 +20,7 @@ from registry.config.definitions import ServiceDefinition
 from registry.errors import Rejected
 from registry.hooks import SourcedService
 from registry.values.catalog import SERVERS_SERVICE_ID, fold
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 
 class SourcedServices:

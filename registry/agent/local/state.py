@@ -68,10 +68,10 @@ from registry.runtime.supervisor import supervise
 from registry.state.base import WriteOrigin
 from registry.state.topics import TopicHub, Waiter
 from registry.values.catalog import CRITICAL, PASSING, Adjustment, Check, fold, is_maintenance_id
-from registry.values.durations import SECOND
-from registry.values.limits import shortened
-from registry.values.publisher import Publisher
-from registry.values.quote import quote
+from registry.values.reporting.publisher import Publisher
+from registry.values.sizes.limits import shortened
+from registry.values.text.durations import SECOND
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.agent")
 

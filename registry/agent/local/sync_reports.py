@@ -27,7 +27,7 @@ from registry.calls.syncs import (
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
 

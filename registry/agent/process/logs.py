@@ -31,7 +31,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError, escape_bytes
 from registry.redaction import redact_urls
 from registry.runtime.journal import with_priority
-from registry.values.limits import MESSAGE, escaped_json, printable, shortened
+from registry.values.sizes.limits import MESSAGE, escaped_json, printable, shortened
 
 ROOT = "registry"
 

@@ -43,7 +43,7 @@ class AgentStartup(NamedTuple):
 def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> AgentStartup:
     """Load the plugins and the configuration for the arguments after `registry agent`.
 
-    Raises `ConfigError` with all errors, or `registry.values.goflags.HelpWanted`.
+    Raises `ConfigError` with all errors, or `registry.values.text.goflags.HelpWanted`.
     """
     flags = parse_agent_flags(arguments)
     plugins = load_plugins(flags, builtins)

@@ -35,8 +35,8 @@ from registry.runtime.backoff import OUTAGE
 from registry.runtime.supervisor import current_supervisor, supervise
 from registry.runtime.tasks import task_group
 from registry.server.peers.members import server_of, servers_of
-from registry.values.durations import SECOND
 from registry.values.members import Member, MemberStatus
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -69,7 +69,7 @@ from registry.state.level import validate_state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.storage.store import CachingStore, Store
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -23,7 +23,7 @@ from registry.server.secrets.keeper import SecretSettings
 from registry.server.settings import ServerSettings
 from registry.state.level import announced_level
 from registry.storage.birth import born_at
-from registry.values.durations import MILLISECOND, SECOND
+from registry.values.text.durations import MILLISECOND, SECOND
 
 #: Election timeout with `-dev`. It does not delay the start, because a single server leads at once.
 #: Consul uses 52 ms, but a dev agent can move its log to an external engine, whose calls and lease

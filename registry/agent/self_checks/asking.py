@@ -9,7 +9,7 @@ from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
 from registry.calls.self_checks import AllFindingsCall, Findings
 from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
-from registry.values.certificate_expiry import expiry_findings
+from registry.values.encryption.certificate_expiry import expiry_findings
 from registry.values.findings import LOG_ENGINE, SERVERS, Finding
 
 

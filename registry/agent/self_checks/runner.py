@@ -29,7 +29,7 @@ from registry.errors import RegistryError
 from registry.hooks import SelfCheck
 from registry.runtime.single_flight import SingleFlight
 from registry.server.server import Server
-from registry.values.certificate_expiry import expiry_findings
+from registry.values.encryption.certificate_expiry import expiry_findings
 from registry.values.findings import SERVERS, SEVERITIES, Finding
 
 logger = logging.getLogger("registry.agent")

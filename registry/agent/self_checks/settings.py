@@ -10,10 +10,10 @@ from operator import attrgetter
 from registry.config.values import AgentConfig
 from registry.plugins.collection import Plugins
 from registry.rpc.security import RpcSecurity
-from registry.values.durations import format_duration
 from registry.values.findings import Finding
 from registry.values.kv_versions import KvVersions
-from registry.values.quote import quote
+from registry.values.text.durations import format_duration
+from registry.values.text.quote import quote
 
 #: Settings whose values appear in findings. Never add a secret here.
 _SHOWN = (

@@ -16,7 +16,7 @@ from registry.errors import ConfigError, RemoteProtocolError
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.security import SecurityRules
 from registry.server.server import Server
-from registry.values.certificate_names import server_name
+from registry.values.encryption.certificate_names import server_name
 from registry.values.findings import Finding
 
 _REMEDY = "Keep it running. Correct its clock, or replace the certificate and reload."

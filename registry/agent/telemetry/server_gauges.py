@@ -22,8 +22,8 @@ from registry.state.catalog.records import INSTANCES
 from registry.state.kv import ENTRIES as KV_ENTRIES
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
-from registry.values.capacity import URGENCY, CheckPast, check_state, instance_state
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
+from registry.values.health.capacity import URGENCY, CheckPast, check_state, instance_state
 from registry.values.members import MemberStatus
 
 if TYPE_CHECKING:  # client agents do not load the server

@@ -30,7 +30,7 @@ from registry.server.views.rows import view_topics
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.topics import Topic, TopicIndex
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 _STALE: Final = ReadOptions(mode="stale")
 

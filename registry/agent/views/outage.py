@@ -35,7 +35,7 @@ from registry.server.views.messages import Updates
 from registry.server.views.rows import Version
 from registry.state.acl.grants import PROOFS_MAX, Grant
 from registry.state.base import Query
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 #: If the views file has a result for a query, the first read waits this long for a connection, and
 #: as long again for an answer, before it falls back on that result.

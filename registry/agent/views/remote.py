@@ -42,9 +42,9 @@ from registry.server.views.messages import Current, Follow, OwnHealth, Piece, To
 from registry.server.views.rows import Version
 from registry.state.acl.grants import ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.values.bounded_dict import BoundedDict
-from registry.values.durations import SECOND
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
+from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent.client")
 

@@ -16,7 +16,7 @@ from registry.rpc.connection import LONG_POLL_PING_S, Connection
 from registry.runtime.tasks import task_group
 from registry.server.views.messages import FOLLOWS_MAX, HEARTBEAT_S, Follow, FollowCall, Updates
 from registry.state.base import Query
-from registry.values.levels import need_of
+from registry.values.fields.levels import need_of
 
 #: If its server lags or has no leader, the agent switches servers after a random time in this
 #: range. Most elections are over by then, and not all agents switch at once.

@@ -16,7 +16,7 @@ from registry.runtime.single_flight import SingleFlight
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.pages import Pages
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 #: The longest wait of one blocking read.
 WAIT_MS: Final = 300_000

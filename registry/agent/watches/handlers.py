@@ -31,7 +31,7 @@ from registry.errors import ConfigError, Overloaded
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.redaction import redact_url
-from registry.values.durations import SECOND, format_duration
+from registry.values.text.durations import SECOND, format_duration
 from registry.values.watch_types import PARAMETERS, WATCH_TYPES, watch_error
 
 logger = logging.getLogger("registry.agent")

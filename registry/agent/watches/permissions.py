@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.config.definitions import WatchDefinition
 from registry.errors import PermissionDenied, RegistryError, TokenNotFound
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 from registry.values.watch_types import RESOURCES, needs_nodes
 
 

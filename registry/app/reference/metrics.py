@@ -9,7 +9,7 @@ from registry.agent.extensions import agent_hook
 from registry.agent.telemetry import specs
 from registry.app.reference.writing import blocks, table
 from registry.config.values import AgentConfig
-from registry.values.metric_specs import MetricSpec
+from registry.values.reporting.metric_specs import MetricSpec
 
 
 def sections() -> dict[str, Sequence[MetricSpec]]:

@@ -19,7 +19,7 @@ from registry.config.key_table import KEYS, Key
 from registry.config.key_verdicts import ROWS
 from registry.config.merging import key_name
 from registry.config.values import AgentConfig
-from registry.values.durations import format_duration
+from registry.values.text.durations import format_duration
 
 _KINDS = {
     "string": "Text",

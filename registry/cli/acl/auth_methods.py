@@ -17,7 +17,7 @@ from registry.cli.acl.objects import (
 )
 from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, duration_flag
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 #: Key in a Kubernetes auth method's `Config` -> the flag that sets it.
 KUBERNETES_FLAGS = {

@@ -15,7 +15,7 @@ from registry.cli.acl.objects import (
 )
 from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import Invocation, command
-from registry.values.goflags import Flag, pairs_flag
+from registry.values.text.goflags import Flag, pairs_flag
 
 METHOD = Flag("method", "Name of the auth method.", default="")
 

@@ -23,9 +23,9 @@ from registry.cli.command import CommandError, Invocation, command, duration_fla
 from registry.cli.output import say_now, warn
 from registry.client import AgentUnreachable, ApiError, Client, token_of
 from registry.errors import RegistryError
-from registry.values.durations import SECOND
-from registry.values.goflags import switch
-from registry.values.uuids import strict_uuid_error
+from registry.values.text.durations import SECOND
+from registry.values.text.goflags import switch
+from registry.values.text.uuids import strict_uuid_error
 
 T = TypeVar("T")
 

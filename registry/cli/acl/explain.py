@@ -8,8 +8,8 @@ from registry.cli.command import FORMAT, CommandError, Invocation, command, fail
 from registry.cli.denials import need_text, rule_text
 from registry.cli.output import print_json, table, warn
 from registry.client import key_path
-from registry.values.goflags import Flag
-from registry.values.quote import quote
+from registry.values.text.goflags import Flag
+from registry.values.text.quote import quote
 
 ACCESSOR = Flag("accessor", "The accessor of the token, or a unique prefix of it.", default="")
 

@@ -8,7 +8,7 @@ from registry.cli.acl.objects import POLICY, ROLE, AclObjectKind, Fields
 from registry.cli.acl.printing import section
 from registry.cli.acl.template_flags import VAR, given_templates, template_flags
 from registry.cli.command import CommandError, Invocation, fails_as
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 #: The flags of both tokens and roles.
 LINK_FLAGS = (

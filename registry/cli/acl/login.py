@@ -13,7 +13,7 @@ from registry.cli.command import (
     file_fails_as,
 )
 from registry.runtime.private_files import open_private
-from registry.values.goflags import Flag, pairs_flag
+from registry.values.text.goflags import Flag, pairs_flag
 
 
 @command(

@@ -9,7 +9,7 @@ from typing import Any
 from registry.cli.command import CommandError, Invocation, UsageError, fails_as, read_data
 from registry.client import key_path
 from registry.errors import NotFound, Rejected
-from registry.values.goflags import Flag, switch
+from registry.values.text.goflags import Flag, switch
 
 #: A token, policy, role, auth method or binding rule, in the format of the API.
 Fields = dict[str, Any]

@@ -18,7 +18,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.client import ApiError
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 FAILED: Final = "Error logging in"
 CALLBACK_PATH: Final = "/oidc/callback"

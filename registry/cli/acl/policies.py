@@ -21,7 +21,7 @@ from registry.cli.acl.printing import OUTPUT_FLAGS, indexes_last, labelled, sect
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.output import warn
 from registry.errors import InvalidRules
-from registry.values.goflags import Flag, switch
+from registry.values.text.goflags import Flag, switch
 
 POLICY_FLAGS = (
     NAME,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from registry.cli.acl.objects import Fields
 from registry.cli.command import FORMAT, Invocation
 from registry.cli.output import print_json
-from registry.values.goflags import switch
+from registry.values.text.goflags import switch
 
 #: Formats an ACL object as lines. The second argument has the extra fields that -meta shows.
 Describe = Callable[[Fields, Mapping[str, object]], list[str]]

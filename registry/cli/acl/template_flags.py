@@ -7,7 +7,7 @@ from typing import Any
 from registry.cli.acl.objects import Fields, read_text
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.errors import Rejected
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 VAR = Flag("var", "A variable of the templated policy, as name:VALUE.", repeat=True)
 
@@ -53,7 +53,7 @@ def _variable(text: str) -> tuple[str, str]:
 def _read_file(path: str) -> list[Fields]:
     """The blocks `TemplatedPolicy "builtin/service" { Name = "web" }` of a file."""
     from registry.acl.rules import named_blocks  # imported here: few commands need the parser
-    from registry.values.hcl import HclReader
+    from registry.values.text.hcl import HclReader
 
     text = read_text(f"@{path}", "Error loading templated policies:")
     with fails_as(f"Error loading templated policies: {path}"):

@@ -10,7 +10,7 @@ from registry.cli.acl.printing import labelled, show
 from registry.cli.acl.template_flags import VAR, given_templates
 from registry.cli.command import FORMAT, PROGRAM, CommandError, Invocation, command, fails_as
 from registry.client import key_path
-from registry.values.goflags import Flag, switch
+from registry.values.text.goflags import Flag, switch
 
 _NAME = Flag("name", "Name of the template, such as builtin/dns.", default="")
 _PATH = "/v1/acl/templated-policy"

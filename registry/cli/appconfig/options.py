@@ -16,7 +16,7 @@ from registry.cli.appconfig.source import Part
 from registry.cli.appconfig.target import NEW_FILES, Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns
 from registry.cli.command import Invocation, UsageError, duration, duration_flag
-from registry.values.goflags import Flag, integer, switch
+from registry.values.text.goflags import Flag, integer, switch
 
 
 def _signal(text: str) -> signal.Signals:

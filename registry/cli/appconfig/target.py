@@ -20,7 +20,7 @@ from registry.cli.appconfig.supervisor import Changed
 from registry.cli.appconfig.variables import VariableRules, without_credentials
 from registry.programs.guardian import now
 from registry.programs.program import GRACE_S, Program
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 #: In a check command, the directory with the new files.
 NEW_FILES: Final = "{}"

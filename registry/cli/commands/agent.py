@@ -10,7 +10,7 @@ from registry.cli.command import PROGRAM, CommandError, Invocation, command, usa
 from registry.config.flags import agent_help
 from registry.errors import ConfigError, RegistryError
 from registry.runtime.journal import with_priority
-from registry.values.goflags import FlagError, HelpWanted
+from registry.values.text.goflags import FlagError, HelpWanted
 
 
 @command("agent [options]", http="", raw=True)

@@ -7,7 +7,7 @@ from typing import Any
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.output import print_json, table, warn
 from registry.client import key_path
-from registry.values.goflags import Flag, pairs_flag, switch
+from registry.values.text.goflags import Flag, pairs_flag, switch
 
 NODE_META = pairs_flag("node-meta", "Only nodes with this metadata; repeatable.")
 PEER = Flag("peer", "Sent to the agent, which does not support peering.", default="")

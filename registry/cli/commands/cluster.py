@@ -21,7 +21,7 @@ from registry.cli.output import STATUS_NAMES, print_json, table, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
-from registry.values.goflags import Flag, switch
+from registry.values.text.goflags import Flag, switch
 
 ALL_SEGMENTS = "_all"
 

@@ -18,7 +18,7 @@ from registry.cli.command import (
 from registry.cli.output import print_json
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
-from registry.values.goflags import Flag, switch, unsigned
+from registry.values.text.goflags import Flag, switch, unsigned
 from registry.values.watch_types import encode
 
 #: The start of the agent's error if it cannot read a body.

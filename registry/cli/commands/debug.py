@@ -24,7 +24,7 @@ from registry.cli.command import CommandError, Invocation, command, duration_fla
 from registry.cli.output import say_outline, warn
 from registry.errors import RegistryError
 from registry.runtime.private_files import open_private
-from registry.values.goflags import Flag, switch
+from registry.values.text.goflags import Flag, switch
 
 #: Value of -capture -> the endpoints to read once. Logs and metrics are collected separately.
 TARGETS: dict[str, tuple[str, ...]] = {
@@ -64,7 +64,7 @@ def debug(call: Invocation) -> None:
 
     $ registry debug -duration=30s -interval=10s
     """
-    from registry.values.durations import format_duration
+    from registry.values.text.durations import format_duration
 
     if call.arguments:
         raise CommandError("==> debug: Too many arguments provided, expected 0")

@@ -11,7 +11,7 @@ from registry.cli.command import (
     validate_pattern,
 )
 from registry.client import Client, key_path
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 FILTER_FLAGS = (
     Flag("node", "Only nodes whose name matches this regular expression.", default=""),

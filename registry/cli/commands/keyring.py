@@ -6,7 +6,7 @@ from typing import Any
 
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
 from registry.cli.output import print_json, say_outline
-from registry.values.goflags import Flag, integer, switch
+from registry.values.text.goflags import Flag, integer, switch
 
 PATH = "/v1/operator/keyring"
 RELAY_FACTOR_MAX = 5

@@ -18,7 +18,7 @@ from registry.cli.command import (
 )
 from registry.cli.output import print_json, say_bytes
 from registry.client import Response, key_path
-from registry.values.goflags import Flag, switch, unsigned
+from registry.values.text.goflags import Flag, switch, unsigned
 
 MISSING_KEY = "Error! Missing KEY argument"
 

@@ -19,7 +19,7 @@ from registry.cli.output import drop_output
 from registry.cli.processes import ended_by_signals
 from registry.client import ApiError, key_path
 from registry.errors import RemoteProtocolError
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 #: The default limits of a transaction. If an agent has lower limits, it refuses the transaction,
 #: and the keys are written one by one.

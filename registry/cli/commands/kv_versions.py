@@ -11,8 +11,8 @@ from registry.cli.commands.kv import EXACT, REASON
 from registry.cli.on_call.timeline import author_text, for_api
 from registry.cli.output import print_json, say_bytes, table, warn
 from registry.client import ApiError, Response, key_path
-from registry.values.goflags import Flag, switch, unsigned
-from registry.values.limits import printable
+from registry.values.sizes.limits import printable
+from registry.values.text.goflags import Flag, switch, unsigned
 
 #: The most versions that one request fetches.
 PAGE_MAX = 500

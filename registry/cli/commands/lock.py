@@ -43,7 +43,7 @@ from registry.errors import RegistryError, Unavailable
 from registry.programs.program import Program, user_shell
 from registry.programs.start_errors import start_error
 from registry.runtime.backoff import retry_pause_s
-from registry.values.goflags import Flag, integer, switch
+from registry.values.text.goflags import Flag, integer, switch
 
 #: Pause before the lock is checked again after an error.
 MONITOR_RETRY_SECONDS = 2.0

@@ -9,8 +9,8 @@ from registry.cli.on_call.screen import plain
 from registry.cli.output import print_json, warn
 from registry.client import ApiError, key_path
 from registry.values.catalog import fold, is_maintenance_id
-from registry.values.goflags import Flag, switch
 from registry.values.steering import is_drain_id
+from registry.values.text.goflags import Flag, switch
 
 
 @command(

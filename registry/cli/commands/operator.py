@@ -12,7 +12,7 @@ from registry.cli.command import FORMAT, CommandError, Invocation, command, dura
 from registry.cli.output import print_json, table
 from registry.client import ApiError, Response
 from registry.errors import NotServing, RegistryError
-from registry.values.goflags import Flag, boolean, switch, unsigned
+from registry.values.text.goflags import Flag, boolean, switch, unsigned
 
 NO_CLIENT = "Error initializing client"
 

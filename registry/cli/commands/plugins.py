@@ -28,7 +28,7 @@ from registry.plugins import Plugins
 from registry.plugins.discovery import INSTALLED
 from registry.plugins.record import BUILTIN
 from registry.plugins.trial import try_out
-from registry.values.goflags import UnknownFlag
+from registry.values.text.goflags import UnknownFlag
 
 #: The prefix of all hook names.
 _PREFIX = "registry_"

@@ -30,7 +30,7 @@ from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
-from registry.values.goflags import Flag, switch
+from registry.values.text.goflags import Flag, switch
 
 EVENT = "_rexec"
 NO_SESSION = "Failed to create session"

@@ -12,7 +12,7 @@ from registry.cli.command import (
     command,
     fails_as,
 )
-from registry.values.goflags import switch
+from registry.values.text.goflags import switch
 
 _NOT_FOUND = 'Could not find a coordinate for node "{}"'
 

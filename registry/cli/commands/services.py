@@ -12,7 +12,7 @@ from registry.cli.on_call.leases import validate_not_leased
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.plugins import Plugins
-from registry.values.goflags import Flag, integer, pairs_flag
+from registry.values.text.goflags import Flag, integer, pairs_flag
 
 ID_FLAG = Flag("id", "ID of the service; default: its name.", default="")
 

@@ -24,8 +24,8 @@ from registry.cli.output import warn
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
 from registry.runtime.tar_files import READ_BYTES_MAX, TAR_ERRORS, open_tar
-from registry.values.goflags import Flag, switch
-from registry.values.quote import quote
+from registry.values.text.goflags import Flag, switch
+from registry.values.text.quote import quote
 
 PIECE_BYTES = READ_BYTES_MAX
 

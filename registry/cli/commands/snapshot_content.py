@@ -25,7 +25,7 @@ from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
 from registry.cli.output import print_json, table, warn
 from registry.errors import StorageError
 from registry.values.consul_report import ConsulReport
-from registry.values.goflags import Flag, switch, unsigned
+from registry.values.text.goflags import Flag, switch, unsigned
 
 _UNREADABLE = "Error reading the state in the snapshot"
 _NOT_RESTORABLE = "Warning! The file is intact, but this program cannot restore it"

@@ -7,7 +7,7 @@ from typing import Any
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.output import print_json, table
-from registry.values.goflags import switch
+from registry.values.text.goflags import switch
 
 #: The cells of one table row.
 UsageRow = tuple[Any, ...]

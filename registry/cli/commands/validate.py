@@ -10,7 +10,7 @@ from registry.cli.findings_report import json_report, print_report
 from registry.cli.output import print_json
 from registry.config.validation_report import Verdict, warning_lines
 from registry.errors import ConfigError
-from registry.values.goflags import Flag, switch
+from registry.values.text.goflags import Flag, switch
 
 
 @command(

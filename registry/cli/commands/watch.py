@@ -30,7 +30,7 @@ from registry.errors import RegistryError
 from registry.programs.program import Program, user_shell
 from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
 from registry.runtime.backoff import retry_pause_s
-from registry.values.goflags import BOOLEANS, Flag, switch
+from registry.values.text.goflags import BOOLEANS, Flag, switch
 from registry.values.watch_types import (
     RESOURCES,
     WATCH_TYPES,

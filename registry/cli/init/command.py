@@ -25,8 +25,8 @@ from registry.cli.init.tokens import create_tokens
 from registry.cli.output import warn
 from registry.cli.tls.create import AUTHORITY_DAYS, CERTIFICATE_DAYS
 from registry.client import Client
-from registry.values.durations import SECOND
-from registry.values.goflags import Flag, switch
+from registry.values.text.durations import SECOND
+from registry.values.text.goflags import Flag, switch
 
 DEFAULT_DIRECTORY = "registry-cluster"
 LOCAL_SERVERS = [Host(f"server-{n}", f"127.0.0.{10 + n}", is_server=True) for n in (1, 2, 3)]

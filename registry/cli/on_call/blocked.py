@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.cli.on_call.reading import Reader
-from registry.values.capacity import Fact
+from registry.values.health.capacity import Fact
 
 TITLE = "Not synced to the catalog"
 

@@ -11,8 +11,9 @@ import msgspec
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
 from registry.client import ApiError, key_path
-from registry.values import capacity
-from registry.values.capacity import (
+from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
+from registry.values.health import capacity
+from registry.values.health.capacity import (
     MAINTENANCE,
     URGENCY,
     CheckPast,
@@ -20,7 +21,6 @@ from registry.values.capacity import (
     InstanceState,
     ServiceState,
 )
-from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
 from registry.values.steering import is_drain_id
 
 #: The color of each status.

@@ -9,10 +9,10 @@ import msgspec
 from registry.cli.on_call import screen
 from registry.cli.on_call.capacity import STYLES, check_text
 from registry.cli.on_call.reading import Reader
-from registry.values.capacity import MAINTENANCE
-from registry.values.failures import Diagnosis, FailureGroup, Harm
+from registry.values.health.capacity import MAINTENANCE
+from registry.values.health.failures import Diagnosis, FailureGroup, Harm
 from registry.values.leases import lease_check_id
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 #: The most node names in a row, and by default also the most service names.
 _NAMES_MAX = 3

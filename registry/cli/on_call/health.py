@@ -11,7 +11,7 @@ from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.capacity import STYLES, capacity_text, check_text, service_row
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.errors import closest_name, did_you_mean
-from registry.values.capacity import InstanceState, ServiceState
+from registry.values.health.capacity import InstanceState, ServiceState
 
 
 @command("health [options] [SERVICE]", FORMAT, flags_anywhere=True)

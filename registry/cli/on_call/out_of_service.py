@@ -16,10 +16,10 @@ from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.reading import Reader
 from registry.cli.on_call.timeline import author_text
 from registry.errors import RegistryError
-from registry.values.capacity import MAINTENANCE
 from registry.values.catalog import fold
+from registry.values.health.capacity import MAINTENANCE
 from registry.values.steering import Target, is_drain_id
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 DRAINS_PATH, WEIGHTS_PATH = "/v1/drains", "/v1/weights"
 TITLE = "Out of service"
@@ -85,7 +85,7 @@ def concerning(rows: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
 
 
 def _zone(*rows: Any) -> str:
-    """Return the zone of a service or else its node, as `values.traffic.locality_of` does."""
+    """Return the zone of a service or else its node, like `values.health.traffic.locality_of`."""
     places = ("Locality", "Zone"), ("Meta", "zone")
     stated = ((row.get(field) or {}).get(key) for field, key in places for row in rows)
     return fold(next(filter(None, stated), ""))

@@ -9,7 +9,7 @@ from typing import Any
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
 from registry.client import key_path
-from registry.values.capacity import Fact
+from registry.values.health.capacity import Fact
 
 _RELEASES_MAX = 3
 

@@ -14,8 +14,8 @@ from typing import Any
 from registry.cli.on_call.capacity import Histories
 from registry.cli.on_call.reading import Reader
 from registry.cli.output import STATUS_NAMES
-from registry.values.capacity import Fact
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID
+from registry.values.health.capacity import Fact
 
 ALIVE, UNHEALTHY, UNKNOWN = "alive", "unhealthy", "unknown"
 

@@ -17,11 +17,11 @@ from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
 from registry.client import ApiError
-from registry.values.capacity import CheckState, ServiceState, deciding_first, triage
 from registry.values.catalog import CRITICAL, WARNING
-from registry.values.failures import Diagnosis
 from registry.values.findings import SERVERS, Finding
-from registry.values.goflags import switch
+from registry.values.health.capacity import CheckState, ServiceState, deciding_first, triage
+from registry.values.health.failures import Diagnosis
+from registry.values.text.goflags import switch
 
 #: The most rows in each section, so that even a large outage fits on one screen.
 ROWS_MAX = 10

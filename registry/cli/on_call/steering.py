@@ -27,8 +27,8 @@ from registry.cli.on_call.reading import DEGRADED, TIMEOUT_S, Reader, refusal_te
 from registry.cli.output import warn
 from registry.client import ApiError
 from registry.values.catalog import fold
-from registry.values.goflags import Flag, switch, unsigned
 from registry.values.steering import FORCE_HINT, Target
+from registry.values.text.goflags import Flag, switch, unsigned
 
 #: The tolerance for deciding whether a new drain ends earlier than the existing one. The existing
 #: expiry comes from the leader's clock, which may differ from ours.

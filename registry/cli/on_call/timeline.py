@@ -19,7 +19,7 @@ from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.runtime.backoff import retry_pause_s
-from registry.values.goflags import Flag, switch, unsigned
+from registry.values.text.goflags import Flag, switch, unsigned
 
 PATH = "/v1/timeline"
 

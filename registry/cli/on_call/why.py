@@ -23,11 +23,11 @@ from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.client import ApiError, key_path
-from registry.values.capacity import MAINTENANCE, Fact, InstanceState
 from registry.values.catalog import PASSING
-from registry.values.goflags import Flag
+from registry.values.health.capacity import MAINTENANCE, Fact, InstanceState
+from registry.values.health.traffic import NOT_PREFERRED
 from registry.values.steering import is_drain_id
-from registry.values.traffic import NOT_PREFERRED
+from registry.values.text.goflags import Flag
 
 
 class Verdict(Fact, frozen=True):

@@ -22,7 +22,7 @@ import yaml
 from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
 from registry.cli.release.directory import MANIFEST, write_directory
 from registry.client import key_path
-from registry.values.goflags import switch
+from registry.values.text.goflags import switch
 
 #: Matches APP or APP,PROFILE. A profile cannot be "default" or "schema", whose files mean something
 #: else.

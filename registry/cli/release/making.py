@@ -23,8 +23,8 @@ from registry.cli.release.directory import MANIFEST, Directory
 from registry.cli.release.outcomes import REFUSED, TAKEN_BACK, Follower, statuses_of
 from registry.cli.release.plans import names_text, print_forecast, print_plan, print_stopped, warn
 from registry.cli.release.rollouts import REASON, application_argument, put, release_number
-from registry.values.durations import format_duration
-from registry.values.goflags import Flag, switch
+from registry.values.text.durations import format_duration
+from registry.values.text.goflags import Flag, switch
 
 #: The exit status of a plan with changes.
 HAS_CHANGES: Final = 2

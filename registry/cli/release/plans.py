@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from registry.cli.on_call import screen
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 #: A list of remarks about applications ends after this many lines.
 GROUPS_MAX: Final = 10

@@ -17,7 +17,7 @@ from registry.cli.release.outcomes import progress_text, summary_text
 from registry.cli.release.plans import names_text, print_difference, value_text, warn
 from registry.cli.release.rollouts import put, release_number
 from registry.client import ApiError, key_path
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 #: With more applications than this, `status` lists only those that need attention.
 _APPLICATIONS_MAX: Final = 20

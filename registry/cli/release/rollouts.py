@@ -10,7 +10,7 @@ from registry.cli.output import print_json
 from registry.cli.release.outcomes import Follower, statuses_of
 from registry.cli.release.plans import names_text
 from registry.client import ApiError, key_path
-from registry.values.goflags import Flag
+from registry.values.text.goflags import Flag
 
 REASON = Flag("m", "The reason, for the list of releases and the timeline.", default="")
 

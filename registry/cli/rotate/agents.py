@@ -10,7 +10,7 @@ from typing import Any
 from registry.cli.command import PROGRAM, CommandError, duration_flag
 from registry.cli.output import warn
 from registry.client import AgentUnreachable, ApiError, Client, Settings
-from registry.values.goflags import switch
+from registry.values.text.goflags import switch
 
 WAIT = duration_flag("wait", "How long each step waits for the agents; default 5m.", 300)
 ONLY_DATACENTER = switch(

@@ -24,7 +24,7 @@ from registry.runtime.certificates import (
     public_key,
     renewed_certificate,
 )
-from registry.values.goflags import switch
+from registry.values.text.goflags import switch
 
 _BY_HAND = f'follow "Rotations" in `{PROGRAM} docs encryption`'
 

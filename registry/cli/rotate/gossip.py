@@ -26,9 +26,9 @@ from registry.cli.rotate.rotation import (
 )
 from registry.cli.rotate.staleness import agent_config
 from registry.runtime.private_files import replace_private_file, sync_directory
-from registry.values.fingerprints import fingerprint
-from registry.values.goflags import Flag
+from registry.values.encryption.fingerprints import fingerprint
 from registry.values.members import MemberStatus
+from registry.values.text.goflags import Flag
 
 
 @command(

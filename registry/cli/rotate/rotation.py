@@ -29,8 +29,8 @@ from registry.cli.rotate.staleness import (
 )
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.runtime.private_files import open_private
-from registry.values.durations import SECOND
-from registry.values.goflags import Flag
+from registry.values.text.durations import SECOND
+from registry.values.text.goflags import Flag
 
 FLAGS = (
     Flag(

@@ -17,8 +17,8 @@ from registry.cli.rotate.agents import ABSENT, ANSWER_S, SECRETS_KEYS, Agents, B
 from registry.cli.rotate.rotation import FLAGS, Rotation, addressed_agents, open_rotation
 from registry.client import AgentUnreachable, ApiError
 from registry.runtime.key_files import read_keys
-from registry.values.fingerprints import fingerprint
-from registry.values.goflags import Flag, switch
+from registry.values.encryption.fingerprints import fingerprint
+from registry.values.text.goflags import Flag, switch
 
 #: The endpoint of the plugin `backup`.
 _BACKUP = "/v1/backup"

@@ -20,8 +20,8 @@ from registry.cli.rotate.agents import FINGERPRINTS, SECRETS_KEYS, Agents
 from registry.runtime.certificates import by_fingerprint, lifetime_of, read_certificate_files
 from registry.runtime.key_files import read_keys
 from registry.runtime.wall_clock import now_ms
-from registry.values.fingerprints import fingerprint
-from registry.values.times import time_text
+from registry.values.encryption.fingerprints import fingerprint
+from registry.values.text.times import time_text
 
 
 def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:

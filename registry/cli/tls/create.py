@@ -16,8 +16,8 @@ from registry.runtime.certificates import (
     public_key,
 )
 from registry.runtime.private_files import open_private
-from registry.values.certificate_names import client_name_error, dns_name_error
-from registry.values.goflags import Flag, integer, switch
+from registry.values.encryption.certificate_names import client_name_error, dns_name_error
+from registry.values.text.goflags import Flag, integer, switch
 
 AUTHORITY_NAME = "Registry Agent CA"
 AUTHORITY_DAYS, CERTIFICATE_DAYS, DAYS_MAX = 5 * 365, 365, 100 * 365

@@ -20,7 +20,7 @@ from registry.config.address_templates.interfaces import (
     private_ipv4,
     public_ipv6,
 )
-from registry.values.discovery import is_discovery
+from registry.values.text.discovery import is_discovery
 
 __all__ = [
     "HostInterfaces",

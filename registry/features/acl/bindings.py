@@ -20,7 +20,7 @@ from registry.values.acl import (
     TemplateVariables,
     Token,
 )
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 _SUBJECT_CHARACTERS_MAX: Final = 256
 _VARIABLE: Final = re.compile(r"\$\{([^${}]*)\}")

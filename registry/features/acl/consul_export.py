@@ -27,7 +27,7 @@ from registry.state.backup.consul.exporter import Exporter
 from registry.state.backup.consul.fields import GoTime
 from registry.storage.store import Reader
 from registry.values.acl import MANAGEMENT_POLICY_ID, AclLink, AclRole, Policy, TimeDetails, Token
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 _Holder = TypeVar("_Holder", Token, AclRole)
 

@@ -58,8 +58,8 @@ from registry.values.acl import (
     Token,
 )
 from registry.values.consul_report import add_finding
-from registry.values.quote import quote
-from registry.values.uuids import strict_uuid_error
+from registry.values.text.quote import quote
+from registry.values.text.uuids import strict_uuid_error
 
 _Named = TypeVar("_Named", Policy, AclRole)
 

@@ -45,8 +45,8 @@ from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.writing.steps import WriteStep, preparation
 from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
-from registry.values.durations import SECOND
-from registry.values.quote import quote
+from registry.values.text.durations import SECOND
+from registry.values.text.quote import quote
 
 #: Limits for logins, which any client may attempt: the length of the bearer token, the length of
 #: the description with its metadata, and the number of concurrent logins per auth method.

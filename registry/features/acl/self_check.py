@@ -14,7 +14,7 @@ from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, ListAuthMethods
 from registry.hooks import Finding, LoginRefused
 from registry.state.base import ReadOptions
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: Each probe may ask another system, so only the first methods by name are checked.
 METHODS_MAX = 32

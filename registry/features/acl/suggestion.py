@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 
 from registry.acl.permissions import READ_ALL, Permission, Permissions
 from registry.acl.rules import UNNAMED, AclRule
-from registry.values.hcl import quote_hcl
+from registry.values.text.hcl import quote_hcl
 
 
 def suggest_rules(uses: Collection[Permission]) -> list[str]:

@@ -19,7 +19,7 @@ from registry.http.requests.query_string import Parameters
 from registry.http.subjects import Subject
 from registry.redaction import redact_urls
 from registry.values.acl import HIDDEN
-from registry.values.limits import QUOTED, escaped_json
+from registry.values.sizes.limits import QUOTED, escaped_json
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from registry.agent.refusals import Refusals
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AuditSink
 from registry.features.audit.entries import gap_line
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent.audit")
 

@@ -21,7 +21,7 @@ from registry.state.catalog.health import AllHealth
 from registry.state.catalog.permissions import reads_whole_catalog
 from registry.state.catalog.records import fold, node_checks_topic, service_topic
 from registry.state.machine import StateMachine
-from registry.values.capacity import CheckState, ServiceState
+from registry.values.health.capacity import CheckState, ServiceState
 
 #: How long a cached row stays valid if its service or node does not change.
 AGE_MAX_MS: Final = 60_000

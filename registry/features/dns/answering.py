@@ -57,7 +57,7 @@ from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import Budget, Urgency, current_caller
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
-from registry.values.durations import MILLISECOND, format_duration
+from registry.values.text.durations import MILLISECOND, format_duration
 
 logger = logging.getLogger("registry.agent.dns")
 

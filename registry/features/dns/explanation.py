@@ -15,8 +15,8 @@ from registry.features.dns.names import Lookup, LookupKind, domain_name, labels_
 from registry.features.dns.resolver import selected
 from registry.features.dns.rules import Rules
 from registry.state.catalog.lookup import has_tags
-from registry.values import traffic
 from registry.values.catalog import CRITICAL, InstanceHealth, is_maintenance_id
+from registry.values.health import traffic
 from registry.values.steering import is_drain
 
 _HOST_LABEL = re.compile(r"[A-Za-z0-9.-]+")

@@ -28,7 +28,7 @@ from registry.features.dns.records import (
 )
 from registry.features.dns.resolver import RECORDS_MAX, Question, Reply
 from registry.features.dns.rules import Rules
-from registry.values import limits
+from registry.values.sizes import limits
 
 HEADER_BYTES = 12
 

@@ -67,8 +67,8 @@ from registry.state.catalog.queries import (
     NodeServices,
     NodeServicesResult,
 )
-from registry.values import traffic
 from registry.values.catalog import SERVERS_SERVICE_ID, InstanceHealth, Node
+from registry.values.health import traffic
 
 #: Most name servers in an NS answer.
 NAME_SERVERS_MAX = 3

@@ -9,7 +9,7 @@ from registry.config.values import AgentConfig, DnsConfig, Soa
 from registry.features.dns.names import domain_name
 from registry.features.dns.records import TTL_MAX
 from registry.values.catalog import Locality
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 #: Most records in a plain UDP answer, whatever the configuration says.
 UDP_RECORDS_MAX = 8

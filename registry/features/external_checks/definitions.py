@@ -9,7 +9,7 @@ import msgspec
 from registry.config.definition_rules import CHECK_INTERVAL_NS_MIN
 from registry.config.definitions import CheckDefinition
 from registry.values.catalog import NO_DEFINITION, Check, CheckSpec
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 INTERVAL_NS_DEFAULT = 10 * SECOND
 #: The longest timeout of a check. Each running probe holds one of the agent's file descriptors.

@@ -26,9 +26,9 @@ from registry.features.external_checks.calls import (
     Work,
 )
 from registry.features.external_checks.definitions import host_of
-from registry.values import limits
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, ip_of
-from registry.values.durations import SECOND
+from registry.values.sizes import limits
+from registry.values.text.durations import SECOND
 
 #: How many probers must agree on a failure, if that many can run the check.
 WITNESSES = 2

@@ -40,8 +40,8 @@ from registry.state.tables import Table
 from registry.state.topics import ALL, Topic, table_topic
 from registry.state.txn import CheckOperation, ServiceOperation, Txn
 from registry.storage.store import Reader, prefix_stop
-from registry.values import limits
 from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service, fold
+from registry.values.sizes import limits
 
 logger = logging.getLogger("registry.server.leader")
 

@@ -8,7 +8,7 @@ import msgspec
 
 from registry.features.jwt.settings import JwtSettings, leeway_s
 from registry.hooks import LoginClaims, LoginRefused
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 #: The default lifetime of a token that states only its start or only its end.
 LIFETIME_S: Final = 150.0

@@ -21,7 +21,7 @@ from registry.features.jwt.oidc_state import PendingLogin, UsedStates, client_di
 from registry.hooks import LoginRefused
 from registry.plugins.browser_login import LoginCallback, LoginStart, VerifiedLogin
 from registry.redaction import redact_url
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.server")
 

@@ -10,7 +10,7 @@ from msgspec import field
 
 from registry.features.jwt.settings import JwtSettings, decode_settings, validate_settings
 from registry.values.acl import HIDDEN
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 _LOOPBACK: Final = re.compile(r"\A(http://(?:localhost|127\.0\.0\.1|\[::1\]))(?::[0-9]+)?(?=/|\Z)")
 

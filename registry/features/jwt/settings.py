@@ -11,8 +11,8 @@ import msgspec
 from msgspec import field
 
 from registry.redaction import INVALID_URL
-from registry.values.durations import parse_duration
-from registry.values.quote import quote
+from registry.values.text.durations import parse_duration
+from registry.values.text.quote import quote
 
 #: The supported signature algorithms. HMAC is excluded, because anybody who can read its key could
 #: forge tokens.

@@ -13,8 +13,8 @@ from registry.http.requests.targets import with_origin
 from registry.http.schemas.body_readers import duration, fields, object_schema, read_body, text
 from registry.http.schemas.catalog_bodies import SERVICE_KIND
 from registry.values.catalog import PASSING, Service
-from registry.values.durations import MILLISECOND
 from registry.values.leases import REMOVE_AFTER_MS, Lease
+from registry.values.text.durations import MILLISECOND
 
 routes = Routes()
 

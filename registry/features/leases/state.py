@@ -23,7 +23,6 @@ from registry.state.indexes import last_indexes
 from registry.state.tables import Table, rows_under
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
 from registry.values.catalog import (
     CRITICAL,
     PASSING,
@@ -35,6 +34,7 @@ from registry.values.catalog import (
     fold,
     weights_error,
 )
+from registry.values.fields.bounds import Unsigned
 from registry.values.leases import (
     LAPSED,
     LEASE_TYPE,

@@ -17,7 +17,7 @@ from math import isfinite
 from typing import Any, Final
 
 from registry.features.mesh.settings import SETTINGS
-from registry.values.decoding import (
+from registry.values.fields.decoding import (
     Converted,
     Dialect,
     Kind,
@@ -27,10 +27,10 @@ from registry.values.decoding import (
     Member,
     ObjectKind,
 )
-from registry.values.durations import DURATION, format_duration, parse_duration
-from registry.values.goflags import BOOLEANS
 from registry.values.proxy_settings import Setting, folded
-from registry.values.quote import quote
+from registry.values.text.durations import DURATION, format_duration, parse_duration
+from registry.values.text.goflags import BOOLEANS
+from registry.values.text.quote import quote
 
 _I64_MAX: Final = (1 << 63) - 1
 _U32_MAX: Final = (1 << 32) - 1

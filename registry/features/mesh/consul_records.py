@@ -12,7 +12,7 @@ from registry.state.backup.consul.fields import Fields, plain
 from registry.state.backup.consul.importer import ConsulRecords, Importer, RecordSkipped
 from registry.state.backup.consul.stream import BadRecord, RecordStream
 from registry.values.consul_report import add_finding
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 _ENTRY: Final = 22
 

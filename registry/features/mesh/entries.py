@@ -19,7 +19,7 @@ from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 from registry.values.proxy_settings import Settings, folded
 
 _INDEX = "config-entries"

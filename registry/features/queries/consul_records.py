@@ -17,7 +17,7 @@ from registry.state.backup.consul.exporter import Exporter
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.importer import ConsulRecords, Importer, refuse_on
 from registry.state.base import Refused
-from registry.values.uuids import strict_uuid_error
+from registry.values.text.uuids import strict_uuid_error
 
 _QUERY: Final = 7
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 
 PREFIX_TEMPLATE = "name_prefix_match"
 

@@ -97,9 +97,9 @@ from registry.http.schemas.catalog_objects import (
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
-from registry.values.decoding import ObjectKind
-from registry.values.durations import MILLISECOND
-from registry.values.traffic import in_weighted_order
+from registry.values.fields.decoding import ObjectKind
+from registry.values.health.traffic import in_weighted_order
+from registry.values.text.durations import MILLISECOND
 
 # Query ids are secret: an id lets anybody run the query, with the token that the query stores.
 routes = Routes(is_namespaced=True, has_secret_ids=True)

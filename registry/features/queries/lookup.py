@@ -9,7 +9,7 @@ from registry.errors import Rejected, Unavailable
 from registry.features.queries.execution import execute
 from registry.features.queries.state import ExecuteQuery, HasQueriesBelow
 from registry.state.base import ReadOptions, Refused
-from registry.values.durations import parse_duration
+from registry.values.text.durations import parse_duration
 
 
 async def find_instances(

@@ -51,9 +51,9 @@ from registry.state.catalog.records import WARM_TOPIC, fold
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values import traffic
 from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Locality, Service
-from registry.values.uuids import loose_uuid_error
+from registry.values.health import traffic
+from registry.values.text.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")

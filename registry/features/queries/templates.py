@@ -10,7 +10,7 @@ import msgspec
 
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.state.regexp import compile_pattern
-from registry.values.api_names import api_name
+from registry.values.text.api_names import api_name
 
 _VARIABLE = re.compile(r"\$\$\{|\$\{([^}]*)\}?")
 _MATCH_CALL = re.compile(r"match\(\s*(-?[0-9]{1,6})\s*\)")

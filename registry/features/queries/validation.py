@@ -11,7 +11,7 @@ from registry.features.queries.definitions import PREFIX_TEMPLATE, PreparedQuery
 from registry.features.queries.templates import render_template
 from registry.state.regexp import PatternError, compile_pattern
 from registry.values.catalog import metadata_error
-from registry.values.durations import parse_duration
+from registry.values.text.durations import parse_duration
 
 
 def query_error(query: PreparedQuery) -> str | None:

@@ -36,9 +36,9 @@ from registry.http.schemas.body_readers import (
     text,
 )
 from registry.http.schemas.objects import ApiObject
-from registry.values.durations import SECOND
 from registry.values.steering import Target
-from registry.values.times import time_text
+from registry.values.text.durations import SECOND
+from registry.values.text.times import time_text
 
 routes = Routes(is_namespaced=True)
 

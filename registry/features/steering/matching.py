@@ -9,8 +9,8 @@ from registry.features.steering.storage import get_drain, get_weight, targets_of
 from registry.state.catalog.records import SERVICES, get_node, instances_of, services_of_node
 from registry.storage.store import Reader
 from registry.values.catalog import SERVERS_SERVICE_ID, Adjustment, Node, Service, fold
+from registry.values.health.traffic import locality_of
 from registry.values.steering import Drain, Target
-from registry.values.traffic import locality_of
 
 
 class Matcher:

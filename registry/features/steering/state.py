@@ -47,7 +47,6 @@ from registry.state.catalog.records import (
 from registry.state.tables import Table
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
-from registry.values.bounds import TimeMs
 from registry.values.catalog import (
     CRITICAL,
     PASSING,
@@ -58,10 +57,11 @@ from registry.values.catalog import (
     fold,
     is_maintenance_id,
 )
+from registry.values.fields.bounds import TimeMs
+from registry.values.health.traffic import locality_of
 from registry.values.leases import leased_service
-from registry.values.quote import first_few
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
-from registry.values.traffic import locality_of
+from registry.values.text.quote import first_few
 
 #: The most services or obstacles that the result of a command lists.
 _NAMED_MAX: Final = 20

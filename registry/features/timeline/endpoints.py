@@ -31,7 +31,7 @@ from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 routes = Routes(is_namespaced=True)
 

@@ -31,8 +31,8 @@ from registry.state.catalog.records import (
 )
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.capacity import CheckPast
 from registry.values.catalog import Check
+from registry.values.health.capacity import CheckPast
 from registry.values.leases import leased_service
 
 FIRST: Final[Position] = (0, 0)

@@ -17,8 +17,8 @@ from registry.state.catalog.records import fold
 from registry.state.kv import KvEntry
 from registry.state.sessions import find_session
 from registry.storage.store import Reader
-from registry.values.bounds import Bound
 from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service, is_maintenance_id
+from registry.values.fields.bounds import Bound
 from registry.values.session import Session
 from registry.values.steering import adjustment_of, is_drain
 

@@ -37,7 +37,7 @@ from registry.state.tables import PlainRows, Table, rows_under
 from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.store import Reader, prefix_stop
-from registry.values.bounds import Bound, Unsigned
+from registry.values.fields.bounds import Bound, Unsigned
 
 WINDOW_MS: Final = 10 * 60_000
 

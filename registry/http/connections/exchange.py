@@ -17,7 +17,7 @@ from registry.http.connections.admission import Admission
 from registry.http.connections.output import TLS_SLICE_BYTES, Output
 from registry.http.dispatch.asgi import EXTENSION
 from registry.runtime.pacing.step_queue import take_turn
-from registry.values import limits
+from registry.values.sizes import limits
 
 logger = logging.getLogger("registry.http")
 

@@ -10,7 +10,7 @@ import httptools
 from registry.http.api import HttpError
 from registry.http.dispatch.host_header import host_of
 from registry.http.responses.formatting import STATUS_LINES
-from registry.values import limits
+from registry.values.sizes import limits
 
 Headers = list[tuple[bytes, bytes]]
 

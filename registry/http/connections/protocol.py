@@ -29,7 +29,7 @@ from registry.http.connections.unparsed import Unparsed
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.step_queue import call_in_turn
 from registry.runtime.shares import current_caller
-from registry.values import limits
+from registry.values.sizes import limits
 
 #: Reading from a connection pauses above this many queued requests or unread bytes. Below the
 #: limits, reading continues while a request is served, so that a disconnect is noticed.

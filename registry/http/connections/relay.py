@@ -28,7 +28,7 @@ from registry.plugin_api import RelayedRequest, RelayedResponse
 from registry.runtime.pacing.pacer import Pacer
 from registry.runtime.shares import Budget, caller_at, current_caller
 from registry.runtime.tasks import run_on
-from registry.values import limits
+from registry.values.sizes import limits
 
 #: The queue of a streamed response carries the response, each part of its body, and finally an
 #: error or None.

@@ -22,7 +22,7 @@ from registry.http.dispatch.asgi import decode_headers, respond
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.dispatch.routing import USUAL_SOURCES, Match, RoutedPattern, TokenSources
 from registry.http.operations import Operation
-from registry.values import limits
+from registry.values.sizes import limits
 
 #: A body of known length is collected up to this size, so that it can be compressed.
 _COLLECTED_BYTES_MAX = 4 << 20

@@ -64,8 +64,8 @@ from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.shares import error_for_caller, has_written
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions
-from registry.values import limits
-from registry.values.durations import format_duration
+from registry.values.sizes import limits
+from registry.values.text.durations import format_duration
 
 logger = logging.getLogger("registry.http")
 

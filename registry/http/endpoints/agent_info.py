@@ -70,8 +70,8 @@ from registry.http.schemas.debug_config import debug_config, render_config
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
-from registry.values.quote import listed
-from registry.values.times import time_text
+from registry.values.text.quote import listed
+from registry.values.text.times import time_text
 from registry.values.watch_types import RESOURCES
 
 routes = Routes()

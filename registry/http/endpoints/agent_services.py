@@ -67,7 +67,7 @@ from registry.http.schemas.mesh_settings import proxy_object
 from registry.http.schemas.objects import ApiObject
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
-from registry.values.limits import printable
+from registry.values.sizes.limits import printable
 from registry.values.steering import adjusted, drain_check
 from registry.values.watch_types import NO_DEFINITION
 

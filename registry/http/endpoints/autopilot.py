@@ -32,8 +32,8 @@ from registry.state.operator import (
     SetAutopilot,
     settings_in_force,
 )
-from registry.values.api_names import api_name
-from registry.values.durations import MILLISECOND, format_duration, parse_duration
+from registry.values.text.api_names import api_name
+from registry.values.text.durations import MILLISECOND, format_duration, parse_duration
 
 routes = Routes()
 

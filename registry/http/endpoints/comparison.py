@@ -9,7 +9,7 @@ from registry.http.requests.targets import validate_datacenter
 from registry.http.schemas.objects import ApiObject
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
 from registry.server.digests.verdicts import Comparison, ServerVerdict
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 routes = Routes()
 

@@ -36,9 +36,9 @@ from registry.state.catalog.health import (
     ServiceHealth,
 )
 from registry.state.catalog.lookup import has_tags
-from registry.values import limits
 from registry.values.catalog import InstanceHealth, Locality, fold
-from registry.values.traffic import preferred
+from registry.values.health.traffic import preferred
+from registry.values.sizes import limits
 
 routes = Routes(is_namespaced=True)
 

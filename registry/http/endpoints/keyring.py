@@ -20,10 +20,10 @@ from registry.http.requests.bodies import json_body
 from registry.http.requests.params import NO_BOOL, NO_INT
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.objects import ApiObject
-from registry.values.fingerprints import Fingerprints
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.fingerprints import Fingerprints
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import MemberStatus
-from registry.values.quote import listed
+from registry.values.text.quote import listed
 
 routes = Routes()
 

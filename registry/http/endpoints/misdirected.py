@@ -17,8 +17,8 @@ from registry.http.operations import ErrorResponse
 from registry.http.reads import ask
 from registry.state.base import ReadOptions
 from registry.state.catalog.queries import FindHolder
-from registry.values.bounded_dict import BoundedDict
 from registry.values.catalog import fold
+from registry.values.sizes.bounded_dict import BoundedDict
 
 ELSEWHERE: Final = ErrorResponse(
     404, 'Unknown … ID "…": the node "…" has it. Deregister it where it was registered'

@@ -15,7 +15,7 @@ from registry.http.requests.params import DATACENTER
 from registry.http.requests.targets import validate_datacenter
 from registry.server.cluster.readiness import Verdict, judge
 from registry.server.peers.members import server_of
-from registry.values.certificate_expiry import expiry_findings
+from registry.values.encryption.certificate_expiry import expiry_findings
 from registry.values.findings import LOG_ENGINE, RESTART, SERVERS, TLS, Finding
 from registry.values.members import Member
 

@@ -26,9 +26,9 @@ from registry.state.sessions import (
     SessionRenew,
     SessionsOfNode,
 )
-from registry.values.decoding import ListKind, ObjectKind
-from registry.values.durations import format_duration, parse_duration
+from registry.values.fields.decoding import ListKind, ObjectKind
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, ServiceCheck, Session
+from registry.values.text.durations import format_duration, parse_duration
 
 routes = Routes(is_namespaced=True)
 

@@ -50,7 +50,7 @@ from registry.state.kv import KvGet
 from registry.state.pages import Pages
 from registry.state.recent import Followed
 from registry.state.recent_queries import Changed, ChangedAfter
-from registry.values import limits
+from registry.values.sizes import limits
 
 T = TypeVar("T")
 

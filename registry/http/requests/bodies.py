@@ -12,7 +12,7 @@ import msgspec
 from registry.http.api import ApiRequest
 from registry.http.operations import Body, ErrorResponse
 from registry.runtime.pacing.step_queue import take_turn
-from registry.values import limits
+from registry.values.sizes import limits
 
 UNDECODABLE: Final = ErrorResponse(400, "Request decode failed: …")
 BODY_TOO_LARGE: Final = ErrorResponse(413, "Request body(… bytes) too large…")

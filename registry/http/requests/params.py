@@ -24,9 +24,9 @@ from registry.http.operations import (
 from registry.http.requests.filter import TOO_LARGE
 from registry.http.responses.errors import NO_LEADER
 from registry.runtime.wall_clock import now_ms
-from registry.values.absent_features import DEFAULT_SCOPE
-from registry.values.durations import DURATION, parse_duration
-from registry.values.times import time_of
+from registry.values.fields.absent_features import DEFAULT_SCOPE
+from registry.values.text.durations import DURATION, parse_duration
+from registry.values.text.times import time_of
 
 #: Longest `?reason=`. It is stored with the write in the Raft log.
 REASON_CHARACTERS_MAX = 1024

@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from urllib.parse import unquote_to_bytes
 
-from registry.values import limits
+from registry.values.sizes import limits
 
 
 class Parameters:

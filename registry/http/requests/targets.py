@@ -48,8 +48,8 @@ from registry.http.responses.errors import accepted, to_error
 from registry.runtime.log_limiter import LogLimiter
 from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
-from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.catalog import NO_DEFINITION, Check
+from registry.values.fields.absent_features import DEFAULT_SCOPE
 
 C = TypeVar("C", bound=Command)
 

@@ -12,8 +12,8 @@ from registry.config.definition_rules import DefinitionRefused
 from registry.http.api import ApiResponse, HttpError, text_response
 from registry.state.base import Refused
 from registry.values.acl import HIDDEN
-from registry.values.limits import MESSAGE, printable
-from registry.values.quote import quote
+from registry.values.sizes.limits import MESSAGE, printable
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.http")
 

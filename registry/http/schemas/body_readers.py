@@ -3,8 +3,8 @@
 `fields_of` derives a record's table of fields from its annotations. Callers list only the fields
 that the API names or parses differently. Field names are case-insensitive, and unknown fields are
 rejected with Consul's texts. The handler adds the prefix `Request decode failed: `. The JSON
-schemas come from the same kinds (`registry.values.decoding`), so the API document always matches
-the code.
+schemas come from the same kinds (`registry.values.fields.decoding`), so the API document always
+matches the code.
 """
 
 from __future__ import annotations
@@ -21,11 +21,10 @@ from registry.http.api import ApiRequest
 from registry.http.operations import ErrorResponse
 from registry.http.requests.bodies import UNDECODABLE, read_json
 from registry.state.base import Command
-from registry.values.absent_features import absence_reason, is_absent
-from registry.values.annotations import struct_fields
-from registry.values.api_names import api_name
-from registry.values.bounds import Unsigned
-from registry.values.decoding import (
+from registry.values.fields.absent_features import absence_reason, is_absent
+from registry.values.fields.annotations import struct_fields
+from registry.values.fields.bounds import Unsigned
+from registry.values.fields.decoding import (
     Converted,
     Dialect,
     Kind,
@@ -35,7 +34,8 @@ from registry.values.decoding import (
     Member,
     ObjectKind,
 )
-from registry.values.durations import DURATION, parse_duration
+from registry.values.text.api_names import api_name
+from registry.values.text.durations import DURATION, parse_duration
 
 
 class BodyError(ValueError):

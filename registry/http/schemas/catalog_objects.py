@@ -17,7 +17,6 @@ from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, 
 from registry.http.schemas.objects import ApiObject
 from registry.redaction import redact_urls
 from registry.state.catalog.queries import ServiceInstance
-from registry.values.api_names import api_name
 from registry.values.catalog import (
     NO_DEFINITION,
     Check,
@@ -29,7 +28,8 @@ from registry.values.catalog import (
     ServicePort,
     Weights,
 )
-from registry.values.durations import format_duration
+from registry.values.text.api_names import api_name
+from registry.values.text.durations import format_duration
 
 
 class LocalityObject(ApiObject, frozen=True):

@@ -17,8 +17,8 @@ from registry import REVISION
 from registry.config.key_table import KEYS, Key
 from registry.config.values import AgentConfig, Tokens
 from registry.redaction import redact_urls
-from registry.values.discovery import redact_join
-from registry.values.durations import format_duration
+from registry.values.text.discovery import redact_join
+from registry.values.text.durations import format_duration
 
 #: The names of the fields that the configuration declares as secret.
 _SECRET: Final = {

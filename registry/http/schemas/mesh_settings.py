@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
 from registry.http.schemas.body_readers import anything, flag, integer, text
-from registry.values.decoding import Kind, ListKind, MapKind, Member, ObjectKind
+from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS, folded
 
 #: Mesh settings of a service in an API object, with their fields for `?filter=`.

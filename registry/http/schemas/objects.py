@@ -7,7 +7,7 @@ from typing import Any, Self, TypeVar, get_type_hints
 
 import msgspec
 
-from registry.values.api_names import api_name
+from registry.values.text.api_names import api_name
 
 
 class ApiObject(msgspec.Struct, frozen=True, gc=False, rename=api_name):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.values.durations import HOUR_MS, MINUTE_MS, SECOND_MS
+from registry.values.text.durations import HOUR_MS, MINUTE_MS, SECOND_MS
 
 #: The hard limit for user events, whatever is configured. A packet needs room for other messages.
 USER_EVENT_BYTES_CEILING = 9 * 1024

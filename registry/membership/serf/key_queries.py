@@ -16,7 +16,7 @@ import msgspec
 from registry.errors import Rejected, RemoteProtocolError
 from registry.membership.serf.messages import KeyRequest, KeyResponse, decode, encode
 from registry.membership.swim.crypto import Keyring
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 
 #: The name of the query for each operation.
 NAMES = {

@@ -26,8 +26,8 @@ from registry.membership.agent_tags import is_server, reconnect_timeout_ms
 from registry.membership.serf.messages import decode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.swim.wire import NodeState, SwimNode
-from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: How many join and leave announcements about unknown members are kept. Anyone can forge them, so
 #: the oldest is dropped beyond this limit.

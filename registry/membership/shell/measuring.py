@@ -7,7 +7,7 @@ from typing import Final
 
 from registry.membership.serf.values import MemberEvent, MemberEventKind, SerfEvent, UserEvent
 from registry.membership.swim.context import Measured
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 #: A member that returns this soon after it has failed is counted in `serf.member.flap`.
 FLAP_S: Final = 60.0

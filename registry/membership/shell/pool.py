@@ -48,7 +48,7 @@ from registry.membership.shell.streams import Streams
 from registry.membership.swim.crypto import Keyring
 from registry.runtime.listener import Listener
 from registry.values.coordinates import Coordinate
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
 
 #: How many packets the loop handles before it lets other tasks run.

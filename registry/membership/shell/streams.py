@@ -27,7 +27,7 @@ from registry.membership.swim.stream_reading import NoReply, StreamBuffer, Strea
 from registry.membership.swim.wire import Ping, PushPull, SwimNode, encode_push_pull
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
 from registry.runtime.shares import Budget, Claim, Irrevocable, Slots, expire, outgoing_slots
-from registry.values.source_address import source_address
+from registry.values.wire.source_address import source_address
 
 #: Messages above this size are decoded in a thread, as they may decompress a hundredfold.
 SHORT_BYTES: Final = 4096

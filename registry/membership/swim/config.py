@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.membership.swim.wire import Versions
-from registry.values.durations import SECOND_MS
+from registry.values.text.durations import SECOND_MS
 
 
 class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):

@@ -36,7 +36,7 @@ from registry.membership.swim.wire import (
     SwimNode,
     encode,
 )
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 _INCARNATIONS = 1 << 32
 

@@ -43,7 +43,7 @@ from registry.raft.shell.state import ShellState
 from registry.raft.shell.streaming import Receiving
 from registry.runtime.tasks import wait_despite_cancellation
 from registry.storage.store import Staged
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.raft")
 

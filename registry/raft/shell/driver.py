@@ -47,8 +47,8 @@ from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.state import ShellState
 from registry.raft.shell.transitions import Transitions
 from registry.storage.store import Store
-from registry.values.recorder import NullRecorder, Recorder
-from registry.values.value_room import HOW_TO_RAISE
+from registry.values.reporting.recorder import NullRecorder, Recorder
+from registry.values.sizes.value_room import HOW_TO_RAISE
 
 
 class RaftDriver:

@@ -30,7 +30,7 @@ from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.snapshots import new_snapshot_id, write_snapshot
 from registry.raft.shell.streaming import Sending
-from registry.values.recorder import timed
+from registry.values.reporting.recorder import timed
 
 logger = logging.getLogger("registry.raft")
 

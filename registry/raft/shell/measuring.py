@@ -10,7 +10,7 @@ from typing import Final
 
 from registry.raft.ready import RaftRole
 from registry.raft.shell.reports import FollowerView
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 #: The shortest interval between two samples of the follower and CPU load metrics.
 SAMPLE_S: Final = 0.5

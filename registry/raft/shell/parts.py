@@ -17,7 +17,7 @@ from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import SnapshotStore
 from registry.runtime.background import Throttle
 from registry.storage.store import Snapshot, Staged, Store
-from registry.values.recorder import NullRecorder, Recorder
+from registry.values.reporting.recorder import NullRecorder, Recorder
 
 
 class Machine(Protocol):

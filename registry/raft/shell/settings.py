@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.values.value_room import USUAL
+from registry.values.sizes.value_room import USUAL
 
 
 class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):

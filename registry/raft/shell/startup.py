@@ -23,7 +23,7 @@ from registry.raft.messages import (
 from registry.raft.shell.compaction import install_snapshot
 from registry.raft.shell.disk import RECOVERED, ServerIdentity, TrustedStart
 from registry.raft.shell.parts import ShellParts
-from registry.values.value_room import USUAL
+from registry.values.sizes.value_room import USUAL
 
 logger = logging.getLogger("registry.raft")
 

@@ -15,7 +15,7 @@ from registry.raft.shell.parts import Transport
 from registry.raft.shell.requests import Proposals, Waiters, WaitingReads
 from registry.raft.shell.segments import SegmentWork
 from registry.raft.shell.state import ShellState
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.raft")
 

@@ -16,7 +16,7 @@ from registry.rpc.encryption.key_proof import PROOF_MARK, KeyProof
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.rpc.stream import Hello, Side
-from registry.values.certificate_names import covers, server_name
+from registry.values.encryption.certificate_names import covers, server_name
 
 _PURPOSES = {purpose.value: purpose for purpose in TlsPurpose}
 

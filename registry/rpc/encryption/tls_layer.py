@@ -8,7 +8,7 @@ from typing import Any
 
 from registry.errors import RemoteProtocolError
 from registry.rpc.security import BOUND_KEY_PROTOCOL
-from registry.values.certificate_names import covers
+from registry.values.encryption.certificate_names import covers
 
 #: The most plain text in one record of TLS.
 _RECORD_BYTES_MAX = 16 << 10

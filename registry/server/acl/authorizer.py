@@ -26,7 +26,7 @@ from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: Tokens whose permissions are cached; the oldest is dropped. Unknown tokens are never cached.
 TOKENS_MAX: Final = 8192

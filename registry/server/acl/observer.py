@@ -15,7 +15,7 @@ from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import NAME_BYTES_MAX, RecordingPermissions, UsageLog
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.wall_clock import now_ms
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.agent.acl")
 

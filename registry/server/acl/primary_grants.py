@@ -29,7 +29,7 @@ from registry.state.acl.tables import token_with_secret
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.values.acl import ANONYMOUS_SECRET
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 logger = logging.getLogger("registry.server.acl")
 

@@ -61,7 +61,7 @@ from registry.state.recent import LEADERSHIP
 from registry.storage.store import Reader
 from registry.values.catalog import Check
 from registry.values.members import Member, MemberStatus
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 from registry.values.steering import is_drain
 
 #: If a reporting agent's node is not in the catalog, the answer waits this long for it to be added.

@@ -40,8 +40,8 @@ from registry.server.cluster.peer_verifier import CONTACT_MAX_MS, is_responding
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool, ServerMember, servers_of
 from registry.state.operator import AutopilotSettings
-from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import MemberStatus
+from registry.values.text.durations import MILLISECOND, SECOND
 
 logger = logging.getLogger("registry.server.autopilot")
 

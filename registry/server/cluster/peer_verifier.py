@@ -29,8 +29,8 @@ from registry.rpc.stream import Hello
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.tasks import task_group
 from registry.server.consensus import ClusterConsensus
-from registry.values.bounded_dict import BoundedDict
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
+from registry.values.sizes.bounded_dict import BoundedDict
 
 logger = logging.getLogger("registry.server.reconcile")
 

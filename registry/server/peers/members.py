@@ -17,9 +17,9 @@ from registry.membership.addresses import format_address
 from registry.membership.agent_tags import AgentTags, ServerTags, is_server, read_server
 from registry.raft.messages import Peer
 from registry.state.level import FEATURE_LEVEL
-from registry.values.levels import Need
+from registry.values.fields.levels import Need
 from registry.values.members import Member, MemberStatus
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 
 class ServerMember(ServerTags, frozen=True, kw_only=True):

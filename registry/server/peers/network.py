@@ -22,8 +22,8 @@ from registry.server.peers.peer_authenticator import PeerAuthenticator
 from registry.server.peers.raft_transport import RpcTransport, wrong_server
 from registry.state.level import announced_level
 from registry.values.members import Member, MemberStatus
-from registry.values.publisher import Publisher
-from registry.values.recorder import Recorder
+from registry.values.reporting.publisher import Publisher
+from registry.values.reporting.recorder import Recorder
 
 #: The longest pause between attempts to reach a Raft peer. After a partition, a server is cut off
 #: until it is dialled again, even if gossip never missed it. There are few peers, so frequent

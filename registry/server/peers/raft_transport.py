@@ -33,7 +33,7 @@ from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.server.peers.addresses import AddressBook
 from registry.server.peers.peer_authenticator import Nonces
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.server.raft")
 

@@ -27,11 +27,11 @@ import msgspec
 from registry.runtime.pacing.admission import run_long
 from registry.runtime.pacing.step_queue import take_turn
 from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
-from registry.values import limits
-from registry.values.bounded_dict import BoundedDict
-from registry.values.goflags import BOOLEANS
 from registry.values.proxy_settings import Setting
-from registry.values.quote import quote
+from registry.values.sizes import limits
+from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.text.goflags import BOOLEANS
+from registry.values.text.quote import quote
 
 if TYPE_CHECKING:
     from lark import Lark, Tree
@@ -49,7 +49,7 @@ class InvalidFilter(ValueError):
 
 
 class FilterTooLarge(InvalidFilter):
-    """The expression exceeds a limit of `registry.values.limits`."""
+    """The expression exceeds a limit of `registry.values.sizes.limits`."""
 
 
 class ListOf(msgspec.Struct, frozen=True):

@@ -32,7 +32,7 @@ from registry.state.key_listings import KvList
 from registry.state.machine import StateMachine
 from registry.state.recent import Followed
 from registry.storage.store import Reader
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: The size limit for all cached lists, in stored bytes. Objects and JSON need about 6 times that.
 BYTES_MAX: Final = 4 * 1024 * 1024

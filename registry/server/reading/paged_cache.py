@@ -33,7 +33,7 @@ from registry.state.base import Query
 from registry.state.machine import StateMachine
 from registry.state.pages import Pages, page_of, split_page
 from registry.state.topics import Topic
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: The size limit for all lists of one cache together. Their JSON needs about as much again.
 BYTES_MAX: Final = 32 * 1024 * 1024

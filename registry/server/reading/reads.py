@@ -47,9 +47,9 @@ from registry.state.recent import LEADERSHIP
 from registry.state.secret_rows import SecretsQuery
 from registry.state.subjects import subject_index
 from registry.state.topics import Topic, Waiter
-from registry.values import limits
 from registry.values.consul_report import HANDOVER_KEY
-from registry.values.publisher import Publisher
+from registry.values.reporting.publisher import Publisher
+from registry.values.sizes import limits
 
 #: Wait of a blocking read whose index is ahead of the cluster, as after a loss of data. An
 #: immediate answer would put a client that keeps its index into a tight loop.

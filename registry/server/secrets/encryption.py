@@ -22,8 +22,8 @@ from registry.hooks import KeyService
 from registry.runtime.key_files import read_keys
 from registry.server.secrets.calls import NeededKey, ServerKeys
 from registry.server.secrets.envelope import Envelope, decode_envelope, wrapping_key
-from registry.values.bounded_dict import BoundedDict
-from registry.values.quote import quote
+from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.text.quote import quote
 
 #: How many values one data key may encrypt. Random nonces allow 2^32 (NIST SP 800-38D).
 USES_MAX: Final = 1 << 20

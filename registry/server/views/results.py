@@ -32,7 +32,7 @@ from registry.server.views.rows import Content, Edit, content_of, edits_between,
 from registry.state.base import Query
 from registry.state.machine import StateMachine, encode_query
 from registry.state.topics import Topic, TopicIndex
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 

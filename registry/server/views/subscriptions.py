@@ -53,9 +53,9 @@ from registry.state.catalog.records import WARM_TOPIC, get_check
 from registry.state.machine import StateMachine, decode_query
 from registry.state.recent import LEADERSHIP
 from registry.state.topics import ALL, Topic
-from registry.values import limits
 from registry.values.catalog import PASSING, SERF_CHECK_ID
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
+from registry.values.sizes import limits
 
 #: Memory limit of all results and subscriptions. When it is reached, the largest user loses views.
 BYTES_MAX: Final = 256 << 20

@@ -15,7 +15,7 @@ from registry.server.peers.members import (
 from registry.state.base import Command
 from registry.state.level import RaiseLevel, state_level
 from registry.storage.store import Reader
-from registry.values.levels import Need
+from registry.values.fields.levels import Need
 from registry.values.members import Member
 
 

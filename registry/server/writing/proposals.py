@@ -35,7 +35,7 @@ from registry.state.limits import (
 )
 from registry.state.machine import StateMachine, encode_command
 from registry.state.txn import Txn, TxnOutcome
-from registry.values.recorder import Recorder
+from registry.values.reporting.recorder import Recorder
 
 #: Receives a stamped command at the moment it is submitted, and the future of its result.
 Observer = Callable[[Any, asyncio.Future[Any]], None]

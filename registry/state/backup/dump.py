@@ -20,7 +20,7 @@ import msgspec
 from registry.errors import Corrupt
 from registry.storage.keys import STATE
 from registry.storage.store import Reader, prefix_stop
-from registry.values.format import FORMAT, format_error
+from registry.values.wire.format import FORMAT, format_error
 
 STATE_STOP = prefix_stop(STATE) or b""
 

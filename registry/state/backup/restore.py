@@ -54,7 +54,7 @@ from registry.state.tables import INDEX_MAX, PlainRows, any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch, Reader, Staged, Store
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 
 #: The size of a piece, which is one log entry. Writing and replicating it takes 1 to 2 ms.
 PIECE_BYTES: Final = 256 << 10

@@ -19,7 +19,7 @@ from registry.state.level import LEVEL_KEY
 from registry.state.schema import declared_in
 from registry.state.tables import PlainRows, ReadRow, Table, validate_index
 from registry.storage.keys import STATE, decode_u64
-from registry.values.levels import NO_NEED, Need, need_of
+from registry.values.fields.levels import NO_NEED, Need, need_of
 
 _SHOWN_MAX = 200
 

@@ -109,7 +109,7 @@ from registry.values.steering import (
     drain_check,
     is_drain_id,
 )
-from registry.values.uuids import strict_uuid_error
+from registry.values.text.uuids import strict_uuid_error
 
 
 class Register(Command, tag="catalog-register", frozen=True, kw_only=True):

@@ -18,9 +18,9 @@ from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.storage.store import Reader
-from registry.values.capacity import CheckPast
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node
-from registry.values.times import time_of
+from registry.values.health.capacity import CheckPast
+from registry.values.text.times import time_of
 
 HOUR_MS: Final = 3_600_000
 #: Availability covers the current hour and this many before it.

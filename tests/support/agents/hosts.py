@@ -30,9 +30,9 @@ from registry.state.level import announced_level
 from registry.state.machine import StateMachine
 from registry.storage.store import Store
 from registry.testing.serving import shared_builtin_plugins
-from registry.values.gossip_keys import PoolKeys
+from registry.values.encryption.gossip_keys import PoolKeys
 from registry.values.members import Member
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.gossip.pool import DATACENTER, FakePool
 
 #: For peers in one process. They close their sockets when they end, and are silent only in a stall.

@@ -13,7 +13,7 @@ from registry.agent.outbound.dialer import Dialer
 from registry.agent.outbound.scripts import Scripts
 from registry.agent.telemetry.metrics import Metrics
 from registry.hooks import CheckResult, CheckRunner
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 from support.agents.local_agent import make_local
 from support.timing.manual_clock import ManualClock
 

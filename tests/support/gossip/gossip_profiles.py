@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from registry.membership.serf.config import SerfConfig
 from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
-from registry.values.durations import HOUR_MS
+from registry.values.text.durations import HOUR_MS
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from http.client import HTTPResponse
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from registry.values import limits
+from registry.values.sizes import limits
 
 Schema = Mapping[str, Any]
 

@@ -43,7 +43,7 @@ from registry.state.freeze import SetFreeze
 from registry.state.machine import SCHEMA
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess
-from registry.values.gossip_keys import KeyOperation
+from registry.values.encryption.gossip_keys import KeyOperation
 from support.strangers import HOLD_S, HOME, Stranger, Target, dial, drain, many, push
 
 TERMS = (0, 1, 1 << 40, (1 << 63) - 1)

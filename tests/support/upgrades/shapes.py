@@ -40,7 +40,7 @@ from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import SCHEMA
 from registry.state.tables import PlainRows, Table
 from registry.storage.keys import STATE
-from registry.values.levels import level_of_field
+from registry.values.fields.levels import level_of_field
 from support.plugins.packages import REPOSITORY
 
 RECORD = REPOSITORY / "tests/upgrades/testdata/shapes.txt"

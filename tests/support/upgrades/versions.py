@@ -136,7 +136,7 @@ def next_version(site: Path) -> Version:
                 for each in lines
             )
         )
-    imports = "from typing import Annotated\nfrom registry.values.levels import Since\n"
+    imports = "from typing import Annotated\nfrom registry.values.fields.levels import Since\n"
     edit("values/catalog.py", "import msgspec\n", f"import msgspec\n{imports}")
     edit("values/catalog.py", "keeper: str", f"keeper: Annotated[str, Since({NEXT_LEVEL})]")
     for name, added in (("state/kv.py", _NEXT_STATE), ("http/endpoints/kv.py", _NEXT_ENDPOINTS)):

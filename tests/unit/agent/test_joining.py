@@ -24,8 +24,8 @@ from registry.config.values import AgentConfig
 from registry.errors import Unavailable
 from registry.hooks import DiscoveryFailed, DiscoveryProvider
 from registry.membership.agent_tags import with_cluster
-from registry.values.durations import SECOND
 from registry.values.members import Member, MemberStatus
+from registry.values.text.durations import SECOND
 from support.timing.waiting import until
 
 

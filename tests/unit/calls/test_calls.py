@@ -27,7 +27,7 @@ from registry.errors import ConnectionLost, RemoteProtocolError
 from registry.server.datacenters import RemoteBackend
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
-from registry.values.gossip_keys import KeyOperation
+from registry.values.encryption.gossip_keys import KeyOperation
 
 COMMAND = b"\xc4\x1d\x83\xa4type\xa6kv-set\xa3key\xc4\x01k\xa5value\xc4\x01v"
 QUERY = b"\xc4\x14\x82\xa4type\xa6kv-get\xa3key\xc4\x01k"

@@ -30,7 +30,7 @@ from registry.cli.main import main
 from registry.cli.table import load
 from registry.client import ApiError
 from registry.testing.process import wait_until
-from registry.values.goflags import parse_flags
+from registry.values.text.goflags import parse_flags
 
 #: Writes its variable and process id to the log, then waits; exits with 7 on SIGTERM.
 OBEYS = """

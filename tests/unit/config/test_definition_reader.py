@@ -15,7 +15,7 @@ from registry.config.error_collector import InvalidKey
 from registry.errors import ConfigError
 from registry.hooks import CheckField, CheckType
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 IN_FILES = {
     "name": "web",

@@ -16,7 +16,7 @@ from registry.config.definition_rules import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.values.catalog import ServiceAddress, Weights, metadata_error
-from registry.values.durations import MINUTE, SECOND
+from registry.values.text.durations import MINUTE, SECOND
 
 TTL = CheckDefinition(name="x", ttl_ns=SECOND)
 

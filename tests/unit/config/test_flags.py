@@ -8,7 +8,7 @@ from registry.config.decoding import decode
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AGENT_FLAGS, agent_help, parse_agent_flags
 from registry.errors import ConfigError
-from registry.values.goflags import HelpWanted
+from registry.values.text.goflags import HelpWanted
 
 OURS = {"plugin-dir", "storage-engine"}
 

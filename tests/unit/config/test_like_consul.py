@@ -11,7 +11,7 @@ from registry.config.flags import AGENT_FLAGS
 from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig, load_config
 from registry.errors import ConfigError
-from registry.values.durations import HOUR, SECOND
+from registry.values.text.durations import HOUR, SECOND
 
 #: The keys in the manual of Consul 1.22, by section:
 #: https://developer.hashicorp.com/consul/docs/reference/agent/configuration-file

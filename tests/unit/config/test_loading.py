@@ -27,7 +27,7 @@ from registry.config.validation_report import Verdict
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
 from registry.plugins import Plugins
-from registry.values.durations import HOUR, MILLISECOND, SECOND
+from registry.values.text.durations import HOUR, MILLISECOND, SECOND
 
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))
 SERVER = ["-server", "-data-dir=/nowhere/data"]

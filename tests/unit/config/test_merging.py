@@ -6,7 +6,7 @@ import pytest
 
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.values import AgentConfig, Ports
-from registry.values.durations import MINUTE, SECOND
+from registry.values.text.durations import MINUTE, SECOND
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
 from registry.testing import storage
 from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade, serving
-from registry.values.limits import HEAD, URL
+from registry.values.sizes.limits import HEAD, URL
 from support.access.secure_agents import config_of
 from support.http_api.wire import connect
 from support.timing.waiting import until

@@ -19,7 +19,7 @@ from registry.http.api import HttpError
 from registry.http.endpoints import agent_services
 from registry.http.requests.bodies import decode_json
 from registry.testing.in_process import agent_in_process
-from registry.values import limits
+from registry.values.sizes import limits
 from support.access.guarded import Guarded
 from support.inputs.largest_requests import Shape, send, tiny_chunks
 

@@ -18,7 +18,7 @@ from registry.http.schemas.body_readers import (
 )
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.values import catalog
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 from support.http_api.filters import compile_filter
 
 

@@ -31,7 +31,7 @@ from registry.state.topics import kv_topic
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 from registry.values.catalog import Service
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
 from support.timing.waiting import until

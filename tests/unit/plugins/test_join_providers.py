@@ -20,7 +20,7 @@ from registry.http.schemas.debug_config import debug_config
 from registry.plugins import Plugins
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.project.manual import DOCS
 
 

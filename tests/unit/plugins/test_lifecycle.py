@@ -20,7 +20,7 @@ from registry.hooks import PluginContext, hookimpl
 from registry.plugins import Plugins, lifecycle
 from registry.plugins.lifecycle import AgentFacts, Lifecycle
 from registry.plugins.record import PluginRecord
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 
 
 class Settings(msgspec.Struct, frozen=True):

@@ -32,7 +32,7 @@ from registry.rpc.server import Caller, RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, ConnectionLimits, Hello, Side, Stream
 from registry.runtime import shares
 from registry.runtime.shares import Urgency
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.http_api.wire import outcome_of
 from support.timing.waiting import until
 

@@ -24,7 +24,7 @@ from registry.rpc.security import RpcSecurity, SecurityRules, TlsPurpose
 from registry.rpc.server import RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, Hello
 from registry.testing.in_process import agent_in_process
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.access.authorities import FileAuthority
 from support.agents.local_agent import running
 from support.project.manual import DOCS

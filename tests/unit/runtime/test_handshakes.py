@@ -22,7 +22,7 @@ from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
 from registry.runtime import fair_queue
 from registry.testing.serving import make_facade
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.access.authorities import FileAuthority
 from support.access.secure_agents import config_of, security_of
 from support.platforms.linux import needs_loopback_addresses

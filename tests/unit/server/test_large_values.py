@@ -11,7 +11,7 @@ from registry.state.backup.restore import StagePiece
 from registry.state.base import WriteOrigin
 from registry.state.kv import KvSet
 from registry.state.txn import KvOperation, Txn
-from registry.values.value_room import LARGEST
+from registry.values.sizes.value_room import LARGEST
 from support.agents.servers import cluster_of
 
 RAISED = RaftSettings(election_timeout_ms=300, entry_bytes_max=LARGEST.entry_bytes)

@@ -12,7 +12,7 @@ from registry.server.peers.members import servers_of, validate_level
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
 from registry.state.level import FEATURE_LEVEL
-from registry.values.levels import Need
+from registry.values.fields.levels import Need
 from registry.values.members import Member, MemberStatus
 from support.agents.servers import client_of, cluster_of
 from support.gossip.pool import server_id

@@ -30,7 +30,7 @@ from registry.state.sessions import (
 from registry.state.topics import Topic, kv_topic, table_topic
 from registry.values.catalog import Check
 from registry.values.session import ServiceCheck, Session
-from registry.values.uuids import loose_uuid_error
+from registry.values.text.uuids import loose_uuid_error
 from support.agents.state import Replica
 
 SECOND = 1_000_000_000

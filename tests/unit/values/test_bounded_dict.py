@@ -1,6 +1,6 @@
 """A bounded dictionary stays within its size."""
 
-from registry.values.bounded_dict import BoundedDict
+from registry.values.sizes.bounded_dict import BoundedDict
 
 
 def test_the_oldest_written_entry_makes_room() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from registry.values.certificate_names import client_name_error, covers
+from registry.values.encryption.certificate_names import client_name_error, covers
 
 
 def test_only_two_names_cover_a_server_and_no_client_gets_them() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.values.discovery import parse_discovery, redact_join
+from registry.values.text.discovery import parse_discovery, redact_join
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.values.durations import HOUR, MILLISECOND, SECOND, format_duration, parse_duration
+from registry.values.text.durations import (
+    HOUR,
+    MILLISECOND,
+    SECOND,
+    format_duration,
+    parse_duration,
+)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command
 from registry.state.bounds import bounds_decoder
-from registry.values.levels import NO_NEED, Need, Since, need_of
+from registry.values.fields.levels import NO_NEED, Need, Since, need_of
 
 
 class Part(msgspec.Struct, frozen=True, tag=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.values.quote import first_few, quote
+from registry.values.text.quote import first_few, quote
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from registry.values.source_address import source_address
+from registry.values.wire.source_address import source_address
 
 
 @pytest.mark.parametrize(("bind", "peer"), [("10.0.0.1", "8.8.4.4"), ("::1", "::1")])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.values.times import NO_TIME, time_text
+from registry.values.text.times import NO_TIME, time_text
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from registry.values.catalog import Check, InstanceHealth, Locality, Node, Service, Weights
-from registry.values.traffic import locality_of, preferred
+from registry.values.health.traffic import locality_of, preferred
 
 PLACES = {
     "a": Locality("eu", "a"),

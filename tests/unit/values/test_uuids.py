@@ -2,7 +2,7 @@
 
 import pytest
 
-from registry.values.uuids import loose_uuid_error, strict_uuid_error
+from registry.values.text.uuids import loose_uuid_error, strict_uuid_error
 
 PLAIN = "11111111-2222-3333-4444-555555555555"
 SHORT = "uuid string is wrong length"

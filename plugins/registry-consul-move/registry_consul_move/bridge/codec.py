@@ -20,9 +20,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import msgpack  # type: ignore[import-untyped]
 
-from registry.values.durations import parse_duration
-from registry.values.limits import CALL_VALUES, NESTING
-from registry.values.times import pack_go_time, unpack_go_time
+from registry.values.sizes.limits import CALL_VALUES, NESTING
+from registry.values.text.durations import parse_duration
+from registry.values.text.times import pack_go_time, unpack_go_time
 
 _YEAR_ONE: Final = datetime(1, 1, 1, tzinfo=UTC)
 _SECOND: Final = timedelta(seconds=1)

@@ -9,7 +9,7 @@ from registry.cli.command import CommandError, fails_as
 from registry.cli.processes import ended_by_signals
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.errors import NoLeader, RegistryError
-from registry.values.durations import parse_duration
+from registry.values.text.durations import parse_duration
 
 from ..command_line import FORMAT, Flag, Invocation, command
 from ..from_consul.clusters import facts_of, runs_consul

@@ -19,7 +19,7 @@ from registry.http.schemas.body_readers import (
 )
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.values.acl import AclReplicationStatus
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

@@ -26,8 +26,8 @@ from registry.http.schemas.body_readers import fields, read_body, text
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.acl.grants import Grant, permissions_of
-from registry.values.decoding import ListKind, ObjectKind
-from registry.values.times import time_text
+from registry.values.fields.decoding import ListKind, ObjectKind
+from registry.values.text.times import time_text
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

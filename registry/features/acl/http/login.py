@@ -51,8 +51,8 @@ from registry.http.schemas.body_readers import (
 )
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.state.base import ReadOptions
-from registry.values.decoding import MapKind
-from registry.values.durations import format_duration
+from registry.values.fields.decoding import MapKind
+from registry.values.text.durations import format_duration
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

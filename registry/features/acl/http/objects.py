@@ -24,7 +24,7 @@ from registry.values.acl import (
     TimeDetails,
     Token,
 )
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 
 @derived_from(AclLink)

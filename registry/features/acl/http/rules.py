@@ -18,7 +18,7 @@ from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.params import READ
 from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
 from registry.http.schemas.objects import ApiObject
-from registry.values.decoding import ListKind
+from registry.values.fields.decoding import ListKind
 
 routes = AclRoutes()
 

@@ -42,7 +42,7 @@ from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import ReadOptions
 from registry.values.acl import DISPLAY_FIELDS, Token
-from registry.values.times import NO_TIME
+from registry.values.text.times import NO_TIME
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.values.acl import HIDDEN, TemplateVariables
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 
 #: The types whose settings are known here. Any setting of a plugin's type may be a secret.
 _BUILT_IN_TYPES = ("jwt", "kubernetes", "oidc")

@@ -49,9 +49,9 @@ from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import Token
-from registry.values.bounds import Unsigned
-from registry.values.durations import MILLISECOND, format_duration
-from registry.values.quote import quote
+from registry.values.fields.bounds import Unsigned
+from registry.values.text.durations import MILLISECOND, format_duration
+from registry.values.text.quote import quote
 
 _INDEX: Final = "acl-login"
 

@@ -49,9 +49,9 @@ from registry.state.base import Listing, Refused, Transaction
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, AclRole, Policy, Token
-from registry.values.durations import MILLISECOND, SECOND, format_duration
-from registry.values.quote import quote
-from registry.values.uuids import strict_uuid_error
+from registry.values.text.durations import MILLISECOND, SECOND, format_duration
+from registry.values.text.quote import quote
+from registry.values.text.uuids import strict_uuid_error
 
 LIFETIME_NS_MIN: Final = 60 * SECOND
 LIFETIME_NS_MAX: Final = 2**63 - 1  # the maximum of Go's `time.Duration`

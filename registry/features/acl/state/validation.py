@@ -19,8 +19,8 @@ from registry.values.acl import (
     ServiceIdentity,
     Token,
 )
-from registry.values.quote import quote
-from registry.values.uuids import loose_uuid_error
+from registry.values.text.quote import quote
+from registry.values.text.uuids import loose_uuid_error
 
 _Holder = TypeVar("_Holder", Token, AclRole)
 

@@ -38,7 +38,7 @@ from registry.features.appconfig.files.tree import (
     Tree,
     too_many_entries,
 )
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 APPLICATIONS_MAX: Final = 1000
 #: The limit on the number of files and layers, both in a tree and summed over its applications. It

@@ -30,7 +30,7 @@ from registry.features.appconfig.files.manifest import Manifest
 from registry.features.appconfig.files.paths import Place, stem_of
 from registry.features.appconfig.files.spring import SUFFIXES, format_of
 from registry.features.appconfig.files.tree import Part
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 #: Matches a value that Jasypt or sops has encrypted.
 _ENCRYPTED: Final = re.compile(r"\s*ENC[(\[]")

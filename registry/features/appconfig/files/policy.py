@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from registry.errors import InvalidInput
-from registry.values.durations import MILLISECOND, parse_duration
+from registry.values.text.durations import MILLISECOND, parse_duration
 
 STEPS_MAX, SERVICES_MAX = 16, 32
 _NAME_CHARACTERS_MAX: Final = 512

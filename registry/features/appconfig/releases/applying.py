@@ -43,7 +43,7 @@ from registry.features.appconfig.store.rights import validate_any
 from registry.state.authors import author_of
 from registry.state.base import Command, NeededStep, Refused, Transaction
 from registry.storage.store import Reader
-from registry.values.bounds import Bound
+from registry.values.fields.bounds import Bound
 
 MOVED: Final = Refused(
     "the configuration has changed since the plan; nothing was released: plan it again",

@@ -20,7 +20,7 @@ from registry.features.appconfig.store.reports import reported_applications
 from registry.features.appconfig.store.repositories import CLAIMS, Repository, best_claim, head_of
 from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 #: An application that uses only shared files gets its own revision if it is a registered service
 #: and an instance has sent a report about it. At most this many do, so that registering services

@@ -44,7 +44,7 @@ from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 
 def shown_time(time_ms: int) -> str:

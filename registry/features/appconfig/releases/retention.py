@@ -38,7 +38,7 @@ from registry.features.appconfig.store.repositories import get_repository
 from registry.features.appconfig.store.rights import validate_writer
 from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
+from registry.values.fields.bounds import Unsigned
 
 #: The space for all stored releases. Each counts as its compressed size plus an overhead: 1 KiB
 #: for the rollout of each application, but at least 64 KiB. So about 1,000 small releases fit.

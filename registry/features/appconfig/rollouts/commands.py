@@ -58,7 +58,7 @@ from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
-from registry.values.bounds import Bound, Unsigned
+from registry.values.fields.bounds import Bound, Unsigned
 
 _App = Annotated[str, Bound(max_length=128)]
 _Reason = Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)]

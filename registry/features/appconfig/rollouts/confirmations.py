@@ -14,7 +14,7 @@ from registry.state.base import Command, Query, Transaction
 from registry.state.catalog.records import fold, get_service
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.bounds import Bound, Unsigned
+from registry.values.fields.bounds import Bound, Unsigned
 
 #: The most instances in one command.
 CONFIRMED_AT_ONCE: Final = 64

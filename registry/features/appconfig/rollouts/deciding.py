@@ -24,7 +24,7 @@ from registry.features.appconfig.rollouts.records import (
     State,
     Trial,
 )
-from registry.values.durations import MILLISECOND, format_duration
+from registry.values.text.durations import MILLISECOND, format_duration
 
 #: One in this many instances of a group may fail without failing the release.
 TOLERANCE: Final = 10

@@ -11,7 +11,6 @@ from registry.features.appconfig.store.revisions import Profiles
 from registry.membership.agent_tags import is_consul
 from registry.state.catalog.health import ServiceHealth
 from registry.storage.store import Reader
-from registry.values.capacity import MAINTENANCE
 from registry.values.catalog import (
     CRITICAL,
     PASSING,
@@ -22,9 +21,10 @@ from registry.values.catalog import (
     fold,
     is_maintenance_id,
 )
+from registry.values.health.capacity import MAINTENANCE
+from registry.values.health.traffic import locality_of
 from registry.values.leases import lease_node
 from registry.values.members import Member
-from registry.values.traffic import locality_of
 
 
 class Candidate(NamedTuple):

@@ -46,7 +46,7 @@ from registry.state.base import Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 
 def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> RolloutObject:

@@ -18,8 +18,8 @@ import msgspec
 
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.store.revisions import Profiles
-from registry.values.capacity import MAINTENANCE
 from registry.values.catalog import PASSING, WARNING, fold
+from registry.values.health.capacity import MAINTENANCE
 
 #: The health of an instance that is no longer registered, or whose agent has failed.
 GONE: Final = "gone"

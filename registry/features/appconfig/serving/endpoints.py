@@ -51,7 +51,7 @@ from registry.http.requests.params import READ
 from registry.http.schemas.objects import ApiObject
 from registry.http.subjects import of_key, of_service
 from registry.runtime.background import Throttle, in_background
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 routes = Routes()
 

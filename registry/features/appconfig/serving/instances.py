@@ -19,8 +19,8 @@ from registry.state.tables import rows_under
 from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR, encode_part
 from registry.storage.store import Reader
-from registry.values.bounds import Bound
 from registry.values.catalog import SERF_CHECK_ID, Service
+from registry.values.fields.bounds import Bound
 
 
 def bucket_topic(bucket: int) -> Topic:

@@ -42,7 +42,7 @@ from registry.state.catalog.records import fold
 from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.bounds import Bound
+from registry.values.fields.bounds import Bound
 
 #: The most profiles in one request.
 PROFILES_MAX: Final = 32

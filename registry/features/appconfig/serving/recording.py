@@ -35,8 +35,8 @@ from registry.state.acl.declarations import unfiltered, validate_stored
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog.records import fold, get_service
 from registry.storage.store import Reader
-from registry.values.bounds import Bound, TimeMs, Unsigned
 from registry.values.catalog import Service
+from registry.values.fields.bounds import Bound, TimeMs, Unsigned
 
 #: The most applications about which one instance may report.
 APPLICATIONS_MAX: Final = 16

@@ -18,9 +18,9 @@ from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult
 from registry.state.pages import Pages
-from registry.values.capacity import CheckState, ServiceState, Triage, triage
 from registry.values.catalog import CRITICAL, fold
-from registry.values.failures import Diagnosis, ExaminedService, group_failures
+from registry.values.health.capacity import CheckState, ServiceState, Triage, triage
+from registry.values.health.failures import Diagnosis, ExaminedService, group_failures
 
 routes = Routes(is_namespaced=True)
 

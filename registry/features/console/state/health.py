@@ -1,4 +1,4 @@
-"""Queries for the health and history of services and nodes. See `registry.values.capacity`.
+"""Queries for the health and history of services and nodes. See `registry.values.health.capacity`.
 
 The answers depend on the time, so these queries do not block.
 """
@@ -22,11 +22,11 @@ from registry.state.catalog.history import past_of
 from registry.state.catalog.permissions import may_read_check, may_read_node, may_read_service
 from registry.state.catalog.records import INSTANCES, NODE_CHECKS, NODES, fold, node_level_checks
 from registry.storage.store import Reader
-from registry.values import capacity
-from registry.values.capacity import CheckState, InstanceState
 from registry.values.catalog import Check, InstanceHealth, Locality
-from registry.values.failures import ExaminedService, Symptom, explaining_check
-from registry.values.traffic import locality_of
+from registry.values.health import capacity
+from registry.values.health.capacity import CheckState, InstanceState
+from registry.values.health.failures import ExaminedService, Symptom, explaining_check
+from registry.values.health.traffic import locality_of
 
 #: Outputs are cut to this many characters. The pages of a service and a node show the full text.
 OUTPUT_MAX: Final = 512

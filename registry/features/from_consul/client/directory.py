@@ -49,7 +49,7 @@ from registry.hooks import CheckType
 from registry.plugins import Plugins
 from registry.runtime.checksummed_files import crc_path, write_checksummed
 from registry.runtime.private_files import make_private_directory, replace_private_file
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -24,9 +24,9 @@ from registry.config.definitions import CheckDefinition
 from registry.config.dialects import DEFINITION_BODY
 from registry.errors import ConfigError
 from registry.hooks import CheckType
-from registry.values.absent_features import is_absent, is_empty
 from registry.values.catalog import is_maintenance_id
-from registry.values.decoding import Kind, ListKind, ObjectKind
+from registry.values.fields.absent_features import is_absent, is_empty
+from registry.values.fields.decoding import Kind, ListKind, ObjectKind
 
 #: Consul's folders. It had managed proxies until 1.5.
 SERVICES, CHECKS, STATES, PROXIES = "services", "checks", "checks/state", "proxies"

@@ -26,7 +26,7 @@ from registry.state.backup.consul.versions import Version
 from registry.state.backup.dump import StateDump
 from registry.state.freeze import freeze_of
 from registry.state.machine import StateMachine
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

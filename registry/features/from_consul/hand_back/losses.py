@@ -20,7 +20,7 @@ from registry.features.from_consul.hand_back.validation import InstalledConsul, 
 from registry.runtime.tasks import wait_despite_cancellation
 from registry.state.backup.consul.versions import Version
 from registry.values.catalog import CRITICAL, PASSING
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 #: Maps the topic of a finding to its level, text and remedy. "warning" means that data is lost.
 _TOPICS: dict[str, tuple[Literal["note", "warning", "blocker"], str, str]] = {

@@ -28,7 +28,7 @@ from registry.features.from_consul.server.consul_log import (
 )
 from registry.runtime.private_files import replace_private_file
 from registry.state.backup.consul.versions import Version, parse_version
-from registry.values.quote import first_few
+from registry.values.text.quote import first_few
 
 #: If `consul validate` fails, its output is saved under this name in the data directory.
 OUTPUT_FILE = "consul-validate.log"

@@ -33,7 +33,7 @@ from registry.rpc.stream import Hello
 from registry.runtime.tasks import task_group
 from registry.server.cluster.bootstrap import ANSWER_TIMEOUT_S
 from registry.state.level import announced_level
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 
 logger = logging.getLogger("registry.agent")
 

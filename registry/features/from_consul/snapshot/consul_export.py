@@ -33,7 +33,7 @@ from registry.values.catalog import (
     metadata_error,
 )
 from registry.values.proxy_settings import PROXY_SETTINGS
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 _REGISTER, _KEY, _SESSION, _TOMBSTONE, _COORDINATES, _AUTOPILOT, _METADATA = 0, 2, 3, 5, 6, 9, 31
 

@@ -28,12 +28,12 @@ from registry.state.catalog.records import get_check, get_node, get_node_by_id, 
 from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.values.catalog import Check, Locality, Node, Service, ServicePort, Weights
 from registry.values.consul_report import add_finding
-from registry.values.durations import parse_duration
-from registry.values.limits import KEY, LIST, NAME, validate_sizes
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.session import RELEASE, Session
-from registry.values.uuids import strict_uuid_error
-from registry.values.value_room import HOW_TO_RAISE
+from registry.values.sizes.limits import KEY, LIST, NAME, validate_sizes
+from registry.values.sizes.value_room import HOW_TO_RAISE
+from registry.values.text.durations import parse_duration
+from registry.values.text.uuids import strict_uuid_error
 
 _DUPLICATE: Final = "another one has the same name, if case is ignored"
 

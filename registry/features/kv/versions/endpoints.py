@@ -46,7 +46,7 @@ from registry.http.requests.targets import origin_of, with_origin, write
 from registry.http.responses.errors import accepted
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
-from registry.values.times import time_text
+from registry.values.text.times import time_text
 
 routes = Routes(is_namespaced=True)
 

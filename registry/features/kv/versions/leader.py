@@ -18,9 +18,9 @@ from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
 from registry.server.host import ReplicatedState, try_write
 from registry.storage.store import Reader
-from registry.values.durations import MILLISECOND
 from registry.values.kv_versions import KvVersions
-from registry.values.quote import quote
+from registry.values.text.durations import MILLISECOND
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.kv")
 

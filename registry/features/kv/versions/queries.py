@@ -25,8 +25,8 @@ from registry.state.authors import shown_author
 from registry.state.base import Query, Refused
 from registry.state.indexes import state_index
 from registry.storage.store import Reader
-from registry.values.quote import quote
-from registry.values.times import time_text
+from registry.values.text.quote import quote
+from registry.values.text.times import time_text
 
 T = TypeVar("T")
 

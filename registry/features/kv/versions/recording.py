@@ -48,7 +48,7 @@ from registry.state.tables import rows_under
 from registry.state.topics import feed_topic
 from registry.storage.keys import decode_u64, encode_u64
 from registry.storage.store import Reader
-from registry.values.bounds import Bound
+from registry.values.fields.bounds import Bound
 from registry.values.kv_versions import PREFIXES_MAX
 
 #: The most versions that one piece of work adds or drops. That takes about 2 ms.

@@ -9,7 +9,7 @@ from registry.errors import Rejected
 from registry.state.base import Transaction
 from registry.state.txn import KvOperation, Txn, TxnOutcome
 from registry.storage.store import Reader
-from registry.values.bounds import Bound
+from registry.values.fields.bounds import Bound
 
 #: The most keys in one rollback. The leader checks each of them on its event loop.
 KEYS_MAX: Final = 1000

@@ -20,10 +20,10 @@ from registry.state.backup.consul.versions import parse_version as parse_version
 from registry.state.cluster import cluster_identity
 from registry.state.tables import Table
 from registry.storage.store import Reader
-from registry.values.api_names import api_name
 from registry.values.consul_report import ConsulReport, add_finding
-from registry.values.durations import parse_duration
 from registry.values.proxy_settings import Setting, Settings
+from registry.values.text.api_names import api_name
+from registry.values.text.durations import parse_duration
 
 _Record = TypeVar("_Record", bound=msgspec.Struct)
 

@@ -16,10 +16,10 @@ import msgspec
 
 from registry.state.backup.consul.stream import BadRecord
 from registry.state.bounds import NESTING_MAX
-from registry.values.absent_features import DEFAULT_SCOPE
-from registry.values.bounds import Unsigned
+from registry.values.fields.absent_features import DEFAULT_SCOPE
+from registry.values.fields.bounds import Unsigned
 from registry.values.proxy_settings import Setting
-from registry.values.times import pack_go_time, unpack_go_time
+from registry.values.text.times import pack_go_time, unpack_go_time
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 

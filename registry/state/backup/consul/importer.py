@@ -18,9 +18,9 @@ from registry.state.backup.consul.stream import BadRecord
 from registry.state.base import Refused, Transaction
 from registry.state.tables import INDEX_MAX
 from registry.storage.store import Reader
-from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.consul_report import ConsulReport, add_finding
-from registry.values.quote import quote
+from registry.values.fields.absent_features import DEFAULT_SCOPE
+from registry.values.text.quote import quote
 
 _Record = TypeVar("_Record", bound=msgspec.Struct)
 

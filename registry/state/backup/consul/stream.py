@@ -12,7 +12,7 @@ from typing import IO, Any, Final, TypeVar
 import msgpack  # type: ignore[import-untyped]
 
 from registry.errors import Corrupt
-from registry.values.value_room import LARGEST
+from registry.values.sizes.value_room import LARGEST
 
 _Collection = TypeVar("_Collection", bound=Sized)
 

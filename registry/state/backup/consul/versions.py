@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from registry.values.quote import quote
+from registry.values.text.quote import quote
 
 Version = tuple[int, ...]
 

@@ -1,4 +1,4 @@
-/** The past of checks, and services and nodes as the agent judges them (`registry/values/capacity.py`). */
+/** The past of checks, and services and nodes as the agent judges them (`registry/values/health/capacity.py`). */
 
 import { agent } from "./agent.svelte";
 import { get } from "./api";

@@ -21,7 +21,7 @@ from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import DefinitionOrigin, read_check
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
-from registry.values.durations import MILLISECOND, SECOND
+from registry.values.text.durations import MILLISECOND, SECOND
 from support.agents.probes import bound, run_once
 
 KINDS = {kind.key: kind for kind in registry_check_types()}

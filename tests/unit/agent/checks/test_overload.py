@@ -29,7 +29,7 @@ from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
 from registry.runtime import open_files
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 from support.agents.local_agent import KINDS, make_local, running, state_of, ttl
 from support.agents.probes import bound, with_reaper
 from support.timing.manual_clock import ManualClock

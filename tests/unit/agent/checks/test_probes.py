@@ -23,7 +23,7 @@ from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.output import SearchedTail
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
-from registry.values.durations import MILLISECOND, SECOND
+from registry.values.text.durations import MILLISECOND, SECOND
 from support.access.authorities import FileAuthority
 from support.agents.probes import bound, run_once
 from support.timing.waiting import until

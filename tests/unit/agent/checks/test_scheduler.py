@@ -23,7 +23,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 from support.agents.probes import run_once
 from support.timing.manual_clock import ManualClock
 

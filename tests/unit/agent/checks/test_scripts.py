@@ -22,7 +22,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
-from registry.values.durations import MILLISECOND, SECOND
+from registry.values.text.durations import MILLISECOND, SECOND
 from support.agents.probes import run_once, with_reaper
 from support.agents.stubborn import gate, is_running
 from support.runs.campaign import assert_in_time

@@ -27,7 +27,7 @@ from registry.testing.agent_cluster import loopback_address
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from registry.values.gossip_keys import KeyOperation
+from registry.values.encryption.gossip_keys import KeyOperation
 from support.access.authorities import ENCRYPT, OTHER_KEY, VERIFY, FileAuthority
 from support.access.secure_agents import connected, member, security_of
 from support.timing.waiting import until

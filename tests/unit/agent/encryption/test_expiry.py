@@ -15,7 +15,7 @@ from registry.agent.encryption.expiry import ExpiryWarnings, read_certificates
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.tls import issued_file
 from registry.testing.in_process import InProcessAgent
-from registry.values.certificate_expiry import DAY_S, announced_expiries
+from registry.values.encryption.certificate_expiry import DAY_S, announced_expiries
 from registry.values.members import MemberStatus
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.secure_agents import config_of, member

@@ -24,7 +24,7 @@ from registry.state.regexp import Pattern
 from registry.storage.rocks import RocksStore
 from registry.testing.in_process import agent_in_process
 from registry.testing.process import AgentProcess
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 from support.gossip.swim import SwimPool
 
 #: Large libraries that a server without security, checks and plugins does not need.

@@ -15,7 +15,7 @@ from registry.agent.process import logs
 from registry.config import log_levels
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
-from registry.values.limits import MESSAGE
+from registry.values.sizes.limits import MESSAGE
 
 
 @pytest.fixture(autouse=True)

@@ -18,7 +18,7 @@ from registry.state.catalog.records import WARM_TOPIC
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.values.catalog import Service
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.agents.servers import LocalCluster
 from support.timing.waiting import until
 

@@ -70,7 +70,7 @@ from registry.state.kv import KvDelete, KvGet, KvSet
 from registry.state.machine import SCHEMA, encode_query
 from registry.state.sessions import SessionList
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 from support.access.guarded import Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, cluster_of
 from support.timing.waiting import until

@@ -24,7 +24,7 @@ from registry.state.base import ReadResult
 from registry.state.catalog.health import NodeChecks
 from registry.state.machine import encode_query
 from registry.values.catalog import Check, CheckSpec
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
 
 CHECK = Check(name="up", output="hunter2", definition=CheckSpec(header={"Key": ["hunter2"]}))
 

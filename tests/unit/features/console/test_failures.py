@@ -6,9 +6,9 @@ import pytest
 
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.state.catalog.commands import Register
-from registry.values.capacity import triage
 from registry.values.catalog import Check, Locality, Service
-from registry.values.failures import WINDOW_MS, FailureGroup, group_failures
+from registry.values.health.capacity import triage
+from registry.values.health.failures import WINDOW_MS, FailureGroup, group_failures
 from support.agents.state import newest_replica
 
 NODES = ["a1", "a2", "a3", "b1", "b2", "b3"]

@@ -18,7 +18,7 @@ from registry.state.catalog.history import HOUR_MS
 from registry.state.machine import encode_command
 from registry.state.txn import CheckOperation, KvOperation, Txn
 from registry.values.catalog import Check, Service
-from registry.values.times import time_of
+from registry.values.text.times import time_of
 from support.agents.state import Replica, RowCounter, newest_replica
 from support.inputs.random_commands import RandomCommands
 

@@ -30,8 +30,8 @@ from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
 from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service, Weights
-from registry.values.durations import SECOND
-from registry.values.recorder import NullRecorder
+from registry.values.reporting.recorder import NullRecorder
+from registry.values.text.durations import SECOND
 from support.agents.servers import LocalCluster
 
 pytestmark = pytest.mark.cluster(servers=1)

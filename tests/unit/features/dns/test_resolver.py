@@ -14,7 +14,7 @@ from registry.features.queries.definitions import PreparedQuery, ServiceQuery, T
 from registry.features.queries.state import CreateQuery
 from registry.state.catalog.commands import Register
 from registry.values.catalog import Check, Service, ServiceAddress, ServicePort, Weights
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 from support.agents.dns_core import NOW_S, DnsCore, wire
 from support.agents.state import Replica
 

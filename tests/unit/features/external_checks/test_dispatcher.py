@@ -17,7 +17,7 @@ from registry.features.external_checks.dispatcher import (
     Key,
 )
 from registry.values.catalog import Check, CheckSpec
-from registry.values.durations import SECOND
+from registry.values.text.durations import SECOND
 
 KEYS = [(f"db{number}", "port") for number in range(30)]
 

@@ -12,7 +12,7 @@ import pytest
 from registry.http.server import HttpServer
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import OneMember
-from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 
 KEY = bytes(range(16))
 TEXT = base64.b64encode(KEY).decode()

@@ -40,7 +40,7 @@ from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
 from registry.state.kv import KvSet
 from registry.values.acl import ANONYMOUS_ACCESSOR, AclLink, Policy, Token
-from registry.values.durations import HOUR
+from registry.values.text.durations import HOUR
 from support.agents.state import Replica
 from support.timing.waiting import until
 

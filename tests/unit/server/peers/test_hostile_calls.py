@@ -23,8 +23,8 @@ from registry.state.catalog.health import ServiceHealth
 from registry.state.freeze import SetFreeze
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import SCHEMA
-from registry.values import limits
 from registry.values.catalog import Check
+from registry.values.sizes import limits
 from support.agents.servers import LocalServer, cluster_of
 from support.inputs.extremes import drawn, extreme
 

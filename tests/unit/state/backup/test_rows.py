@@ -69,8 +69,8 @@ from registry.testing.storage import put
 from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, CheckSpec, Service
 from registry.values.coordinates import Coordinate
+from registry.values.fields.levels import NO_NEED, Need, Since
 from registry.values.leases import Lease
-from registry.values.levels import NO_NEED, Need, Since
 from registry.values.steering import Target
 from support.agents.state import Replica
 from support.inputs.random_commands import RandomCommands

@@ -16,7 +16,7 @@ import msgspec
 from google.protobuf.json_format import ParseDict, ParseError
 
 from registry.plugin_api import RelayedResponse
-from registry.values.durations import parse_duration
+from registry.values.text.durations import parse_duration
 
 from ..methods.rows import paced
 from .schema import Event, event

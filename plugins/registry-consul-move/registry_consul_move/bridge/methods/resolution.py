@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from registry.values.hcl import quote_hcl
+from registry.values.text.hcl import quote_hcl
 
 from .. import codec
 from .call import Call, CallError, Methods

@@ -18,7 +18,7 @@ from registry.raft.shell.engine import records
 from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.snapshots.items import Manifest, read_manifest
 from registry.raft.shell.parts import ShellParts
-from registry.values.format import FORMAT, format_error
+from registry.values.wire.format import FORMAT, format_error
 
 NAMES_LOG = "names"
 

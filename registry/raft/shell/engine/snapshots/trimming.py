@@ -33,7 +33,7 @@ from registry.raft.shell.engine.snapshots.items import (
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 from registry.runtime.backoff import Backoff
-from registry.values.recorder import timed
+from registry.values.reporting.recorder import timed
 
 logger = logging.getLogger("registry.raft")
 

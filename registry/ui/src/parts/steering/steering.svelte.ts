@@ -35,7 +35,7 @@ export function denialOf({ Service, Node }: Target): string {
 
 type Located = Pick<Api["NodeServiceObject"], "Locality" | "Meta">;
 
-/** The zone of an instance, as in `registry/values/traffic.py`. */
+/** The zone of an instance, as in `registry/values/health/traffic.py`. */
 export const zoneOf = (own: Located, node: Located): string => own.Locality?.Zone || node.Locality?.Zone || own.Meta?.["zone"] || node.Meta?.["zone"] || "";
 
 /** Returns a test for the targets that match one of these instances. */

@@ -15,7 +15,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from registry.values.capacity import (
+from registry.values.catalog import CRITICAL, Locality, fold
+from registry.values.health.capacity import (
     MAINTENANCE,
     URGENCY,
     CheckState,
@@ -26,7 +27,6 @@ from registry.values.capacity import (
     is_severe,
     seconds_of,
 )
-from registry.values.catalog import CRITICAL, Locality, fold
 from registry.values.steering import is_drain_id
 
 #: Nodes of a zone that fail within this time have failed together.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from registry.values import limits
+from registry.values.sizes import limits
 
 NANOSECOND, MICROSECOND, MILLISECOND = 1, 1_000, 1_000_000
 SECOND, MINUTE, HOUR = 1_000 * MILLISECOND, 60_000 * MILLISECOND, 3_600_000 * MILLISECOND

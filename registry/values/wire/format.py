@@ -2,8 +2,8 @@
 
 Data directories, stores, snapshots, logs in PostgreSQL or etcd, gossip tags and connections all
 carry it. An agent refuses data and peers with another number. Releases keep the number, and give
-each addition a feature level (`registry.values.levels`), so that a cluster can be upgraded while it
-runs.
+each addition a feature level (`registry.values.fields.levels`), so that a cluster can be upgraded
+while it runs.
 """
 
 from __future__ import annotations

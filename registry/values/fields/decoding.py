@@ -20,7 +20,7 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-from registry.values.absent_features import is_absent
+from registry.values.fields.absent_features import is_absent
 
 #: A string is looked up in `Dialect.kinds`, so that one description can serve several dialects.
 Kind: TypeAlias = "str | Leaf | ListKind | MapKind | ObjectKind | Converted"

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from registry.values.api_names import api_name
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, is_maintenance_id
+from registry.values.text.api_names import api_name
 
 MAINTENANCE: Final = "maintenance"
 

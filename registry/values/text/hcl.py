@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
 from registry.errors import HclError
-from registry.values import limits
-from registry.values.quote import quote
+from registry.values.sizes import limits
+from registry.values.text.quote import quote
 
 #: Limit of nesting: deeper than any key needs, and well below the interpreter's own limit.
 DEPTH_MAX = limits.EXPRESSION_NESTING.maximum

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
-from registry.values.annotations import struct_fields
+from registry.values.fields.annotations import struct_fields
 
 
 @dataclass(frozen=True, slots=True)

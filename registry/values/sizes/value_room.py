@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
-from registry.values.limits import CALL
+from registry.values.sizes.limits import CALL
 
 #: Advice that is appended to the error for a value that is too large.
 HOW_TO_RAISE: Final = "larger KV values need a higher limits.kv_max_value_size on every server"

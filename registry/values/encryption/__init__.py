@@ -1,0 +1,1 @@
+"""Descriptions of TLS certificates and gossip keys. The cryptography is in higher layers."""

@@ -1,0 +1,1 @@
+"""How a lower layer reports events and measurements without knowing its listeners."""

@@ -1,0 +1,1 @@
+"""Parsers and formatters: durations, times, names, HCL and command-line flags."""

@@ -1,0 +1,1 @@
+"""Conventions between agents: the format version, protocol bytes and source addresses."""
