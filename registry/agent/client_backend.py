@@ -63,7 +63,7 @@ from registry.server.peers.connection_rules import KEYS_NEED_KEY
 from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.forwarding import Hold
 from registry.server.peers.server_list import ServerList
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.agent.client")
@@ -229,11 +229,11 @@ class ClientBackend:
     def acting_as(self, token: str) -> BoundBackend:
         return BoundBackend(self, token)
 
-    async def write(self, command: Command, token: str = "") -> Any:
+    async def write(self, command: Command[T], token: str = "") -> T | Refused:
         self._count_leader_requests(1)
         return await self.ask(CommandCall(command=command), token)
 
-    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
         self._count_leader_requests(-1 if options.mode == "stale" or options.min_index else 1)
         result = await self.ask(QueryCall(query=query, options=options), token)
         self.highest_index = max(self.highest_index, result.index)

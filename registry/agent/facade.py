@@ -29,7 +29,7 @@ from registry.plugins import Plugins
 from registry.raft.shell.reports import LogStatus
 from registry.runtime.shares import CallBudget
 from registry.server.reading.cache_validator import CacheValidator
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import ReadQuery, WriteCommand
 from registry.values.sizes.bounded_dict import BoundedDict
 
 T = TypeVar("T")
@@ -112,8 +112,8 @@ class AgentFacade:
         init=False, default_factory=lambda: BoundedDict(_BOUND_MAX), repr=False
     )
     #: The methods of the backend that nearly every request uses.
-    read: Callable[[Query, ReadOptions], Awaitable[ReadResult]] = field(init=False)
-    write: Callable[[Command], Awaitable[Any]] = field(init=False)
+    read: ReadQuery = field(init=False)
+    write: WriteCommand = field(init=False)
 
     def __post_init__(self) -> None:
         self.read = partial(self.views.own_changes.read, self.backend)

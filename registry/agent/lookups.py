@@ -7,6 +7,7 @@ lookups in `AgentExtension.lookups`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -14,6 +15,8 @@ from registry.agent.facade import AgentFacade
 from registry.agent.reading import Found, read_kept, read_shared
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.catalog import InstanceHealth, Locality
+
+T = TypeVar("T")
 
 
 class LookupRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,6 +45,6 @@ class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
 InstanceLookup = Callable[[AgentFacade, LookupRequest, ReadOptions], Awaitable[LookupResult]]
 
 
-async def read_for_lookup(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
+async def read_for_lookup(agent: AgentFacade, query: Query[T], options: ReadOptions) -> Found[T]:
     """Read a query, from the cache if `options` allow stale data. Do not change the value."""
     return await (read_kept if options.mode == "stale" else read_shared)(agent, query, options)

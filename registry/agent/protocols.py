@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call
 from registry.calls.datacenters import DatacenterServers
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.values.coordinates import Coordinate
 from registry.values.encryption.fingerprints import Fingerprints
 from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
@@ -28,7 +28,7 @@ class Backend(Protocol):
         """
         ...
 
-    async def write(self, command: Command) -> Any:
+    async def write(self, command: Command[T]) -> T | Refused:
         """Return the command's result after it is committed and applied.
 
         A `Refused` is returned, not raised. Raises `NoLeader`, `Overloaded`, `TooLarge`,
@@ -36,7 +36,7 @@ class Backend(Protocol):
         """
         ...
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         """Read with the requested consistency. Blocks until the index exceeds `options.min_index`.
 
         Raises `NoLeader`. Cancelling this call (the client disconnected) ends a blocking read at

@@ -15,7 +15,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -30,10 +30,11 @@ from registry.agent.views.waiting import wait_at_any_age, wait_while_current
 from registry.errors import TokenNotFound, Unavailable
 from registry.runtime.background import in_background
 from registry.server.views.rows import ROWS_ON_LOOP_MAX, row_decoder
-from registry.state.base import DiscoveryQuery, Query, ReadOptions, ReadResult, Refused
+from registry.state.base import DiscoveryQuery, Query, ReadOptions, ReadResult, Refused, T_co
 from registry.state.machine import encode_query
 from registry.state.results import result_type
 
+V = TypeVar("V")
 T = TypeVar("T")
 
 #: How long a default read waits for the leader if its view has lost contact with the leader.
@@ -42,15 +43,15 @@ _LEADER_WAIT_S: Final = AGE_S_MIN
 _OUTAGE_WAIT_S: Final = 0.05
 
 
-class Found(NamedTuple):
-    result: ReadResult
+class Found(NamedTuple, Generic[T_co]):
+    result: ReadResult[T_co]
     #: Tells whether bytes rendered from the result are still valid. None if a server has answered.
     source: FromView | None = None
 
 
 async def read(
-    agent: AgentFacade, query: Query, options: ReadOptions, *, is_cached: bool = False
-) -> ReadResult:
+    agent: AgentFacade, query: Query[T], options: ReadOptions, *, is_cached: bool = False
+) -> ReadResult[T]:
     """Return the result of a query, which blocks if `options.min_index` is set.
 
     With `is_cached`, a query that supports views (`query.kept`) is answered from its view, even
@@ -74,15 +75,15 @@ async def _copy(kind: type[Query], value: object) -> object:
 
 
 async def read_shared(
-    agent: AgentFacade, query: Query, options: ReadOptions, *, is_cached: bool = False
-) -> Found:
+    agent: AgentFacade, query: Query[T], options: ReadOptions, *, is_cached: bool = False
+) -> Found[T]:
     """Like `read`, without a copy: other readers may have the same value, so do not change it."""
 
-    async def from_view(view: View, has_waited: bool) -> Found:
+    async def from_view(view: View[T], has_waited: bool) -> Found[T]:
         source = FromView(view, Demand.of(options, is_cached=True))
         return Found(view.result_now(options.mode), source)
 
-    async def from_server(options: ReadOptions) -> Found:
+    async def from_server(options: ReadOptions) -> Found[T]:
         if not _shares_calls(query, options):
             return Found(await agent.read(query, options))
         options = replace(options, min_index=0)
@@ -94,10 +95,10 @@ async def read_shared(
 
 async def answer(
     agent: AgentFacade,
-    query: Query,
+    query: Query[V],
     options: ReadOptions,
     is_cached: bool,
-    from_view: Callable[[View, bool], Awaitable[T]],
+    from_view: Callable[[View[V], bool], Awaitable[T]],
     from_server: Callable[[ReadOptions], Awaitable[T]],
 ) -> T:
     """Decide whether a view or a server answers a read, and call `from_view` or `from_server`.
@@ -138,9 +139,9 @@ async def answer(
 
 async def _from_elsewhere(
     agent: AgentFacade,
-    query: Query,
+    query: Query[V],
     options: ReadOptions,
-    from_view: Callable[[View, bool], Awaitable[T]],
+    from_view: Callable[[View[V], bool], Awaitable[T]],
     from_server: Callable[[ReadOptions], Awaitable[T]],
 ) -> T:
     """Answer a cached read of another datacenter. In an outage there, use the last result."""
@@ -210,7 +211,7 @@ def has_view(agent: AgentFacade, query: Query) -> bool:
     return agent.views.peek(query, agent.token) is not None
 
 
-async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
+async def read_kept(agent: AgentFacade, query: Query[T], options: ReadOptions) -> Found[T]:
     """Like a cached `read_shared`, but uses `ResultCache` for a query that can have no view.
 
     That is a query for another datacenter, or one whose view was refused. Its last result is then
@@ -245,7 +246,7 @@ async def fetch_or_kept(
     return await agent.results.recent(name, fetch, age_max_s, permissions, is_reserved=is_reserved)
 
 
-def with_age(result: ReadResult, age_s: float | None) -> ReadResult:
+def with_age(result: ReadResult[T], age_s: float | None) -> ReadResult[T]:
     """Add the cache age to a result of `fetch_or_kept`, in the same fields that a view uses."""
     if age_s is None or age_s < AGE_S_MIN:
         return result

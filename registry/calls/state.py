@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -12,11 +12,13 @@ from registry.calls.base import CallTarget, LeaderCall, decode, encode
 from registry.runtime.background import in_background
 from registry.runtime.shares import has_written
 from registry.state.acl.declarations import servers_only
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
 from registry.state.results import decode_result
 from registry.state.txn import value_writes
+
+T = TypeVar("T")
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
 #: The RPC methods with which an agent subscribes to query results and fetches their updates
@@ -37,13 +39,13 @@ class WriteCall(msgspec.Struct, frozen=True, array_like=True):
     command: bytes
 
 
-class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
+class CommandCall(LeaderCall[T | Refused], frozen=True, kw_only=True):
     """Makes a server execute a command. The answer is the result of the command."""
 
     method = WRITE
     authorize = servers_only  # unused: the command's own `authorize` applies
 
-    command: Command
+    command: Command[T]
 
     @property
     def repeatable(self) -> bool:
@@ -55,7 +57,7 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
         size = sum([len(each.value) for each in value_writes(self.command)])
         return self.command.takes_s + (size >> 20)
 
-    async def send(self, target: CallTarget) -> Any:
+    async def send(self, target: CallTarget) -> T | Refused:
         body = encode(WriteCall(self.hop, encode_command(self.command)))
         answer = await target.call(WRITE, body)
         has_written.set(True)
@@ -91,7 +93,7 @@ class ReadOnCall(msgspec.Struct, frozen=True, array_like=True):
     handle: int
 
 
-class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
+class QueryCall(LeaderCall[ReadResult[T]], frozen=True, kw_only=True):
     """Makes a server answer a query. A blocking query waits on that server.
 
     If the call is retried, the time already waited is subtracted from the query's wait time.
@@ -100,7 +102,7 @@ class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
     method = READ
     authorize = servers_only  # unused: the query's own `authorize` applies
 
-    query: Query
+    query: Query[T]
     options: ReadOptions
     asked_at_s: float = msgspec.field(default_factory=time.monotonic)
 
@@ -120,11 +122,12 @@ class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
             self.options, wait_ms=max(0, self.options.wait_ms - passed_ms)
         )
 
-    async def send(self, target: CallTarget) -> ReadResult:
+    async def send(self, target: CallTarget) -> ReadResult[T]:
         options = msgspec.structs.replace(self.options_left(), takes_pages=True)
         body = encode(ReadCall(self.hop, encode_query(self.query), options))
         answer = decode(await target.call(READ, body), ReadAnswer)
         kind = type(self.query)
+        value: Any  # a `T`, or its pages if the options ask for them
         if answer.handle:
             pages = Pages(kind, await _fetch_pages(target, answer.handle))
             value = pages if self.options.takes_pages else await in_background(pages.read_all)

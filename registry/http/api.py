@@ -43,7 +43,7 @@ from registry.http.requests.query_string import Parameters
 from registry.http.subjects import Subject, Subjects
 from registry.plugin_api import Result
 from registry.runtime.single_flight import SingleFlight
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.base import Query, ReadOptions, ReadResult, T_co
 from registry.values.fields.annotations import return_type
 
 T = TypeVar("T")
@@ -67,12 +67,12 @@ class Responder(Protocol):
     """Runs a request's query and renders the response. The response cache implements this."""
 
     def __call__(
-        self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
+        self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]: ...
 
 
 async def read_and_render(
-    request: ApiRequest, query: Query, options: ReadOptions, render: Render
+    request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
 ) -> ApiResponse:
     """The `Responder` that runs each query, and shares nothing with other requests."""
     return await render(await request.agent.read(query, options))
@@ -204,7 +204,7 @@ class ApiResponse(msgspec.Struct):
     head: Head = ()
 
 
-Render = Callable[[ReadResult], Awaitable[ApiResponse]]
+Render = Callable[[ReadResult[T_co]], Awaitable[ApiResponse]]
 
 
 class ReadResponse(ApiResponse, Generic[T]):

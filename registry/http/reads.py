@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, Literal, TypeVar, overload
 
 import msgspec
 
@@ -34,7 +34,9 @@ from registry.http.responses.errors import to_error
 from registry.http.responses.long_responses import set_list
 from registry.server.reading.filters import Predicate, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
+from registry.state.pages import Pages
 
+Row = TypeVar("Row")
 T = TypeVar("T")
 R = TypeVar("R", bound=ApiResponse)
 
@@ -48,29 +50,39 @@ NOTHING_READ = tuple(index_headers(ReadResult(index=0, value=None, known_leader=
 CONSISTENCY_NAMES = {"default": "leader", "stale": "stale", "consistent": "consistent"}
 
 
-class JsonList(msgspec.Struct, Generic[T], frozen=True):
+class JsonList(msgspec.Struct, Generic[Row, T], frozen=True):
     """Tells `respond` to send a query's rows as a JSON list, each converted by `show`.
 
     With `kind`, the type of the shown items, the list supports `?filter=`.
     """
 
-    show: Callable[[Any], T]
+    show: Callable[[Row], T]
     kind: type | None = None
 
 
 @overload
 async def respond(
-    request: ApiRequest, query: Query, render: JsonList[T]
+    request: ApiRequest, query: Query[list[Row] | Refused], render: JsonList[Row, T]
 ) -> ReadResponse[list[T]]: ...
 
 
 @overload
 async def respond(
     request: ApiRequest,
-    query: Query,
-    render: Callable[[ReadResult], Awaitable[R]],
+    query: Query[T],
+    render: Callable[[ReadResult[T]], Awaitable[R]],
     *,
-    takes_pages: bool = False,
+    indexes_errors: bool = True,
+) -> R: ...
+
+
+@overload
+async def respond(
+    request: ApiRequest,
+    query: Query[list[Row]],
+    render: Callable[[ReadResult[list[Row] | Pages[Row]]], Awaitable[R]],
+    *,
+    takes_pages: Literal[True],
     indexes_errors: bool = True,
 ) -> R: ...
 
@@ -78,7 +90,7 @@ async def respond(
 async def respond(
     request: ApiRequest,
     query: Query,
-    render: JsonList[Any] | Render,
+    render: JsonList[Any, Any] | Render[Any],
     *,
     takes_pages: bool = False,
     indexes_errors: bool = True,
@@ -102,6 +114,26 @@ async def respond(
         if not indexes_errors:
             raise
         raise refused_read(NO_PATH.error()) from error
+
+
+@overload
+async def ask(
+    request: ApiRequest,
+    query: Query[T],
+    options: ReadOptions | None = None,
+    *,
+    at_once: bool = False,
+) -> ReadResult[T]: ...
+
+
+@overload
+async def ask(
+    request: ApiRequest,
+    query: Query[list[Row]],
+    *,
+    at_once: bool = False,
+    takes_pages: Literal[True],
+) -> ReadResult[list[Row] | Pages[Row]]: ...
 
 
 async def ask(
@@ -151,9 +183,9 @@ def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
 
 async def list_response(
     query: Query,
-    show: Callable[[Any], T],
+    show: Callable[[Row], T],
     fits: Predicate | None,
-    meta: ReadResult,
+    meta: ReadResult[list[Row] | Pages[Row] | Refused],
 ) -> ReadResponse[list[T]]:
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, index_headers(meta))

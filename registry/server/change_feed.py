@@ -27,8 +27,8 @@ from registry.hooks import Change, ChangeSink, CursorLost
 from registry.runtime.backoff import Backoff
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.wall_clock import now_ms
-from registry.server.restores import WriteCommand
 from registry.server.writing.validation import public_origin
+from registry.state.base import WriteCommand
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition
 from registry.state.kv import ENTRIES, KvEntry

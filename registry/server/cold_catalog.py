@@ -24,7 +24,7 @@ from registry.runtime.backoff import OUTAGE
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.forwarding import Forwarding
-from registry.server.restores import WriteCommand
+from registry.state.base import WriteCommand
 from registry.state.catalog.records import WARM_TOPIC
 from registry.state.cluster import cluster_identity
 from registry.state.data_loss import MarkCold, last_loss

@@ -18,7 +18,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from statistics import median
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 
@@ -40,7 +40,7 @@ from registry.server.acl.bound import BoundBackend
 from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.members import ServerMember, server_of
 from registry.server.peers.server_list import ServerList
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.values.coordinates import Coordinate
 from registry.values.fields.levels import Need
@@ -221,10 +221,10 @@ class RemoteBackend:
     def acting_as(self, token: str) -> BoundBackend:
         return BoundBackend(self, token)
 
-    async def write(self, command: Command, token: str = "") -> Any:
+    async def write(self, command: Command[T], token: str = "") -> T | Refused:
         return await self.ask(CommandCall(command=command), token)
 
-    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
         return await self.ask(QueryCall(query=query, options=options), token)
 
     def statistics(self) -> dict[str, dict[str, str]]:

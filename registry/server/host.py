@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
@@ -19,7 +19,7 @@ from registry.server.acl.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.peers.members import MemberPool
-from registry.state.base import Command, ReadOptions, Refused
+from registry.state.base import ReadOptions, Refused, WriteCommand
 from registry.state.machine import StateMachine
 from registry.values.encryption.gossip_keys import PoolKeys
 from registry.values.reporting.recorder import Recorder
@@ -93,7 +93,7 @@ class ReplicatedState(msgspec.Struct, frozen=True):
     #: Waits until `machine` may answer a read with these options. Raises `NotLeader`, `NoLeader`.
     admit: Callable[[ReadOptions], Awaitable[object]]
     #: Returns the result of a command once it is applied. Raises `NotLeader`.
-    propose: Callable[[Command], Coroutine[Any, Any, Any]]
+    propose: WriteCommand
     #: Sends requests to other datacenters. Their servers do check tokens.
     datacenters: DatacenterClients
     #: For a leader task, the term of its leadership; otherwise 0.

@@ -31,8 +31,7 @@ from registry.runtime.tasks import is_set_within, main_cause, task_group
 from registry.runtime.wall_clock import now_ms
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState, ServerPlugins, try_write
-from registry.server.restores import WriteCommand
-from registry.state.base import Refused
+from registry.state.base import Refused, WriteCommand
 from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.freeze import FREEZE_TOPIC
 from registry.state.kv import (

@@ -98,8 +98,12 @@ async def read_on_snapshot(snapshot: Snapshot, read: Callable[[ThrottledReader],
 
 
 async def answer_on_snapshot(
-    query: Query, snapshot: Snapshot, *, takes_pages: bool, permissions: Permissions | None = None
-) -> tuple[int, Any]:
+    query: Query[T],
+    snapshot: Snapshot,
+    *,
+    takes_pages: bool,
+    permissions: Permissions | None = None,
+) -> tuple[int, T]:
     """Run `query` on a snapshot in the background and return index and value, like `Query.run`.
 
     If `takes_pages`, a list is returned as `Pages`. Closes the snapshot.

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
-from typing import IO, Any, Final
+from collections.abc import Callable
+from typing import IO, Final
 
 import msgspec
 
@@ -29,14 +29,12 @@ from registry.state.backup.restore import (
     restore_progress,
 )
 from registry.state.backup.rows import BadRow, RowReader
-from registry.state.base import Command, Refused
+from registry.state.base import Refused, WriteCommand
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.topics import ALL
 from registry.values.fields.levels import Need
 
 logger = logging.getLogger("registry.server.restores")
-
-WriteCommand = Callable[[Command], Awaitable[Any]]
 
 
 async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
@@ -46,13 +44,12 @@ async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
     """
     digest, number = b"", 0
     while data := await asyncio.to_thread(dump.read, PIECE_BYTES):
-        refused: Refused | None = await write(StagePiece(number=number, data=data))
+        refused = await write(StagePiece(number=number, data=data))
         if refused is not None:
             return refused
         digest = chained(digest, data)
         number += 1
-    result: Refused | None = await write(SwitchState(digest=digest))
-    return result
+    return await write(SwitchState(digest=digest))
 
 
 #: A restore is dropped if its next piece does not arrive within this time.

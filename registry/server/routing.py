@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 
@@ -26,6 +26,7 @@ from registry.state.base import (
     Query,
     ReadOptions,
     ReadResult,
+    Refused,
 )
 from registry.state.freeze import FREEZE_TOPIC, FROZEN, Freeze
 from registry.state.limits import validate_command
@@ -38,7 +39,7 @@ SUCCESSORS_KNOWN_S = 0.3
 
 
 class LocalReads(Protocol):
-    def read(self, query: Query, options: ReadOptions, token: str) -> Awaitable[ReadResult]:
+    def read(self, query: Query[T], options: ReadOptions, token: str) -> Awaitable[ReadResult[T]]:
         """Answer from this server's state, or raise `NotLeader`."""
 
 
@@ -52,7 +53,7 @@ class WriteRouter(msgspec.Struct, frozen=True):
     forwarding: Forwarding
     machine: StateMachine
 
-    async def write(self, command: Command, token: str = "") -> Any:
+    async def write(self, command: Command[T], token: str = "") -> T | Refused:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
 
         A command is tried again if it was refused before it was appended, or is `repeatable`.
@@ -75,7 +76,7 @@ class WriteRouter(msgspec.Struct, frozen=True):
         await self._hold_while_frozen(before)
         return await self._on_leader(command, token)
 
-    def _on_leader(self, command: Command, token: str) -> Awaitable[Any]:
+    def _on_leader(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
         answer = partial(self.here.write, command, token)
         return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)
 
@@ -100,7 +101,7 @@ class ReadRouter(msgspec.Struct, frozen=True):
     count: Callable[[int], None]
     before_forwarding: Callable[[], Awaitable[None]]
 
-    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
         """Answer from this server if the consistency mode allows it, else from the leader."""
         self.count(1)
         asked_at_s = time.monotonic()

@@ -34,7 +34,7 @@ def stored_authority(reader: Reader) -> AgentAuthority | None:
     return _TABLE.get(reader, _KEY)
 
 
-class CreateAuthority(Command, frozen=True, kw_only=True, tag="authority-create"):
+class CreateAuthority(Command[bool], frozen=True, kw_only=True, tag="authority-create"):
     """Store the certificate authority. Returns False if the cluster already has one."""
 
     authorize = servers_only
@@ -49,7 +49,9 @@ class CreateAuthority(Command, frozen=True, kw_only=True, tag="authority-create"
         return True
 
 
-class GetAuthorityCertificate(Query, frozen=True, kw_only=True, tag="authority-certificate"):
+class GetAuthorityCertificate(
+    Query[str | None], frozen=True, kw_only=True, tag="authority-certificate"
+):
     """The certificate as PEM text, or None if there is no authority yet."""
 
     waits_for = (_TOPIC,)

@@ -6,8 +6,8 @@ queries; the catalog, the largest family, has several modules. `registry.state.m
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Any, ClassVar, Final, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -21,6 +21,16 @@ from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import TimeMs
 
+if TYPE_CHECKING:
+    import typing_extensions
+
+    #: The type of a result. A bare `Query`, `Command` or `ReadResult` has the result `object`: code
+    #: can pass it on, but not look into it. (`typing` has defaults only from Python 3.13.)
+    T_co = typing_extensions.TypeVar("T_co", covariant=True, default=object)
+else:
+    T_co = TypeVar("T_co", covariant=True)
+T = TypeVar("T")
+Row = TypeVar("Row")
 _Record = TypeVar("_Record", bound=msgspec.Struct)
 
 _INDEX_PREFIX = STATE + encode_parts("index")
@@ -179,15 +189,18 @@ class CatalogListener(Listener):
     """A `Listener` that runs only if the command changed a node, service or check."""
 
 
-class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
-    """One typed change of the state.
+class Command(
+    msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, omit_defaults=True
+):
+    """One change of the state. A `Command[T]` has a result of type `T`, unless it is refused.
 
     `apply` must depend on nothing but the command and the transaction, so that all servers reach
     the same state. Subclasses set `tag="family-verb"`. The meaning of a tag never changes after a
     release. Random values such as ids are fields, which `stamped` fills in on the leader before it
     proposes the command.
 
-    `apply` returns a `Refused` to reject the command. The caller then undoes its changes.
+    `apply` returns a `Refused` to reject the command. The caller then undoes its changes. The
+    leader can refuse any command, so `T` does not include `Refused`.
     """
 
     #: The feature level that introduced this command (`registry.state.level`).
@@ -228,6 +241,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     ignores_token: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
         if "apply" in vars(cls):
             validate_declared(cls, Command, "authorize")
 
@@ -240,11 +254,11 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
         """Return the part of the result that the token may see. `value` may be a `Refused`."""
         return value
 
-    def stamped(self, now_ms: int) -> Command:
+    def stamped(self, now_ms: int) -> Command[T_co]:
         """A copy with the leader's wall-clock time and fresh ids filled in."""
         return msgspec.structs.replace(self, now_ms=now_ms)
 
-    def apply(self, tx: Transaction) -> Any:
+    def apply(self, tx: Transaction) -> T_co | Refused:
         raise NotImplementedError
 
 
@@ -300,8 +314,10 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     names_secret: Callable[[Any], object] = lambda query: False
 
 
-class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
-    """One typed read. The answer depends only on the query and the state.
+class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, omit_defaults=True):
+    """One read. The answer depends only on the query and the state.
+
+    A `Query[T]` has a value of type `T`, which includes None and `Refused` if `run` returns them.
 
     `run` returns `(index, value)`. The index is sent as `X-Consul-Index`, after the caller has
     replaced 0 by 1. `topics` returns the topics that a blocking read waits for: every change of the
@@ -343,6 +359,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     filtered_by: ClassVar[tuple[str, ...]] = ()
 
     def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
         if cls.__module__ != __name__ and vars(cls).keys() & {"run", "run_as", "rows", "rows_as"}:
             validate_declared(cls, Query, "authorize", "visible")
         cls.kept = vars(cls).get("kept")
@@ -387,7 +404,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         """The key prefixes that need the permission `list` with `acl.enable_key_list_policy`."""
         return ()
 
-    def under_key_list_policy(self) -> Query:
+    def under_key_list_policy(self) -> Query[T_co]:
         """Return the query to run when `acl.enable_key_list_policy` is on.
 
         The returned query may ask for fewer keys than this one, to avoid being denied.
@@ -406,7 +423,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         """
         return False
 
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, T_co]:
         """Like `run`, but return only what the token may see.
 
         A query that counts or merges rows overrides this method, to filter before it counts.
@@ -416,7 +433,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
             return index, value
         return index, self.visible(permissions, value)
 
-    def run(self, reader: Reader) -> tuple[int, Any]:
+    def run(self, reader: Reader) -> tuple[int, T_co]:
         """Return `(index, value)`, unfiltered. Subclasses override this, `run_as`, or both."""
         return self.run_as(ALL_PERMISSIONS, reader)
 
@@ -424,46 +441,46 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         return self.waits_for
 
 
-class DiscoveryQuery(Query, frozen=True, kw_only=True):
+class DiscoveryQuery(Query[T_co], frozen=True, kw_only=True):
     """Base class of queries for nodes and services. A response header shows their consistency."""
 
     tells_consistency: ClassVar[bool] = True
     filtered_by: ClassVar[tuple[str, ...]] = ("node", "service")
 
 
-class Rows:
+class Rows(Generic[Row]):
     """An iterator over a long answer. `index` is valid after the last item was read."""
 
     __slots__ = ("_items", "index")
 
-    def __init__(self, items: Generator[Any, None, int]) -> None:
+    def __init__(self, items: Generator[Row, None, int]) -> None:
         self._items = items
         self.index = 0
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[Row]:
         self.index = yield from self._items
 
 
-class Listing(Query, frozen=True, kw_only=True):
+class Listing(Query[list[Row]], frozen=True, kw_only=True):
     """A query whose answer is a list of any length. `rows` yields the items one by one."""
 
-    def rows(self, reader: Reader) -> Generator[Any, None, int]:
+    def rows(self, reader: Reader) -> Generator[Row, None, int]:
         """Yield the items and return the index, which may depend on all of them."""
         return self.rows_as(ALL_PERMISSIONS, reader)
 
-    def run(self, reader: Reader) -> tuple[int, Any]:
+    def run(self, reader: Reader) -> tuple[int, list[Row]]:
         rows = Rows(self.rows(reader))
         value = list(rows)
         return rows.index, value
 
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Row, None, int]:
         """Like `rows`, but filtered for a token. Subclasses override this, `rows`, or both."""
         rows = Rows(self.rows(reader))
         for row in rows:
             yield from self.visible(permissions, [row])
         return rows.index
 
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Row]]:
         rows = Rows(self.rows_as(permissions, reader))
         value = list(rows)
         return rows.index, value
@@ -489,12 +506,29 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     takes_pages: bool = False
 
 
-class ReadResult(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
+class ReadResult(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, weakref=True):
     """An answer, and the values for its response headers."""
 
     index: int
-    value: Any
+    value: T_co
     known_leader: bool = True
     last_contact_ms: int = 0
     mode: str = "default"  # the consistency mode that was used
     filtered: Filtered = Filtered.NO
+
+    def with_value(self, value: T) -> ReadResult[T]:
+        """Return a copy with another value, which may have another type."""
+        untyped: ReadResult[Any] = self
+        return msgspec.structs.replace(untyped, value=value)
+
+
+class ReadQuery(Protocol):
+    """A function that answers any query."""
+
+    def __call__(self, query: Query[T], options: ReadOptions, /) -> Awaitable[ReadResult[T]]: ...
+
+
+class WriteCommand(Protocol):
+    """A function that executes any command, and returns its result or its refusal."""
+
+    def __call__(self, command: Command[T], /) -> Coroutine[Any, Any, T | Refused]: ...

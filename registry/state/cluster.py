@@ -54,7 +54,7 @@ def _save(tx: Transaction, identity: ClusterIdentity) -> None:
     tx.touch(TOPIC)
 
 
-class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
+class CreateIdentity(Command[None], tag="cluster-create", frozen=True, kw_only=True):
     """Give the cluster an id, unless it has one."""
 
     id: str = ""
@@ -70,7 +70,7 @@ class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
             _save(tx, replace(known, id=self.id, origin=known.origin or self.id))
 
 
-class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=True):
+class RaiseIndexes(Command[None], tag="cluster-raise-indexes", frozen=True, kw_only=True):
     """Raise the index of every answer after servers without data have replaced a cluster.
 
     The new servers count from 1 again, so a watch could see a known index with different data and
@@ -92,7 +92,7 @@ class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=Tr
 FORMER_INDEX_MAX: Final = 1 << 30
 
 
-class PassFormerIndex(Command, tag="cluster-pass-former-index", frozen=True, kw_only=True):
+class PassFormerIndex(Command[None], tag="cluster-pass-former-index", frozen=True, kw_only=True):
     """Raise the index of every answer above `index`, which an agent saw in a former cluster."""
 
     index: Annotated[int, Bound(ge=0, le=FORMER_INDEX_MAX)]
@@ -109,7 +109,7 @@ def _save_indexes(tx: Transaction, indexes: Indexes) -> None:
     tx.put(INDEXES_KEY, msgspec.msgpack.encode(indexes))
 
 
-class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=True):
+class TrustPrimary(Command[None], tag="cluster-trust-primary", frozen=True, kw_only=True):
     """Record the primary datacenter whose tokens and policies this datacenter accepts."""
 
     primary_origin: str
@@ -120,7 +120,7 @@ class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=Tr
         _save(tx, replace(cluster_identity(tx), primary_origin=self.primary_origin))
 
 
-class GetOrigin(Query, tag="cluster-origin", frozen=True, kw_only=True):
+class GetOrigin(Query[str], tag="cluster-origin", frozen=True, kw_only=True):
     """Return the id of the cluster in which this data was first created, or "".
 
     The index of the result is `Indexes.floor`. The query needs no permission, because a primary

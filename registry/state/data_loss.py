@@ -42,7 +42,7 @@ def last_loss(reader: Reader) -> DataLoss:
     return _TABLE.get(reader, "last") or DataLoss()
 
 
-class MarkCold(Command, tag="catalog-mark-cold", frozen=True, kw_only=True):
+class MarkCold(Command[None], tag="catalog-mark-cold", frozen=True, kw_only=True):
     """Record a data loss, which makes catalog reads wait.
 
     Repeated reports of a rebuild are ignored.
@@ -59,7 +59,7 @@ class MarkCold(Command, tag="catalog-mark-cold", frozen=True, kw_only=True):
             tx.touch(ALL)  # invalidate all cached results
 
 
-class MarkWarm(Command, tag="catalog-mark-warm", frozen=True, kw_only=True):
+class MarkWarm(Command[None], tag="catalog-mark-warm", frozen=True, kw_only=True):
     """Let catalog reads resume, unless there was another data loss after `loss_index`."""
 
     loss_index: int

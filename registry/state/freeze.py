@@ -49,7 +49,7 @@ def freeze_of(reader: Reader) -> Freeze:
     return _TABLE.get(reader, "state") or Freeze()
 
 
-class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
+class SetFreeze(Command[Freeze], tag="freeze-set", frozen=True, kw_only=True):
     """Set the stage of the freeze.
 
     The freeze's index rises even if the stage is unchanged, so that another caller's `cas_index`
@@ -72,7 +72,7 @@ class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
         return freeze
 
 
-class GetFreeze(Query, tag="freeze-get", frozen=True, kw_only=True):
+class GetFreeze(Query[Freeze], tag="freeze-get", frozen=True, kw_only=True):
     is_rate_limited = False
     waits_for = (FREEZE_TOPIC,)
 

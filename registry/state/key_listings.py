@@ -51,7 +51,7 @@ def _rows_after(reader: Reader, prefix: bytes, folder: bytes) -> Iterator[tuple[
         yield stored[len(ENTRIES) :], raw
 
 
-class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
+class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
     """All entries whose key starts with `prefix`, with their keys, in key order."""
 
     prefix: bytes = b""
@@ -114,7 +114,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
         return (kv_prefix_topic(self.prefix),)
 
 
-class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
+class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
     """The keys that start with `prefix`, in order.
 
     With a `separator`, each key is cut after the first separator that follows the prefix, and

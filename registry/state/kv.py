@@ -34,7 +34,7 @@ from registry.state.acl.declarations import (
     servers_only,
     unfiltered,
 )
-from registry.state.base import Command, Kept, Query, Transaction, max_index
+from registry.state.base import Command, Kept, Query, T_co, Transaction, max_index
 from registry.state.tables import (
     PlainRows,
     any_row,
@@ -493,7 +493,7 @@ class KeyWrite(msgspec.Struct, frozen=True, gc=False):
     session: str = ""  # only for "lock" and "unlock"
 
 
-class KeyCommand(Command, frozen=True, kw_only=True):
+class KeyCommand(Command[T_co], frozen=True, kw_only=True):
     """Base class of clients' KV writes. Validators and guards inspect its `key_writes`."""
 
     def key_writes(self) -> Sequence[KeyWrite]:
@@ -501,7 +501,7 @@ class KeyCommand(Command, frozen=True, kw_only=True):
         raise NotImplementedError
 
 
-class KvSet(KeyCommand, tag="kv-set", frozen=True, kw_only=True):
+class KvSet(KeyCommand[bool], tag="kv-set", frozen=True, kw_only=True):
     """Write a value. Returns True."""
 
     key: bytes
@@ -520,7 +520,7 @@ class KvSet(KeyCommand, tag="kv-set", frozen=True, kw_only=True):
         return True
 
 
-class KvCas(KeyCommand, tag="kv-cas", frozen=True, kw_only=True):
+class KvCas(KeyCommand[bool], tag="kv-cas", frozen=True, kw_only=True):
     """Write if the modify index is `index`; 0 requires that the key does not exist.
 
     Returns whether the value was written.
@@ -541,7 +541,7 @@ class KvCas(KeyCommand, tag="kv-cas", frozen=True, kw_only=True):
         return cas_key(tx, self.key, self.value, self.flags, self.index) is not None
 
 
-class KvDelete(KeyCommand, tag="kv-delete", frozen=True, kw_only=True):
+class KvDelete(KeyCommand[bool], tag="kv-delete", frozen=True, kw_only=True):
     """Delete one key. Returns True, also if it does not exist."""
 
     key: bytes
@@ -558,7 +558,7 @@ class KvDelete(KeyCommand, tag="kv-delete", frozen=True, kw_only=True):
         return True
 
 
-class KvDeleteCas(KeyCommand, tag="kv-delete-cas", frozen=True, kw_only=True):
+class KvDeleteCas(KeyCommand[bool], tag="kv-delete-cas", frozen=True, kw_only=True):
     """Delete one key if its modify index is `index`. Returns False if the index differs."""
 
     key: bytes
@@ -575,7 +575,7 @@ class KvDeleteCas(KeyCommand, tag="kv-delete-cas", frozen=True, kw_only=True):
         return delete_key_cas(tx, self.key, self.index)
 
 
-class KvDeleteTree(KeyCommand, tag="kv-delete-tree", frozen=True, kw_only=True):
+class KvDeleteTree(KeyCommand[bool], tag="kv-delete-tree", frozen=True, kw_only=True):
     """Delete all keys that start with `prefix`. Returns True."""
 
     prefix: bytes = b""
@@ -592,7 +592,7 @@ class KvDeleteTree(KeyCommand, tag="kv-delete-tree", frozen=True, kw_only=True):
         return True
 
 
-class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
+class KvRelease(Command[int], tag="kv-release", frozen=True, kw_only=True):
     """Release keys of sessions that ended with many locks.
 
     Returns their number, at most `RELEASED_MAX`. The leader proposes it again while
@@ -616,7 +616,7 @@ class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
         return RELEASED_MAX - room
 
 
-class KvReap(Command, tag="kv-reap", frozen=True, kw_only=True):
+class KvReap(Command[int], tag="kv-reap", frozen=True, kw_only=True):
     """Remove expired tombstones and lock delays. Returns their number, at most `REAP_MAX`.
 
     This can lower the index of a listing, which clients must handle. It wakes no readers.
@@ -660,7 +660,7 @@ def next_reap_ms(reader: Reader) -> int | None:
 # Queries
 
 
-class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
+class KvGet(Query[KvEntry | None], tag="kv-get", frozen=True, kw_only=True):
     """One entry, or None. The answer's index is that of the key's last change or deletion."""
 
     key: bytes

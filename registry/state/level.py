@@ -67,7 +67,7 @@ def validate_state_level(reader: Reader, where: str) -> None:
         raise OtherFormat(f"{where}: {error}")
 
 
-class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
+class RaiseLevel(Command[bool], tag="state-level", frozen=True, kw_only=True):
     """Raise the level of the state, which never falls. Returns True.
 
     If a server was downgraded below this level after the leader's check, applying the command stops

@@ -64,7 +64,7 @@ def unlock_key(
     return kv.put_entry(tx, key, existing, value, flags, existing.lock_index, session="")
 
 
-class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
+class KvLock(KeyCommand[bool], tag="kv-lock", frozen=True, kw_only=True):
     """Acquire a lock.
 
     Returns whether the session now holds it. `Refused` if there is no such session.
@@ -89,7 +89,7 @@ class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
         return entry if isinstance(entry, Refused) else entry is not None
 
 
-class KvUnlock(KeyCommand, tag="kv-unlock", frozen=True, kw_only=True):
+class KvUnlock(KeyCommand[bool], tag="kv-unlock", frozen=True, kw_only=True):
     """Release a lock. Returns whether the session held it."""
 
     key: bytes
@@ -117,7 +117,7 @@ class Held(msgspec.Struct, frozen=True, array_like=True):
     keys: tuple[bytes, ...]  # the first `KEYS_NAMED_MAX`
 
 
-class HeldLocks(Query, tag="kv-held-locks", frozen=True, kw_only=True):
+class HeldLocks(Query[list[Held]], tag="kv-held-locks", frozen=True, kw_only=True):
     """The keys that each session holds, or only those of `session` if it is not ""."""
 
     session: str = ""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
 from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import validate_declared
-from registry.state.base import Query
+from registry.state.base import Query, T_co
 from registry.state.recent import RecentChanges
 from registry.state.topics import TopicHub
 from registry.storage.store import Reader
@@ -24,19 +24,20 @@ class StateMemory(Protocol):
     def reader(self) -> Reader: ...
 
 
-class MemoryQuery(Query, frozen=True, kw_only=True):
+class MemoryQuery(Query[T_co], frozen=True, kw_only=True):
     """A query about what a server keeps in memory, not in the store. `find` replaces `run`."""
 
     def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
         validate_declared(cls, Query, "authorize", "visible")
 
-    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, Any]:
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, T_co]:
         """Return `(index, value)`. `cluster_id` is the cluster of the server."""
         raise NotImplementedError
 
     def find_as(
         self, permissions: Permissions, memory: StateMemory, cluster_id: str
-    ) -> tuple[int, Any]:
+    ) -> tuple[int, T_co]:
         """Like `find`, but return only what the token may see."""
         index, value = self.find(memory, cluster_id)
         return index, self.visible(permissions, value)

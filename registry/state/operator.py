@@ -59,7 +59,7 @@ AUTOPILOT: Table[AutopilotRecord] = Table("operator", AutopilotRecord, snapshot_
 UNSET_INDEX = 1
 
 
-class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot"):
+class SetAutopilot(Command[bool], frozen=True, kw_only=True, tag="operator-autopilot"):
     """Replace the settings. Returns False if `cas_index` is set and not their modify index."""
 
     settings: AutopilotSettings
@@ -80,7 +80,9 @@ class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot")
         return True
 
 
-class GetAutopilot(Query, frozen=True, kw_only=True, tag="operator-autopilot"):
+class GetAutopilot(
+    Query[AutopilotRecord | None], frozen=True, kw_only=True, tag="operator-autopilot"
+):
     """The stored settings, or None if they are unset."""
 
     is_rate_limited = False

@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
-from typing import Any, Final, Self
+from typing import Any, Final, Generic, Self
 
 import msgspec
 
 from registry.runtime.background import Throttle
-from registry.state.base import Query
+from registry.state.base import Query, T_co
 from registry.state.results import value_decoder
 
 #: Decoding and formatting a page of this size takes about a millisecond.
@@ -33,7 +33,7 @@ _encoder = msgspec.msgpack.Encoder()
 split_page = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
-class Pages:
+class Pages(Generic[T_co]):
     """A long result of a query of type `kind`, held as encoded pages. Reading consumes them."""
 
     __slots__ = ("_decode", "pieces")
@@ -52,17 +52,17 @@ class Pages:
         other.pieces = self.pieces.copy()
         return other
 
-    def rows(self) -> Iterator[Any]:
+    def rows(self) -> Iterator[T_co]:
         """Yield the rows. Each page is freed after it was read."""
         while self.pieces:
             yield from self.decode(self.pieces.popleft())
 
-    def decode(self, piece: bytes) -> list[Any]:
+    def decode(self, piece: bytes) -> list[T_co]:
         """The rows of one page."""
-        rows: list[Any] = self._decode(msgspec.Raw(piece))
+        rows: list[T_co] = self._decode(msgspec.Raw(piece))
         return rows
 
-    def read_all(self, throttle: Throttle) -> list[Any]:
+    def read_all(self, throttle: Throttle) -> list[T_co]:
         """All rows as one list."""
         return list(throttle.through(self.rows()))
 

@@ -64,7 +64,7 @@ def _size(entry: StoreEntry | None) -> int:
     return 0 if entry is None else len(entry.key.encode()) + len(entry.value)
 
 
-class StoreWrite(Command, tag="plugin-store-write", frozen=True, kw_only=True):
+class StoreWrite(Command[bool], tag="plugin-store-write", frozen=True, kw_only=True):
     """Set a key, or delete it if `value` is None. Writing the same value again is not a change.
 
     Returns False if `index` is given and is not the key's modify index, which is 0 for a missing
@@ -105,7 +105,7 @@ def _authorize_read(query: StoreGet | StoreList, permissions: Permissions, reade
     permissions.validate("key", rule_prefix(query.plugin), "read")
 
 
-class StoreGet(Query, tag="plugin-store-get", frozen=True, kw_only=True):
+class StoreGet(Query[StoreEntry | None], tag="plugin-store-get", frozen=True, kw_only=True):
     """Read one key of a plugin's store, or None. The result's index covers the whole store."""
 
     plugin: str
@@ -122,7 +122,7 @@ class StoreGet(Query, tag="plugin-store-get", frozen=True, kw_only=True):
         return _usage(reader, self.plugin).modify_index, entry
 
 
-class StoreList(Query, tag="plugin-store-list", frozen=True, kw_only=True):
+class StoreList(Query[list[StoreEntry]], tag="plugin-store-list", frozen=True, kw_only=True):
     """The entries whose keys start with `prefix`, in key order."""
 
     plugin: str

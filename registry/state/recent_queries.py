@@ -41,7 +41,7 @@ class Changed(msgspec.Struct, frozen=True, array_like=True):
     parts: tuple[tuple[bytes, ...] | None, ...]
 
 
-class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
+class ChangedAfter(MemoryQuery[Changed], tag="changed-after", frozen=True, kw_only=True):
     """Find the keys, services or nodes in the watched `parts` that changed after `index`.
 
     Returns a `Changed`. With index 0, the client is told to read everything. A blocking read

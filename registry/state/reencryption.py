@@ -20,7 +20,7 @@ class NewCiphertext(msgspec.Struct, frozen=True, array_like=True):
     sealed: bytes
 
 
-class Reencrypt(Command, tag="secrets-reencrypt", frozen=True, kw_only=True):
+class Reencrypt(Command[bytes], tag="secrets-reencrypt", frozen=True, kw_only=True):
     """Re-encrypt a few secrets with the current key, from the row `start` on.
 
     The caller sets only `start`, and the leader fills in the other fields. A secret that changes

@@ -11,7 +11,7 @@ import functools
 import types
 import typing
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -20,6 +20,8 @@ from registry.state.base import Command, Listing, Query, Refused
 from registry.state.txn import KvResult, TxnError, TxnOutcome
 from registry.values.catalog import Check, Node, Service
 from registry.values.fields.annotations import return_type
+
+T = TypeVar("T")
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -68,7 +70,7 @@ def encode_envelope(value: bytes) -> bytes:
     return _encoder.encode(_Envelope(None, msgspec.Raw(value)))
 
 
-def decode_result(kind: type[Command] | type[Query], raw: bytes) -> Any:
+def decode_result(kind: type[Command[T] | Query[T]], raw: bytes) -> T | Refused:
     """The decoded result of a command or query of type `kind`.
 
     Raises `Corrupt` if it is invalid.
@@ -77,7 +79,8 @@ def decode_result(kind: type[Command] | type[Query], raw: bytes) -> Any:
         envelope = _envelope_decoder.decode(raw)
         if envelope.refused is not None:
             return envelope.refused
-        return value_decoder(kind)(envelope.value)
+        value: T = value_decoder(kind)(envelope.value)
+        return value
     except (msgspec.MsgspecError, UnicodeDecodeError, IndexError) as error:
         raise Corrupt(f"not a result of {kind.__name__}: {error}") from error
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from registry.state.base import Query, Transaction
+from registry.state.base import Query, T_co, Transaction
 
 #: The name under which the index of the last write of a secret is stored. That index is 0 if the
 #: state has never held a secret.
@@ -28,7 +28,7 @@ class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         return "SecretValue(…)"
 
 
-class SecretsQuery(Query, frozen=True, kw_only=True):
+class SecretsQuery(Query[T_co], frozen=True, kw_only=True):
     """Base class of features' queries for secrets. They return `{name: (key, SecretValue)}`.
 
     The server decrypts each secret if the token has `read-secret` on its key. The query must not

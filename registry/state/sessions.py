@@ -178,7 +178,7 @@ def _writes_session(
 # Commands
 
 
-class SessionCreate(Command, tag="session-create", frozen=True, kw_only=True):
+class SessionCreate(Command[Session], tag="session-create", frozen=True, kw_only=True):
     """Create a session.
 
     Returns the `Session`, or `Refused` if its node or a check is missing or a check is critical.
@@ -226,7 +226,7 @@ def _session_refusal(tx: Transaction, session: Session) -> Refused | None:
     return None
 
 
-class SessionDestroy(Command, tag="session-destroy", frozen=True, kw_only=True):
+class SessionDestroy(Command[bool], tag="session-destroy", frozen=True, kw_only=True):
     """End a session.
 
     Returns True, also if it does not exist, and `Refused` if the id is not a UUID. `reason` is ""
@@ -259,7 +259,7 @@ def _was_renewed(tx: Transaction, session: Session) -> bool:
     return raw is not None and 0 <= tx.now_ms - decode_u64(raw) < session.ttl_ns // MILLISECOND
 
 
-class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
+class SessionRenew(Command[Session | None], tag="session-renew", frozen=True, kw_only=True):
     """Store the time of a renewal. Returns the `Session`, or None if it does not exist.
 
     This raises no index and wakes no readers. A leader that holds its read lease answers the
@@ -283,7 +283,7 @@ class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
 # Queries
 
 
-class SessionInfo(Query, tag="session-info", frozen=True, kw_only=True):
+class SessionInfo(Query[list[Session] | Refused], tag="session-info", frozen=True, kw_only=True):
     """A list with the session, or an empty list. `Refused` if the id is not a UUID."""
 
     id: str
@@ -306,7 +306,7 @@ class SessionInfo(Query, tag="session-info", frozen=True, kw_only=True):
         return () if loose_uuid_error(self.id) else (_session_topic(_normalized_id(self.id)),)
 
 
-class SessionList(Query, tag="session-list", frozen=True, kw_only=True):
+class SessionList(Query[list[Session]], tag="session-list", frozen=True, kw_only=True):
     """All sessions, in the order of their ids."""
 
     waits_for = (table_topic("sessions"),)
@@ -319,7 +319,7 @@ class SessionList(Query, tag="session-list", frozen=True, kw_only=True):
         return max_index(reader, _INDEX), list(SESSIONS.scan(reader))
 
 
-class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
+class SessionsOfNode(Query[list[Session]], tag="session-node", frozen=True, kw_only=True):
     """The sessions of one node, in the order of their ids."""
 
     node: str
@@ -339,7 +339,7 @@ class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
         return (node_sessions_topic(self.node),)
 
 
-class SessionsWithTtl(Query, tag="session-ttl-list", frozen=True, kw_only=True):
+class SessionsWithTtl(Query[list[Session]], tag="session-ttl-list", frozen=True, kw_only=True):
     """All sessions that can expire. A new leader starts its timers with them."""
 
     waits_for = (table_topic("sessions"),)

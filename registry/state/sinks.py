@@ -29,7 +29,7 @@ class SinkCursor(msgspec.Struct, frozen=True, array_like=True):
 _TABLE: Table[SinkCursor] = Table("change-sinks", SinkCursor)
 
 
-class AdvanceSink(Command, frozen=True, kw_only=True, tag="sink-advance"):
+class AdvanceSink(Command[bool], frozen=True, kw_only=True, tag="sink-advance"):
     """Move a sink's cursor forward. A lower cursor is ignored and returns False, so a late proposal
     of a former leader does no harm."""
 

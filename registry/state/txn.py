@@ -213,7 +213,7 @@ def _may_read(permissions: Permissions, row: Result, *, writes_catalog: bool) ->
     )
 
 
-class Txn(KeyCommand, tag="txn", frozen=True, kw_only=True):
+class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
     """Run all operations or, if one fails, undo them. Returns a `TxnOutcome`."""
 
     operations: Annotated[tuple[TxnOperation, ...], Bound(max_length=OPERATIONS_MAX)]
@@ -256,7 +256,7 @@ def value_writes(given: Command | TxnOperation) -> Sequence[_ValueWrite]:
     return ()
 
 
-class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
+class TxnRead(Query[TxnOutcome], tag="txn-read", frozen=True, kw_only=True):
     """Run a transaction that only reads. Returns a `TxnOutcome`.
 
     The result has no index, because transactions do not block.

@@ -28,7 +28,7 @@ from registry.server.digests.verdicts import Comparison
 from registry.server.reading.reads import Reads
 from registry.server.skipping import log_failure
 from registry.state.backup.dump import StateDump
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from registry.values.reporting.publisher import Publisher
@@ -110,11 +110,12 @@ class InstantBackend:
         """Return this backend: it has no access control."""
         return self
 
-    async def write(self, command: Command) -> Any:
+    async def write(self, command: Command[T]) -> T | Refused:
         stamped = command.stamped(int(time.time() * 1000))
-        return await self._consensus.submit(encode_command(stamped))
+        result: T | Refused = await self._consensus.submit(encode_command(stamped))
+        return result
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         return await self._reads.read(query, options)
 
     async def ask(self, call: Call[T]) -> T:

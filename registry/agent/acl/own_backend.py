@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.protocols import Backend
 from registry.calls.base import Call
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 
 T = TypeVar("T")
 
@@ -27,10 +27,10 @@ class OwnBackend(msgspec.Struct, frozen=True):
         """
         return self.backend.acting_as(token or self.tokens.default or self.tokens.agent)
 
-    async def write(self, command: Command) -> Any:
+    async def write(self, command: Command[T]) -> T | Refused:
         return await self.acting_as(self.tokens.agent).write(command)
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         return await self.acting_as(self.tokens.agent).read(query, options)
 
     async def ask(self, call: Call[T]) -> T:

@@ -39,6 +39,7 @@ from registry.state.machine import decode_command, decode_query, encode_command,
 from registry.values.acl import HIDDEN
 from registry.values.text.durations import SECOND
 
+V = TypeVar("V")
 T = TypeVar("T")
 C = TypeVar("C", bound=Command)
 
@@ -174,10 +175,9 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
 
     def prepared(self, command: C) -> C:
         """Return a validated copy with this actor as its origin. Raises `Rejected`."""
-        signed: Command = replace(command, origin=self.origin)
-        return cast("C", _validated(signed, encode_command, decode_command))
+        return _validated(replace(command, origin=self.origin), encode_command, decode_command)
 
-    async def write(self, command: Command) -> Any:
+    async def write(self, command: Command[T]) -> T:
         """Execute a command and return its result. A `Refused` result raises `CommandRefused`."""
         valid = self.prepared(command)
         return _accepted(await self.run(lambda: self.target().write(valid)))
@@ -187,13 +187,18 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         return replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
 
     async def fetch(
-        self, query: Query, index: int = 0, wait_s: float = 0, *, is_cached: bool = False
-    ) -> Result[Any]:
+        self,
+        query: Query[T | Refused],
+        index: int = 0,
+        wait_s: float = 0,
+        *,
+        is_cached: bool = False,
+    ) -> Result[T]:
         """Return the result of a query, which blocks if `index` is set."""
         valid = _validated(query, encode_query, decode_query)
         options = self.options_for(index, wait_s)
 
-        async def read() -> ReadResult:
+        async def read() -> ReadResult[T | Refused]:
             agent = self.target()
             if not self.is_shared:
                 return await reading.read(agent, valid, options, is_cached=is_cached)
@@ -206,7 +211,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
 
     def read(
-        self, query: Query, validate: Callable[[], None], convert: Callable[[Any], T]
+        self, query: Query[V | Refused], validate: Callable[[], None], convert: Callable[[V], T]
     ) -> Read[T]:
         """Return a read of `query`. Each run calls `validate`, and passes the part of the result
         that the caller may see to `convert`.
@@ -219,9 +224,14 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
             value, declared = result.value, self.declared()
             if value is not None and declared is not ALL_PERMISSIONS:
                 value = query.visible(declared, value)
-            return replace(result, value=convert(value))
+            return with_value(result, convert(value))
 
         return Read(run)
+
+
+def with_value(result: Result[Any], value: T) -> Result[T]:
+    """Return a copy of `result` with another value, which may have another type."""
+    return replace(result, value=value)
 
 
 def plugin_token_denial(decision: Decision) -> PermissionDenied:
@@ -232,15 +242,15 @@ def plugin_token_denial(decision: Decision) -> PermissionDenied:
     return PermissionDenied(text, decision)
 
 
-def _validated(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], T]) -> T:
+def _validated(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> T:
     """Return a copy with validated types, which shares no list or dictionary with the plugin."""
     try:
-        return decode(encode(message))
+        return cast("T", decode(encode(message)))
     except (Corrupt, TypeError, ValueError, OverflowError) as error:
         raise Rejected(f"invalid argument: {error.__cause__ or error}") from error
 
 
-def _accepted(result: Any) -> Any:
+def _accepted(result: T | Refused) -> T:
     if isinstance(result, Refused):
         raise CommandRefused(result.reason, result.kind)
     return result

@@ -6,9 +6,8 @@ import asyncio
 from collections.abc import Sequence
 
 import msgspec
-from msgspec.structs import replace
 
-from registry.agent.api.actor import Actor
+from registry.agent.api.actor import Actor, with_value
 from registry.calls.credentials import AuthorityCall, CertificateCall, IssuedCertificate
 from registry.config.encryption import has_server_name
 from registry.config.tls import authority_files
@@ -27,11 +26,11 @@ class AgentCertificates(msgspec.Struct, frozen=True):
             self._actor.reaches("path", "/v1/connect/ca/roots")
             result = await self._actor.fetch(GetAuthorityCertificate(), index, wait_s)
             if result.value is not None:
-                return result
+                return with_value(result, result.value)
             created = await self._actor.run(
                 lambda: self._actor.target().backend.ask(AuthorityCall())
             )
-            return replace(result, value=created)
+            return with_value(result, created)
 
         return Read(run)
 

@@ -64,7 +64,7 @@ class AgentKeys(msgspec.Struct, frozen=True):
         self._require(key, "write")
         raw = name_bytes(key)
         command = kv.KvDelete(key=raw) if cas is None else kv.KvDeleteCas(key=raw, index=cas)
-        return bool(await self._actor.write(command))
+        return await self._actor.write(command)
 
     async def delete_tree(self, prefix: str) -> None:
         self._require_tree(prefix)
@@ -74,13 +74,13 @@ class AgentKeys(msgspec.Struct, frozen=True):
         self._require(key, "write")
         stored = self._value(key, value)
         command = locks.KvLock(key=name_bytes(key), value=stored, flags=flags, session=session)
-        return bool(await self._actor.write(command))
+        return await self._actor.write(command)
 
     async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
         self._require(key, "write")
         stored = self._value(key, value)
         command = locks.KvUnlock(key=name_bytes(key), value=stored, flags=flags, session=session)
-        return bool(await self._actor.write(command))
+        return await self._actor.write(command)
 
     async def transaction(self, operations: Sequence[KeyOperation]) -> Sequence[Entry]:
         if len(operations) > txn.OPERATIONS_MAX:

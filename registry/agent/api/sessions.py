@@ -54,13 +54,11 @@ class AgentSessions(msgspec.Struct, frozen=True):
             ttl_ns=ttl_ns,
             node_checks=strings("checks", checks),
         )
-        session: Session = await self._actor.write(command)
-        return session
+        return await self._actor.write(command)
 
     async def renew(self, session_id: str) -> Session | None:
         await self._require_write("renew", session_id)
-        session: Session | None = await self._actor.write(SessionRenew(id=session_id))
-        return session
+        return await self._actor.write(SessionRenew(id=session_id))
 
     async def destroy(self, session_id: str) -> None:
         await self._require_write("destroy", session_id)

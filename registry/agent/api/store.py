@@ -24,7 +24,7 @@ class AgentStore:
 
     def get(self, key: str) -> Read[Entry | None]:
         query = StoreGet(plugin=self._plugin, key=key)
-        return self._actor.read(query, lambda: None, lambda found: found and _entry(found))
+        return self._actor.read(query, lambda: None, lambda found: _entry(found) if found else None)
 
     def list(self, prefix: str = "") -> Read[Sequence[Entry]]:
         query = StoreList(plugin=self._plugin, prefix=prefix)
@@ -38,7 +38,7 @@ class AgentStore:
 
     async def _write(self, key: str, value: bytes | None, cas: int | None) -> bool:
         command = StoreWrite(plugin=self._plugin, key=key, value=value, index=cas)
-        return bool(await self._actor.write(command))
+        return await self._actor.write(command)
 
 
 def _entry(stored: StoreEntry) -> Entry:

@@ -678,7 +678,7 @@ class AntiEntropy:
         try:
             async with asyncio.timeout(None) as write:
                 self._in_flight.add(write)
-                result: Any = await backend.write(command)
+                result = await backend.write(command)
         except (OutcomeUnknown, asyncio.CancelledError):
             self._rechecks = RECHECKS
             raise

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from registry.agent.protocols import Backend
 from registry.agent.views.table import ViewKey, ViewTable
@@ -18,6 +18,8 @@ from registry.state.machine import decode_query, encode_query
 from registry.values.reporting.recorder import Recorder
 from registry.values.sizes import limits
 from registry.values.sizes.bounded_dict import BoundedDict
+
+T = TypeVar("T")
 
 logger = logging.getLogger("registry.agent")
 
@@ -35,8 +37,11 @@ _TOKEN_LENGTH_MAX: Final = 1024
 _OPENING_MAX: Final = 64
 
 
-class CachedView(View):
-    """A view that was put into the `ViewTable`. It may have been evicted since."""
+class CachedView(View[Any]):
+    """A view that was put into the `ViewTable`. It may have been evicted since.
+
+    The table holds results of all types. `Views` returns a view with the type of its query.
+    """
 
     def __init__(self, views: Views, query: Query, key: ViewKey, result: ReadResult) -> None:
         super().__init__(views, query, key[1], result)
@@ -83,7 +88,7 @@ class ViewCache(Views, Generic[V]):
         view = self.peek(query, token)
         return view if view is not None and view.use(view.result) else None
 
-    async def open(self, query: Query, token: str) -> View:
+    async def open(self, query: Query[T], token: str) -> View[T]:
         if (view := self.find(query, token)) is not None:
             return view
         if not self.is_cacheable(query, token):
@@ -99,7 +104,7 @@ class ViewCache(Views, Generic[V]):
         recorder.gauge("views.count", len(self.table))
         recorder.gauge("views.bytes", self.table.bytes)
 
-    async def _load_once(self, query: Query, key: ViewKey) -> View:
+    async def _load_once(self, query: Query[T], key: ViewKey) -> View[T]:
         """Read the query and return its view. Concurrent callers share the read."""
         raise NotImplementedError
 

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -31,6 +31,8 @@ from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.topics import Topic, TopicIndex
 from registry.values.reporting.recorder import Recorder
+
+T = TypeVar("T")
 
 _STALE: Final = ReadOptions(mode="stale")
 
@@ -118,7 +120,7 @@ class LocalViews(ViewCache[LocalView]):
     def _max_stale_ms(self) -> int | None:
         return NEVER_MS if self._has_waited_in_vain and self.restart_age_s() else None
 
-    async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
+    async def read(self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
         if not self._has_waited_in_vain and self.restart_age_s():
             with suppress(NoLeader, TimeoutError):
                 async with asyncio.timeout(LEADER_WAIT_S):
@@ -136,12 +138,12 @@ class LocalViews(ViewCache[LocalView]):
         if not self.server.reads.may_answer(ReadOptions()):
             super().note_own_change(service)
 
-    async def _load_once(self, query: Query, key: ViewKey) -> View:
+    async def _load_once(self, query: Query[T], key: ViewKey) -> View[T]:
         # Wait for the next read instead of joining a running one, which may miss the caller's own
         # write.
         return await self._loads.queued(key, partial(self._load, query, key))
 
-    async def _load(self, query: Query, key: ViewKey) -> View:
+    async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
         token, machine = key[1], self.server.machine
         if (view := self.find(query, token)) is not None:
             return view

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -36,6 +36,8 @@ from registry.server.views.rows import Version
 from registry.state.acl.grants import PROOFS_MAX, Grant
 from registry.state.base import Query
 from registry.values.reporting.recorder import Recorder
+
+T = TypeVar("T")
 
 #: If the views file has a result for a query, the first read waits this long for a connection, and
 #: as long again for an answer, before it falls back on that result.
@@ -140,7 +142,7 @@ class OutageViews(RemoteViews):
 
     # Stored results
 
-    async def _load(self, query: Query, key: ViewKey) -> View:
+    async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
         if self._stored_result(key) is None:
             return await super()._load(query, key)
         try:
@@ -164,7 +166,7 @@ class OutageViews(RemoteViews):
             await asyncio.sleep(READ_WAIT_S)
         limit.reschedule(0)
 
-    def _begin_with(self, known: Known, key: ViewKey) -> View:
+    def _begin_with(self, known: Known, key: ViewKey) -> View[Any]:
         self._has_waited_in_vain = bool(self.silence_s())
         self._terms.setdefault(key[1], known.terms)
         age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -20,6 +20,8 @@ from registry.state.catalog.health import AllHealth, ServiceChecks, ServiceHealt
 from registry.state.catalog.queries import ServiceNodes
 from registry.values.catalog import fold
 from registry.values.reporting.publisher import Publisher
+
+T = TypeVar("T")
 
 #: The time that a change needs at most to reach followers and views, also on a busy machine.
 SPREAD_S = 2.0
@@ -68,7 +70,9 @@ class OwnChanges:
     def _last_change_of(self, *services: str) -> float:
         return max(self.recent.get(fold(name), 0) for name in (*services, ANY_SERVICE))
 
-    def read(self, backend: Backend, query: Query, options: ReadOptions) -> Awaitable[ReadResult]:
+    def read(
+        self, backend: Backend, query: Query[T], options: ReadOptions
+    ) -> Awaitable[ReadResult[T]]:
         """Read from a server. A stale read that does not block includes the recent changes."""
         is_stale = self.recent and options.mode == "stale" and not options.min_index
         if is_stale and self.changed_at_s(query):
@@ -76,13 +80,13 @@ class OwnChanges:
         return backend.read(query, options)
 
     async def _read_leader_first(
-        self, backend: Backend, query: Query, options: ReadOptions
-    ) -> ReadResult:
+        self, backend: Backend, query: Query[T], options: ReadOptions
+    ) -> ReadResult[T]:
         return await self.ask_leader(backend, query, options) or await backend.read(query, options)
 
     async def ask_leader(
-        self, backend: Backend, query: Query, options: ReadOptions
-    ) -> ReadResult | None:
+        self, backend: Backend, query: Query[T], options: ReadOptions
+    ) -> ReadResult[T] | None:
         """Let the leader answer a stale read, so that it includes this agent's recent changes.
 
         If the leader does not answer, returns None and clears `recent`, so that later reads do not

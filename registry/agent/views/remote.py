@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.cache import CachedView, ViewCache
@@ -45,6 +45,8 @@ from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.reporting.recorder import Recorder
 from registry.values.sizes.bounded_dict import BoundedDict
 from registry.values.text.durations import SECOND
+
+T = TypeVar("T")
 
 logger = logging.getLogger("registry.agent.client")
 
@@ -224,11 +226,11 @@ class RemoteViews(ViewCache[RemoteView]):
 
     # Opening and dropping
 
-    async def _load_once(self, query: Query, key: ViewKey) -> View:
+    async def _load_once(self, query: Query[T], key: ViewKey) -> View[T]:
         # Share a running read only if no ACL change has arrived since it began (`position`).
         return await self._loads.join((key, self.position), partial(self._load, query, key))
 
-    async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
+    async def read(self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
         try:
             return await super().read(query, token, min_index)
         except TokenNotFound:
@@ -249,7 +251,7 @@ class RemoteViews(ViewCache[RemoteView]):
                 return max(result.index, found.index)
         return result.index
 
-    async def _load(self, query: Query, key: ViewKey) -> View:
+    async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
         token, began_at = key[1], self.position
         result = await self.read(query, token)
         position = await self._position_of(result, token)

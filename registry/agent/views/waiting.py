@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -19,13 +19,15 @@ from registry.agent.views.view import View, Views
 from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 
+T = TypeVar("T")
+
 #: Pause after a wake-up that brought no newer result, to avoid a busy loop.
 _ROUND_PAUSE_S: Final = 0.02
 
 
 async def wait_while_current(
-    agent: AgentFacade, query: Query, options: ReadOptions
-) -> View | ReadOptions:
+    agent: AgentFacade, query: Query[T], options: ReadOptions
+) -> View[T] | ReadOptions:
     """On a client agent, let a blocking read wait on a view while that view is current.
 
     Returns the view if it can answer, which it can only for a stale read without `max_stale`.
@@ -54,7 +56,9 @@ async def wait_while_current(
     return wait.rest()
 
 
-async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> View | ReadOptions:
+async def wait_at_any_age(
+    views: Views, view: View[T], options: ReadOptions
+) -> View[T] | ReadOptions:
     """Let a cached blocking read wait on `view`, even in an outage.
 
     Returns the view, or the options for asking a server if the view cannot answer, for example

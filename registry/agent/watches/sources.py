@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from itertools import count
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -27,6 +27,8 @@ from registry.state.catalog.queries import ListInstances, ListNodes, ListService
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.values.watch_types import event_index
+
+T = TypeVar("T")
 
 #: Time limit of one blocking read; without a change it is repeated, which costs one message.
 WAIT_S = 300.0
@@ -97,8 +99,8 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
 
 
 async def _read_while_permissions_last(
-    facade: AgentFacade, permissions: Permissions, query: Query, options: ReadOptions
-) -> ReadResult | None:
+    facade: AgentFacade, permissions: Permissions, query: Query[T], options: ReadOptions
+) -> ReadResult[T] | None:
     """Return the result of a blocking read, or None if the token's permissions change first."""
     result = None
     async with until_permissions_change(facade, permissions):

@@ -7,8 +7,8 @@ import time
 from registry.features.acl.state.tokens import ReapTokens
 from registry.runtime.tasks import is_set_within
 from registry.server.acl.stored_grants import propose_or_pause
-from registry.server.restores import WriteCommand
 from registry.state.acl.tables import PERMISSIONS_TOPIC, first_to_expire
+from registry.state.base import WriteCommand
 from registry.state.machine import StateMachine
 
 

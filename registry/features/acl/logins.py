@@ -127,7 +127,7 @@ class Logins:
             raise PermissionDenied
         token = bound_token(rules, method, scope, claims, self._datacenter)
         token = replace(token, description=description)
-        result: Token | Refused = await state.propose(
+        result = await state.propose(
             CompleteLogin(token=token, method_index=method.modify_index, rules=rules)
         )
         if isinstance(result, Refused):

@@ -146,7 +146,7 @@ async def _ambiguity_error(request: ApiRequest, lookup: Lookup, rules: Rules) ->
     )
 
 
-async def _read(request: ApiRequest, lookup: Lookup) -> ReadResult:
+async def _read(request: ApiRequest, lookup: Lookup) -> ReadResult[list[InstanceHealth]]:
     request.declare(subjects.of_service(lookup.name))
     if lookup.kind is LookupKind.CONNECT:
         request.declare(subjects.of_paths(f"/v1/health/connect/{lookup.name}"))
@@ -154,7 +154,7 @@ async def _read(request: ApiRequest, lookup: Lookup) -> ReadResult:
 
 
 async def _judge(
-    request: ApiRequest, lookup: Lookup, rules: Rules, found: ReadResult
+    request: ApiRequest, lookup: Lookup, rules: Rules, found: ReadResult[list[InstanceHealth]]
 ) -> tuple[list[str], list[DnsInstanceObject]]:
     """Return the problems that affect all instances, and whether DNS returns each instance."""
     if not found.value:  # do not reveal the DNS token's rights to a caller that sees no instance

@@ -24,7 +24,7 @@ from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service, ip_of
 
 
-class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
+class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
     """Returns whether any DNS name ends in `.NAME`.
 
     `kind` selects the names of nodes ("node"), or the reverse names of addresses ("address").
@@ -67,7 +67,7 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
         return f".{ipaddress.ip_address(ip).reverse_pointer}".endswith(f".{self.name}")
 
 
-class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
+class DottedServices(Query[list[str]], tag="dotted-services", frozen=True, kw_only=True):
     """Returns the service names that contain dots, reversed (`a.b` becomes `b.a`) and sorted.
 
     The query has no arguments, so an agent can answer all DNS names from one cached result.

@@ -48,8 +48,7 @@ class AgentLeases(msgspec.Struct, frozen=True):
     async def get(self, name: str, service_id: str) -> Lease | None:
         self._actor.reaches("service", name)
         self._actor.require("service", name, "write")
-        lease: Lease | None = (await self._actor.fetch(GetLease(service=name, id=service_id))).value
-        return lease
+        return (await self._actor.fetch(GetLease(service=name, id=service_id))).value
 
     async def deregister(self, name: str, service_id: str) -> bool:
         actor = self._actor

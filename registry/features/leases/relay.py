@@ -79,7 +79,7 @@ class LeaseRelay:
         """
         if entry := self._own_entry(agent, command.key):
             entry.heard_s = time.monotonic()  # the holder is alive, even if the write fails
-        receipt: Receipt | Refused = await agent.write(command)
+        receipt = await agent.write(command)
         if isinstance(receipt, Refused):
             raise CommandRefused(receipt.reason, receipt.kind)
         if agent.is_home and not self._knows_more(command, receipt):
@@ -93,7 +93,7 @@ class LeaseRelay:
         key = key_of(command.service, command.id)
         if self._own_entry(agent, key):
             self._forget(key)  # never restore this lease, even if the write fails
-        was_there: bool | Refused = await agent.write(command)
+        was_there = await agent.write(command)
         if isinstance(was_there, Refused):
             raise CommandRefused(was_there.reason, was_there.kind)
         if was_there and agent.is_home:

@@ -133,7 +133,7 @@ def lease_error(lease: Lease) -> str | None:
     return weights_error(service.weights)
 
 
-class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
+class RegisterLease(Command[Receipt], tag="lease-register", frozen=True, kw_only=True):
     """Add or replace a leased instance.
 
     `lease.registered_ms` is set if an agent repeats a lost registration. A repetition never
@@ -196,7 +196,7 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
         return None
 
 
-class RenewLease(Command, tag="lease-renew", frozen=True, kw_only=True):
+class RenewLease(Command[Receipt], tag="lease-renew", frozen=True, kw_only=True):
     """Reactivate a lapsed lease. The leader renews an active lease without the log."""
 
     service: str
@@ -221,7 +221,7 @@ class RenewLease(Command, tag="lease-renew", frozen=True, kw_only=True):
 RENEWAL: Final = NeededStep("renew leases", "leases", (RegisterLease, RenewLease))
 
 
-class DeregisterLease(Command, tag="lease-deregister", frozen=True, kw_only=True):
+class DeregisterLease(Command[bool], tag="lease-deregister", frozen=True, kw_only=True):
     """Remove a leased instance. Returns whether there was one."""
 
     service: str
@@ -236,7 +236,7 @@ class DeregisterLease(Command, tag="lease-deregister", frozen=True, kw_only=True
         return True
 
 
-class ExpireLeases(Command, tag="lease-expire", frozen=True, kw_only=True):
+class ExpireLeases(Command[None], tag="lease-expire", frozen=True, kw_only=True):
     """Mark some leases as lapsed, and remove others unless they have been renewed meanwhile."""
 
     lapsed: tuple[Key, ...] = ()
@@ -254,7 +254,7 @@ class ExpireLeases(Command, tag="lease-expire", frozen=True, kw_only=True):
                 _store(tx, replace(lease, has_lapsed=True))
 
 
-class GetLease(Query, tag="lease-get", frozen=True, kw_only=True):
+class GetLease(Query[Lease | None], tag="lease-get", frozen=True, kw_only=True):
     """Returns one lease, or None. It cannot be used as a blocking query."""
 
     service: str

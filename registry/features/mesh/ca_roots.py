@@ -55,7 +55,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
             raise _NOT_IN_USE.error()
         created = await request.agent.backend.ask(AuthorityCall())
     meta = await ask(request, query)
-    certificate: str = meta.value or created  # a stale read may lack the new authority
+    certificate = meta.value or created  # a stale read may lack the new authority
     if _PEM.of(request):
         return ApiResponse(200, certificate.encode(), _PEM_MEDIA, index_headers(meta))
     return read_response(query, meta, _roots_object(certificate))

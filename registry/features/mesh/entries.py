@@ -89,7 +89,7 @@ def destination_services(kind: str, name: str, settings: Settings) -> set[str]:
     return {target["Service"] for target in targets if "Service" in target}
 
 
-class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
+class SetConfigEntry(Command[bool], tag="config-set", frozen=True, kw_only=True):
     """Create or replace an entry. Returns True, or False if `cas_index` is not its ModifyIndex.
 
     `cas_index` 0 requires that the entry does not exist; None does not compare.
@@ -170,7 +170,7 @@ def stored_name(kind: str, name: str) -> str:
     return "global" if kind == "proxy-defaults" else name
 
 
-class DeleteConfigEntry(Command, tag="config-delete", frozen=True, kw_only=True):
+class DeleteConfigEntry(Command[bool], tag="config-delete", frozen=True, kw_only=True):
     """Remove an entry. Returns True, also if it does not exist.
 
     With a `cas_index` it returns False unless the entry exists and has this ModifyIndex.
@@ -199,7 +199,7 @@ def _mark_changed(tx: Transaction, kind: str, name: str) -> None:
     tx.mark_changed(_INDEX, _entry_topic(kind, name), _kind_topic(kind))
 
 
-class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
+class GetConfigEntry(Query[ConfigEntry | None], tag="config-get", frozen=True, kw_only=True):
     """The entry of this kind and name: `ConfigEntry | None`."""
 
     kind: str
@@ -228,7 +228,7 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
         return (_entry_topic(self.kind, self.name),)
 
 
-class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
+class ListConfigEntries(Query[list[ConfigEntry]], tag="config-list", frozen=True, kw_only=True):
     """All entries of a kind: `list[ConfigEntry]`, by name."""
 
     kind: str

@@ -61,7 +61,7 @@ async def put(request: ApiRequest) -> bool:
     cas_index = CAS.of(request) if CAS.text_of(request) else None
     async with denial_first(request, *entries.write_permission(entry.kind, entry.name)):
         command = accepted(entries.new_entry(entry, cas_index))
-    return bool(await write(request, command))
+    return await write(request, command)
 
 
 @routes.get("/v1/config/", _KIND, *READ, FILTER, indexed(list[EntryObject]), _UNREADABLE_KIND)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import re
-from typing import Any
+from typing import TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -100,6 +100,8 @@ from registry.values.catalog import InstanceHealth
 from registry.values.fields.decoding import ObjectKind
 from registry.values.health.traffic import in_weighted_order
 from registry.values.text.durations import MILLISECOND
+
+T = TypeVar("T")
 
 # Query ids are secret: an id lets anybody run the query, with the token that the query stores.
 routes = Routes(is_namespaced=True, has_secret_ids=True)
@@ -361,7 +363,7 @@ for _method in ("OPTIONS", "POST", "HEAD", "PATCH"):
     routes.add(_method, "/v1/query/")(_other_method)
 
 
-def _found(request: ApiRequest, meta: ReadResult) -> Any:
+def _found(request: ApiRequest, meta: ReadResult[T | Refused | None]) -> T:
     """Return the value of a read. Raise `HttpError` if it is missing or an error."""
     headers = tuple(index_headers(meta))
     if isinstance(meta.value, Refused):
@@ -391,7 +393,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     except NoPath as error:
         raise refused_read(NO_PATH.error()) from error
     meta = ran.meta
-    execution: Execution = _found(request, meta)
+    execution = _found(request, meta)
     request.declare(subjects.of_service(execution.query.service.service))
     instances = execution.instances
     is_sorted = near or execution.query.service.near
@@ -414,7 +416,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
 
 async def _run(
     request: ApiRequest, query: ExecuteQuery, options: ReadOptions, client: str
-) -> tuple[QueryResult, Headers]:
+) -> tuple[QueryResult[Execution | Refused | None], Headers]:
     """Execute a query, from the cache with `?cached`. Return the result and the cache headers."""
     agent = request.agent
     if not request.is_cached:

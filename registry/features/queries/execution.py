@@ -11,9 +11,8 @@ Source: API page of prepared queries, `Service.Failover`.
 from __future__ import annotations
 
 import logging
-from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Generic
 
 import msgspec
 from msgspec.structs import replace
@@ -28,7 +27,7 @@ from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
 from registry.state.acl.declarations import any_token
-from registry.state.base import ReadOptions, ReadResult
+from registry.state.base import ReadOptions, ReadResult, Refused, T_co
 from registry.state.catalog.queries import FindAddress
 
 if TYPE_CHECKING:  # client agents do not load the server
@@ -37,10 +36,10 @@ if TYPE_CHECKING:  # client agents do not load the server
 logger = logging.getLogger("registry.agent")
 
 
-class QueryResult(msgspec.Struct, frozen=True):
+class QueryResult(msgspec.Struct, Generic[T_co], frozen=True):
     """A query's result and its origin. `failovers` counts the other datacenters tried."""
 
-    meta: ReadResult
+    meta: ReadResult[T_co]
     datacenter: str
     failovers: int = 0
     has_failed: bool = False  # one of the other datacenters did not answer
@@ -54,7 +53,7 @@ async def execute(
     client: str,
     *,
     is_cached: bool = False,
-) -> QueryResult:
+) -> QueryResult[Execution | Refused | None]:
     """Execute a query by its name or id. `client` is the IP address that "_ip" stands for.
 
     If no datacenter has an instance, the last result is returned. The value is that of
@@ -62,9 +61,9 @@ async def execute(
     that do not answer are skipped. With `is_cached`, the value may come from a shared cache, and
     must not be modified.
     """
-    read = partial(reading.read_kept if is_cached else reading.read_shared, agent, options=options)
+    read = reading.read_kept if is_cached else reading.read_shared
     first = shared_form(query) if is_cached else query
-    meta, _ = await read(first)
+    meta, _ = await read(agent, first, options)
     ran, found = QueryResult(meta, agent.datacenter), meta.value
     if not isinstance(found, Execution):
         return ran
@@ -72,14 +71,15 @@ async def execute(
         failover = found.query.service.failover
         if not (failover.nearest_n or failover.named_datacenters()):
             return ran
-        return await (_kept_failover if is_cached else _failover)(agent, first, options, ran)
+        here = QueryResult(meta.with_value(found), agent.datacenter)
+        return await (_kept_failover if is_cached else _failover)(agent, first, options, here)
     near = query.near or found.query.service.near
     if near == "_ip" and client:
-        owners = await reading.unless_away(meta, read(FindAddress(address=client)))
+        owners = await reading.unless_away(meta, read(agent, FindAddress(address=client), options))
         if owners and (nodes := owners.result.value.nodes):
             query = replace(query, agent_node=nodes[0])
     if near in ("_agent", "_ip") and query != first:
-        nearest = await reading.unless_away(meta, read(query))
+        nearest = await reading.unless_away(meta, read(agent, query, options))
         if nearest and nearest.result.value:  # its cached result may still be None
             return QueryResult(nearest.result, agent.datacenter)
     return ran
@@ -93,21 +93,21 @@ def shared_form(query: ExecuteQuery) -> ExecuteQuery:
 class _NoAnswer(Unavailable):
     """A failover has found no instance, and one of its datacenters did not answer."""
 
-    def __init__(self, ran: QueryResult) -> None:
+    def __init__(self, ran: QueryResult[Execution]) -> None:
         super().__init__()
         self.ran = ran
 
 
 async def _kept_failover(
-    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, here: QueryResult
-) -> QueryResult:
+    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, here: QueryResult[Execution]
+) -> QueryResult[Execution]:
     """Fail over, and fall back on the cached result if datacenters do not answer.
 
     Only the result of the whole failover is cached, so a live answer from any datacenter wins over
     the cache.
     """
 
-    async def fetch() -> QueryResult:
+    async def fetch() -> QueryResult[Execution]:
         ran = await _failover(agent, query, options, here)
         if not ran.failovers:
             raise NoPath
@@ -126,8 +126,8 @@ async def _kept_failover(
 
 
 async def _failover(
-    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, ran: QueryResult
-) -> QueryResult:
+    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, ran: QueryResult[Execution]
+) -> QueryResult[Execution]:
     definition = ran.meta.value.query
     there = RunQuery(query=definition, connect=query.connect)
     failovers, has_failed, is_denied = 0, False, False
@@ -215,5 +215,5 @@ async def fail_over(state: ReplicatedState, call: FailoverCall) -> Execution:
     run = RunQuery(query=without_token(query), connect=call.query.connect)
     options = ReadOptions(datacenter=call.datacenter, mode=call.mode)
     result = await there.read(run, options, query.token)
-    found: Execution = result.value
+    found = result.value
     return replace(found, is_filtered=result.filtered is Filtered.YES)

@@ -80,7 +80,7 @@ def get_query(reader: Reader, query_id: str) -> PreparedQuery | None:
 # Commands
 
 
-class CreateQuery(Command, tag="query-create", frozen=True, kw_only=True):
+class CreateQuery(Command[str], tag="query-create", frozen=True, kw_only=True):
     """Store a new query that `query_error` has validated. Returns its id, or `Refused`."""
 
     query: PreparedQuery
@@ -98,7 +98,7 @@ class CreateQuery(Command, tag="query-create", frozen=True, kw_only=True):
         return _set_query(tx, self.query, None) or self.query.id
 
 
-class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
+class UpdateQuery(Command[str], tag="query-update", frozen=True, kw_only=True):
     """Replace the query with this id. Returns the id, or `Refused`."""
 
     query: PreparedQuery
@@ -116,7 +116,7 @@ class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
         return _set_query(tx, self.query, existing) or self.query.id
 
 
-class DeleteQuery(Command, tag="query-delete", frozen=True, kw_only=True):
+class DeleteQuery(Command[bool], tag="query-delete", frozen=True, kw_only=True):
     """Delete a query. Returns True, or `Refused` if it does not exist."""
 
     id: str
@@ -222,7 +222,7 @@ def after_command(tx: Transaction) -> None:
 # Queries
 
 
-class ListQueries(DiscoveryQuery, tag="query-list", frozen=True, kw_only=True):
+class ListQueries(DiscoveryQuery[list[PreparedQuery]], tag="query-list", frozen=True, kw_only=True):
     """All queries: `list[PreparedQuery]`, in the order of their ids."""
 
     waits_for = (table_topic("queries"),)
@@ -235,7 +235,9 @@ class ListQueries(DiscoveryQuery, tag="query-list", frozen=True, kw_only=True):
         return max_index(reader, _INDEX), list(QUERIES.scan(reader))
 
 
-class GetQuery(DiscoveryQuery, tag="query-get", frozen=True, kw_only=True):
+class GetQuery(
+    DiscoveryQuery[PreparedQuery | Refused | None], tag="query-get", frozen=True, kw_only=True
+):
     """The query with this id: `PreparedQuery | None`, or `Refused` if it is not a valid id."""
 
     id: str
@@ -252,7 +254,9 @@ class GetQuery(DiscoveryQuery, tag="query-get", frozen=True, kw_only=True):
         return (query_topic(self.id),)
 
 
-class ExplainQuery(DiscoveryQuery, tag="query-explain", frozen=True, kw_only=True):
+class ExplainQuery(
+    DiscoveryQuery[PreparedQuery | Refused | None], tag="query-explain", frozen=True, kw_only=True
+):
     """The query for a name or id, with its template rendered: `PreparedQuery | None | Refused`.
 
     Like `ExecuteQuery`, it returns the index 0 and cannot be used as a blocking query.
@@ -321,7 +325,9 @@ def _visible_execution(self: Query, permissions: Permissions, value: Execution) 
     return Execution(_without_secrets(value.query), found, unusable=value.unusable if found else ())
 
 
-class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=True):
+class ExecuteQuery(
+    DiscoveryQuery[Execution | Refused | None], tag="query-execute", frozen=True, kw_only=True
+):
     """Run the query for a name or id: `Execution | None | Refused`.
 
     It has no index, so it does not block. `near` is the node by which to sort; if it is in the
@@ -373,7 +379,7 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
         return self.agent_node if near in ("_agent", "_ip") else near
 
 
-class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
+class RunQuery(Query[Execution], tag="query-run", frozen=True, kw_only=True):
     """Run a rendered query that another datacenter sent: `Execution`.
 
     The instances are not sorted, because distances between datacenters are unknown here.
@@ -393,7 +399,7 @@ class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
         return instance_topics(reader, wanted.service, connect=self.connect or wanted.connect)
 
 
-class HasQueriesBelow(Query, tag="query-names-below", frozen=True, kw_only=True):
+class HasQueriesBelow(Query[bool], tag="query-names-below", frozen=True, kw_only=True):
     """Returns whether any prepared query has a name that ends in `.NAME`.
 
     A template with a dot in its name, or an escaped dot in its regexp, always counts, because the

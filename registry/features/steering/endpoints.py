@@ -9,13 +9,11 @@ from typing import Any, Final
 from msgspec.structs import asdict
 
 from registry.features.steering.state import (
-    DrainOutcome,
     EndDrain,
     ReadDrains,
     ReadWeights,
     SetDrain,
     SetWeight,
-    UndrainOutcome,
 )
 from registry.features.steering.storage import StoredDrain, StoredWeight
 from registry.http.api import ApiRequest, ReadResponse, Routes
@@ -176,7 +174,7 @@ async def drain(request: ApiRequest) -> DrainOutcomeObject:
         ttl_ms=-(-ttl_ns // 1_000_000),
         force=_FORCE.of(request),
     )
-    outcome: DrainOutcome = await write(request, with_origin(request, command))
+    outcome = await write(request, with_origin(request, command))
     if refused := outcome.refusal:
         raise to_error(refused)
     return DrainOutcomeObject.of(outcome)
@@ -199,7 +197,7 @@ async def undrain(request: ApiRequest) -> UndrainOutcomeObject:
         reason=REASON.text_of(request),
         label=_LABEL.text_of(request),
     )
-    outcome: UndrainOutcome = await write(request, with_origin(request, command))
+    outcome = await write(request, with_origin(request, command))
     obstacles = [ObstacleObject.of(each, **asdict(each.target)) for each in outcome.obstacles]
     return UndrainOutcomeObject.of(outcome, obstacles=obstacles)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import asdict
@@ -12,14 +12,16 @@ from registry.agent.api.actor import Actor
 from registry.errors import CommandRefused
 from registry.features.steering.endpoints import DRAINS_PATH
 from registry.features.steering.state import (
-    DrainOutcome,
     EndDrain,
     ReadDrains,
     SetDrain,
+    TargetCommand,
     validate_write,
 )
 from registry.plugin_api import Read
 from registry.values.steering import Drain, Target
+
+T = TypeVar("T")
 
 
 class AgentDrains(msgspec.Struct, frozen=True):
@@ -36,19 +38,20 @@ class AgentDrains(msgspec.Struct, frozen=True):
         return self._actor.read(query, self._reach, lambda rows: [each.drain for each in rows])
 
     async def put(self, drain: Drain, *, force: bool = False) -> None:
-        outcome: DrainOutcome = await self._write(SetDrain(**asdict(drain), force=force))
+        outcome = await self._write(SetDrain(**asdict(drain), force=force))
         if refused := outcome.refusal:
             raise CommandRefused(refused.reason, refused.kind)
 
     async def delete(self, target: Target, *, label: str = "") -> None:
         await self._write(EndDrain(target=target, label=label))
 
-    async def _write(self, command: SetDrain | EndDrain) -> Any:
+    async def _write(self, command: TargetCommand[T]) -> T:
         actor = self._actor
         self._reach()
         with actor.explaining_denials():
             validate_write(actor.declared(), command.target)
-        return command.visible(actor.declared(), await actor.write(command))
+        visible: T = command.visible(actor.declared(), await actor.write(command))
+        return visible
 
     def _reach(self) -> None:
         self._actor.reaches("path", DRAINS_PATH)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from registry.state.base import (
     Kept,
     Listing,
     Refused,
+    T_co,
     Transaction,
     max_index,
 )
@@ -63,11 +64,13 @@ from registry.values.leases import leased_service
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
 from registry.values.text.quote import first_few
 
+Row = TypeVar("Row")
+
 #: The most services or obstacles that the result of a command lists.
 _NAMED_MAX: Final = 20
 
 
-class _TargetCommand(Command, frozen=True, kw_only=True):
+class TargetCommand(Command[T_co], frozen=True, kw_only=True):
     target: Target
     reason: str = ""
 
@@ -143,7 +146,7 @@ class DrainOutcome(msgspec.Struct, frozen=True):
         return Refused(text, "conflict")
 
 
-class SetDrain(_TargetCommand, tag="drain-set", frozen=True, kw_only=True):
+class SetDrain(TargetCommand[DrainOutcome], tag="drain-set", frozen=True, kw_only=True):
     """Drain a target, or replace its drain. A labelled drain never replaces an unlabelled drain.
 
     `ttl_ms` sets the expiry by the leader's clock, in place of `expires_ms`.
@@ -249,7 +252,7 @@ class UndrainOutcome(msgspec.Struct, frozen=True):
     obstacles: tuple[Obstacle, ...]
 
 
-class EndDrain(_TargetCommand, tag="drain-end", frozen=True, kw_only=True):
+class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_only=True):
     """End the drain of exactly this target. With a `label`, only if the drain has that label."""
 
     label: str = ""
@@ -283,7 +286,7 @@ def _obstacles(reader: Reader, matcher: Matcher, service: Service) -> Iterator[O
             yield Obstacle("maintenance", target, check.notes)
 
 
-class ExpireDrain(Command, tag="drain-expire", frozen=True, kw_only=True):
+class ExpireDrain(Command[None], tag="drain-expire", frozen=True, kw_only=True):
     """End the drain that expires first, if its time has come."""
 
     is_slow = True
@@ -307,7 +310,7 @@ class WeightOutcome(msgspec.Struct, frozen=True):
     shadowed: int
 
 
-class SetWeight(_TargetCommand, tag="weight-set", frozen=True, kw_only=True):
+class SetWeight(TargetCommand[WeightOutcome], tag="weight-set", frozen=True, kw_only=True):
     """Set the weight of a target, or with None remove it."""
 
     weight: int | None
@@ -368,7 +371,7 @@ def _place(node: Node) -> object:
 # Queries
 
 
-class _TargetListing(Listing, frozen=True, kw_only=True):
+class _TargetListing(Listing[Row], frozen=True, kw_only=True):
     """Lists drains or weights: all, or those of `target`, or those that may affect `service`."""
 
     service: str = ""
@@ -386,7 +389,7 @@ class _TargetListing(Listing, frozen=True, kw_only=True):
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.service or self.target) and self.may_hide(permissions)
 
-    def rows_of(self, reader: Reader, table: Table[Any]) -> Generator[Any, None, int]:
+    def rows_of(self, reader: Reader, table: Table[Any]) -> Generator[Row, None, int]:
         if self.target:
             yield from table.scan(reader, *key_of(self.target))
         elif self.service:
@@ -397,14 +400,14 @@ class _TargetListing(Listing, frozen=True, kw_only=True):
         return max_index(reader, storage.INDEX)
 
 
-class ReadDrains(_TargetListing, tag="drain-list", frozen=True, kw_only=True):
+class ReadDrains(_TargetListing[StoredDrain], tag="drain-list", frozen=True, kw_only=True):
     """Lists drains, as a `list[StoredDrain]`."""
 
     def rows(self, reader: Reader) -> Generator[StoredDrain, None, int]:
         return self.rows_of(reader, DRAINS)
 
 
-class ReadWeights(_TargetListing, tag="weight-list", frozen=True, kw_only=True):
+class ReadWeights(_TargetListing[StoredWeight], tag="weight-list", frozen=True, kw_only=True):
     """Lists weights, as a `list[StoredWeight]`."""
 
     def rows(self, reader: Reader) -> Generator[StoredWeight, None, int]:

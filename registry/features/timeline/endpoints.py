@@ -242,7 +242,7 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     request.declare(_catalog_subjects(query.service, query.node))
     request.declare(subjects.of_key(query.prefix) if query.prefix else ())
     meta = await ask(request, query)
-    page: TimelinePage = meta.value
+    page = meta.value
     found = TimelineObject(await _objects(request, page), page.has_more)
     return read_response(query, meta, found)
 
@@ -253,7 +253,7 @@ async def feed(request: ApiRequest, after: int | None) -> AsyncIterator[tuple[in
         raise PermissionDenied
     query = ReadTimeline(limit=LIMIT, after=None if after is None else (after, LAST[1]))
     while True:
-        page: TimelinePage = (await ask(request, query, at_once=True)).value
+        page = (await ask(request, query, at_once=True)).value
         for shown in await _objects(request, page):
             yield shown.index, (encode_json(shown.id), encode_json(shown))
         if after is None or not page.has_more:

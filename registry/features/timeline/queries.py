@@ -53,7 +53,7 @@ class TimelinePage(msgspec.Struct, frozen=True):
     has_more: bool
 
 
-class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
+class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_only=True):
     """Returns a `TimelinePage`: the `limit` entries after `after`, or else the newest entries.
 
     With `prefix` and also `service` or `node`, an entry has to match either the prefix, or the
@@ -219,7 +219,7 @@ class CheckRecord(msgspec.Struct, frozen=True, kw_only=True):
     changes: int  # status changes in the last hour
 
 
-class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
+class CheckRecords(Listing[CheckRecord], tag="timeline-checks", frozen=True, kw_only=True):
     """The checks that match all given fields, as of `now_ms`.
 
     The checks of a service include those of its nodes. The answer depends on the time, so it does

@@ -40,7 +40,7 @@ _ALL_KEYS_LIMIT: Final = 1000
 _NO_ORIGIN: Final = WriteOrigin()
 
 
-class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
+class RecordEvent(Command[None], tag="timeline-event", frozen=True, kw_only=True):
     """Add a timeline entry for an event that is not itself a command, such as an election."""
 
     kind: str
@@ -53,7 +53,7 @@ class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
         tx.events.append(Event(self.kind, self.action, node=self.node))
 
 
-class AddNote(Command, tag="timeline-note", frozen=True, kw_only=True):
+class AddNote(Command[None], tag="timeline-note", frozen=True, kw_only=True):
     """Add a plugin's note about a service. Its kind is always "note", so it cannot fake events."""
 
     service: Annotated[str, Bound(max_length=TEXT_MAX)]

@@ -17,6 +17,8 @@ from registry.http.responses.formatting import accepts_gzip
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.machine import encode_query
 
+T = TypeVar("T")
+
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.reading.reads import Reads
 
@@ -68,9 +70,9 @@ class GroupWait:
 
     async def for_news(
         self,
-        query: Query,
+        query: Query[T],
         index: int,
-        render: Callable[[ReadResult], Awaitable[R]],
+        render: Callable[[ReadResult[T]], Awaitable[R]],
         is_news: Callable[[R], bool] = lambda rendered: True,
     ) -> R | None:
         """Block until the query has a result after `index` that `is_news` accepts.
@@ -96,9 +98,9 @@ class GroupWait:
 
     async def _join(
         self,
-        query: Query,
+        query: Query[T],
         index: int,
-        render: Callable[[ReadResult], Awaitable[R]],
+        render: Callable[[ReadResult[T]], Awaitable[R]],
     ) -> R:
         """Wait for the group's shared read. Each waiting request counts as one blocking read."""
         agent = self._request.agent
@@ -111,9 +113,9 @@ class GroupWait:
 
     async def _next_change(
         self,
-        query: Query,
+        query: Query[T],
         index: int,
-        render: Callable[[ReadResult], Awaitable[R]],
+        render: Callable[[ReadResult[T]], Awaitable[R]],
         reads: Reads | None,
     ) -> R:
         """Block until the query's result changes or a snapshot is restored, then render it."""

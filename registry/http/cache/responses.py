@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from functools import partial
+from typing import Generic, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -38,15 +39,17 @@ from registry.server.reading.cache_validator import (
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 
+T = TypeVar("T")
+
 #: Appended to a cache key so that the pipeline's direct lookup misses the response, and the handler
 #: has to run. It cannot collide with a real key, because no query string has a space.
 _FROM_VIEW = b" view"
 
 
-class _Read(msgspec.Struct, frozen=True):
+class _Read(msgspec.Struct, Generic[T], frozen=True):
     request: ApiRequest
-    query: Query
-    render: Render
+    query: Query[T]
+    render: Render[T]
     key: CacheKey
 
 
@@ -90,7 +93,7 @@ class ResponseCache:
         metrics.gauge("http.cache.hit_rate", hits / (hits + self._misses or 1))
 
     def respond(
-        self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
+        self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]:
         """Return the rendered result of `query`, from the cache if possible. A `Responder`."""
         agent = request.agent
@@ -104,7 +107,7 @@ class ResponseCache:
         return self._share(_Read(request, query, render, key), options)
 
     async def respond_from_view(
-        self, request: ApiRequest, view: View, render: Render, *, is_hit: bool
+        self, request: ApiRequest, view: View[T], render: Render[T], *, is_hit: bool
     ) -> ApiResponse:
         """Return the view's result as a response, and cache that response.
 
@@ -131,11 +134,11 @@ class ResponseCache:
             self._table.put(key, cached, source, size_of(key, cached.response))
         return cached.response
 
-    async def _share(self, read: _Read, options: ReadOptions) -> ApiResponse:
+    async def _share(self, read: _Read[T], options: ReadOptions) -> ApiResponse:
         answer = self._watch if options.min_index else self._current
         return (await answer(read, options)).response
 
-    async def _current(self, read: _Read, options: ReadOptions) -> CachedResponse:
+    async def _current(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Return the response to a read that does not block."""
         validator, key = self._validator, read.key
         if validator is None or validator.last_contact_ms(options) is None:
@@ -152,7 +155,7 @@ class ResponseCache:
             return await self._shared.queued(name, lambda: self._cached_or_read(read, options))
         return await self._cached_or_read(read, options)
 
-    async def _cached_or_read(self, read: _Read, options: ReadOptions) -> CachedResponse:
+    async def _cached_or_read(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Return the cached response if it is valid, otherwise run the query.
 
         For a consistent read, the caller has already had a quorum confirm this leader.
@@ -165,7 +168,7 @@ class ResponseCache:
             return entry.value
         return await self._read_and_store(read, options)
 
-    async def _read_and_store(self, read: _Read, options: ReadOptions) -> CachedResponse:
+    async def _read_and_store(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Run the query, and cache its response if possible."""
         validator, agent = self._validator, read.request.agent
         if validator is None or (permissions := validator.permissions_of(agent.token)) is None:
@@ -194,7 +197,7 @@ class ResponseCache:
         self._table.complete(entry, cached, source, size_of(read.key, response))
         return cached
 
-    async def _watch(self, read: _Read, options: ReadOptions) -> CachedResponse:
+    async def _watch(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Answer a blocking read. Most queries have one watcher, so the first reads alone. Further
         identical reads form a group."""
         name = read.key, options.min_index
@@ -205,7 +208,7 @@ class ResponseCache:
             if left := self._watchers.pop(name) - 1:
                 self._watchers[name] = left
 
-    async def _watch_in_group(self, read: _Read, options: ReadOptions) -> CachedResponse:
+    async def _watch_in_group(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         index, wait = options.min_index, GroupWait(read.request, options, read.key)
         at_once = replace(options, min_index=0, wait_ms=0)
         current = await self._current(read, at_once)
@@ -222,12 +225,14 @@ class ResponseCache:
         return news or await self._current(read, at_once)
 
 
-async def _read_uncached(read: _Read, options: ReadOptions) -> CachedResponse:
+async def _read_uncached(read: _Read[T], options: ReadOptions) -> CachedResponse:
     return await _rendered(read, await read.request.agent.read(read.query, options))
 
 
-async def _rendered(read: _Read, result: ReadResult) -> CachedResponse:
-    is_empty, is_lock = not result.value, type(result.value) is KvEntry and result.value.session
+async def _rendered(read: _Read[T], result: ReadResult[T]) -> CachedResponse:
+    value: object = result.value
+    is_empty = not value
+    is_lock = type(value) is KvEntry and value.session
     request, response = read.request, await read.render(result)
     await request.finish(request, response)
     return CachedResponse(response, request.pattern, result.index, is_empty, bool(is_lock))

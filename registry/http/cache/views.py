@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from functools import partial
+from typing import TypeVar
 
 from registry.agent.reading import answer
 from registry.agent.views.view import View
@@ -11,6 +12,8 @@ from registry.http.api import ApiRequest, ApiResponse, Render, read_and_render
 from registry.http.cache.responses import ResponseCache
 from registry.http.requests.caching import cache_headers
 from registry.state.base import Query, ReadOptions, ReadResult
+
+T = TypeVar("T")
 
 
 class ViewResponder:
@@ -21,7 +24,7 @@ class ViewResponder:
         self._read = read_and_render if cache is None else cache.respond
 
     def respond(
-        self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
+        self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]:
         kept = query.kept
         if request.is_cached or (kept and (options.min_index or kept.outlasts_servers)):
@@ -29,7 +32,7 @@ class ViewResponder:
         return self._read(request, query, options, render)
 
     def _with_views(
-        self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
+        self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]:
         """Answer from a view or from a server. With `?cached`, add the `X-Cache` header.
 
@@ -40,7 +43,7 @@ class ViewResponder:
         before = agent.views.peek(query, agent.token) if is_cached else None
         miss = partial(_as_miss, render) if is_cached else render
 
-        def from_view(view: View, has_waited: bool) -> Awaitable[ApiResponse]:
+        def from_view(view: View[T], has_waited: bool) -> Awaitable[ApiResponse]:
             is_hit = (view is before or (is_cached and view.age_s > 0)) and not has_waited
             shown = partial(_as_hit, render) if is_hit else miss
             if self._cache is None or (is_cached and view is not before):
@@ -53,13 +56,13 @@ class ViewResponder:
         return answer(agent, query, options, is_cached, from_view, from_server)
 
 
-async def _as_miss(render: Render, result: ReadResult) -> ApiResponse:
+async def _as_miss(render: Render[T], result: ReadResult[T]) -> ApiResponse:
     response = await render(result)
     response.headers += cache_headers(None)
     return response
 
 
-async def _as_hit(render: Render, result: ReadResult) -> ApiResponse:
+async def _as_hit(render: Render[T], result: ReadResult[T]) -> ApiResponse:
     response = await render(result)
     response.headers += cache_headers(result.last_contact_ms / 1000)
     return response

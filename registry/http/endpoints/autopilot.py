@@ -141,7 +141,7 @@ async def set_settings(request: ApiRequest) -> bool:
         # succeed, and a lower one must fail.
         if stored is None:
             cas_index = UNSET_INDEX if cas_index == _FIRST_INDEX else _FIRST_INDEX
-    return bool(await write(request, SetAutopilot(settings=settings, cas_index=cas_index)))
+    return await write(request, SetAutopilot(settings=settings, cas_index=cas_index))
 
 
 def _read_settings(body: Any) -> AutopilotSettings:

@@ -108,7 +108,7 @@ async def register(request: ApiRequest) -> ApiResponse:
     """
     command = await read_registration(request)
     request = in_datacenter(request, command.datacenter)
-    is_done = bool(await write(request, with_origin(request, command)))
+    is_done = await write(request, with_origin(request, command))
     warn_unless_in_dns(command.node, command.service.name if command.service else "")
     checks = (
         replace(each, node=command.node, check_id=each.check_id or each.name)
@@ -129,7 +129,7 @@ async def register(request: ApiRequest) -> ApiResponse:
 async def deregister(request: ApiRequest) -> bool:
     """Deregister a node, or one of its services or checks."""
     home, command = await read_deregistration(request)
-    return bool(await write(in_datacenter(request, home), with_origin(request, command)))
+    return await write(in_datacenter(request, home), with_origin(request, command))
 
 
 @routes.get("/v1/catalog/datacenters", *CONSISTENCY, CACHED, SuccessResponse(list[str]))
@@ -157,7 +157,7 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
         return await _filtered_services(request)
     query = ListServices(node_meta=node_meta(request))
 
-    async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
+    async def render(meta: ReadResult[dict[str, list[str]]]) -> ReadResponse[dict[str, list[str]]]:
         return read_response(query, meta, meta.value)
 
     return await respond(request, query, render)
@@ -168,7 +168,7 @@ async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list
     query = ListInstances(node_meta=node_meta(request))
     fits = await valid_filter(request, ServiceNodeObject)
 
-    async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
+    async def render(meta: ReadResult[list[ServiceInstance]]) -> ReadResponse[dict[str, list[str]]]:
         return read_response(query, meta, await tags_by_name(meta.value, fits))
 
     return await respond(request, query, render)
@@ -219,8 +219,10 @@ async def node(request: ApiRequest) -> ReadResponse[NodeServicesObject | None]:
     query = NodeServices(node=NODE_NAME.of(request))
     fits = await valid_filter(request, NodeServiceObject)
 
-    async def render(meta: ReadResult) -> ReadResponse[NodeServicesObject | None]:
-        found: NodeServicesResult | None = meta.value
+    async def render(
+        meta: ReadResult[NodeServicesResult | None],
+    ) -> ReadResponse[NodeServicesObject | None]:
+        found = meta.value
         if found is None:
             return read_response(query, meta, None)
         by_id = {each.id: each for each in apply_filter(fits, map(service_object, found.services))}
@@ -235,8 +237,10 @@ async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListObje
     query = NodeServices(node=NODE_NAME.of(request))
     fits = await valid_filter(request, NodeServiceObject)
 
-    async def render(meta: ReadResult) -> ReadResponse[NodeServiceListObject]:
-        found: NodeServicesResult | None = meta.value
+    async def render(
+        meta: ReadResult[NodeServicesResult | None],
+    ) -> ReadResponse[NodeServiceListObject]:
+        found = meta.value
         if found is None:
             return read_response(query, meta, NodeServiceListObject(None, None))
         show = partial(service_object, null_tags=NULL_TAGS.of(request))

@@ -178,7 +178,9 @@ async def _preferred(
                 rows += preferred(group, client, only_passing=asked.passing_only)
         return rows
 
-    async def render(result: ReadResult) -> ReadResponse[list[InstanceObject]]:
+    async def render(
+        result: ReadResult[list[InstanceHealth]],
+    ) -> ReadResponse[list[InstanceObject]]:
         rows = await in_turn(choose, result.value)
         return await list_response(query, instance_object, None, replace(result, value=rows))
 

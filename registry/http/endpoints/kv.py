@@ -10,7 +10,7 @@ import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from operator import itemgetter
-from typing import Any, NotRequired, TypedDict
+from typing import NotRequired, TypedDict, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -72,6 +72,10 @@ from registry.state.kv import (
     KvSet,
 )
 from registry.state.locks import KvLock, KvUnlock
+from registry.state.pages import Pages
+
+T = TypeVar("T")
+Row = TypeVar("Row")
 
 routes = Routes(is_namespaced=True)
 
@@ -222,8 +226,8 @@ async def exists(request: ApiRequest, key: bytes) -> bool:
         return False
 
 
-async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiResponse:
-    entry: KvEntry | None = meta.value
+async def _entry(request: ApiRequest, key: bytes, meta: ReadResult[KvEntry | None]) -> ApiResponse:
+    entry = meta.value
     if entry is None:
         return empty_response(404, meta)
     if RAW.of(request):
@@ -236,15 +240,15 @@ async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiRespon
 
 async def _list(
     request: ApiRequest,
-    query: Query,
-    show: Callable[[Any], object],
-    fits: Callable[[Any], bool] | None = None,
+    query: Query[list[Row]],
+    show: Callable[[Row], T],
+    fits: Callable[[T], bool] | None = None,
     *,
     found: bool = False,
 ) -> ApiResponse:
     """Return the rows as JSON list. An empty list is a 404 unless `found` is set."""
 
-    async def render(meta: ReadResult) -> ApiResponse:
+    async def render(meta: ReadResult[list[Row] | Pages[Row]]) -> ApiResponse:
         if not meta.value and not found:
             return empty_response(404, meta)
         response = ApiResponse(200, b"", JSON_TYPE, index_headers(meta), is_json=True)
@@ -275,7 +279,7 @@ async def put(request: ApiRequest) -> ApiResponse:
     limit = request.agent.config.limits.kv_max_value_size
     body = await body_within(request, limit, _VALUE_LIMIT_HELP)
     if chosen is None:
-        command: Command = KvSet(key=key, value=body, flags=flags)
+        command: Command[bool] = KvSet(key=key, value=body, flags=flags)
     elif cas is not None:
         command = KvCas(key=key, value=body, flags=flags, index=cas)
     else:
@@ -299,13 +303,13 @@ async def delete(request: ApiRequest) -> bool:
         raise _NO_DRY_RUN.errors[0].error()
     if _TREE.of(request) and _choice(request, _TREE, CAS):
         request.declare(subjects.of_key(key, is_prefix=True))
-        command: Command = KvDeleteTree(prefix=key)
+        command: Command[bool] = KvDeleteTree(prefix=key)
     elif not key:
         raise _NO_KEY.error()
     else:
         cas = CAS.of(request)
         command = KvDelete(key=key) if cas is None else KvDeleteCas(key=key, index=cas)
-    return bool(await write(request, with_origin(request, command)))
+    return await write(request, with_origin(request, command))
 
 
 def _choice(request: ApiRequest, *exclusive: Parameter) -> Parameter | None:

@@ -111,7 +111,7 @@ async def create(request: ApiRequest) -> CreatedObject:
     validate_datacenter(request)
     async with denial_first(request, "session", command.node, "write"):
         command = _with_ttl(request, command)
-    session: Session = await write(request, command)
+    session = await write(request, command)
     return {"ID": session.id}
 
 
@@ -204,7 +204,7 @@ async def destroy(request: ApiRequest) -> bool:
 async def renew(request: ApiRequest) -> list[SessionObject]:
     """Renew a session, which restarts its TTL."""
     session_id = _SESSION.of(request)
-    session: Session | None = await write(request, SessionRenew(id=session_id))
+    session = await write(request, SessionRenew(id=session_id))
     if session is None:
         raise _NOT_FOUND.error(session_id)
     return [session_object(session)]

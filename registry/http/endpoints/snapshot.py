@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import IO, Any
+from typing import IO, TypeVar
 
 from msgspec.structs import replace
 
@@ -36,7 +36,9 @@ from registry.http.responses.errors import accepted
 from registry.runtime.background import close_in_thread, file_in_background
 from registry.server.restores import replace_state
 from registry.state.backup.rows import BadRow
-from registry.state.base import Command, ReadResult
+from registry.state.base import Command, ReadResult, Refused
+
+T = TypeVar("T")
 
 routes = Routes()
 
@@ -115,7 +117,7 @@ async def restore(request: ApiRequest) -> ApiResponse:
     return ApiResponse(200)
 
 
-async def _write_step(request: ApiRequest, command: Command) -> Any:
+async def _write_step(request: ApiRequest, command: Command[T]) -> T | Refused:
     return await request.agent.write(replace(command, origin=origin_of(request, "")))
 
 

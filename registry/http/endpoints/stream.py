@@ -29,7 +29,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -202,8 +202,7 @@ class _Follower:
             options = msgspec.structs.replace(options, min_index=index, wait_ms=CONFIRMED_MS)
 
         async def read() -> Changed:
-            changed: Changed = (await ask(self._request, query, options)).value
-            return changed
+            return (await ask(self._request, query, options)).value
 
         return await (self._shared.join((self._scope, options, query), read) if waits else read())
 
@@ -305,7 +304,7 @@ class _Follower:
         return self._shows_key(msgspec.json.decode(key))
 
     async def _read(
-        self, topic: FollowedTopic, query: Query, show: Callable[[Iterable[Item]], T]
+        self, topic: FollowedTopic, query: Query[Any], show: Callable[[Iterable[Item]], T]
     ) -> T:
         try:
             found = (await ask(self._request, query, self._options)).value

@@ -208,7 +208,7 @@ async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> Api
     return await _read_response(meta)
 
 
-async def _read_response(meta: ReadResult) -> ApiResponse:
+async def _read_response(meta: ReadResult[TxnOutcome]) -> ApiResponse:
     response = await _response(
         meta.value,
         Index=0,

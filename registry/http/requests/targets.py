@@ -51,6 +51,7 @@ from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, Wr
 from registry.values.catalog import NO_DEFINITION, Check
 from registry.values.fields.absent_features import DEFAULT_SCOPE
 
+T = TypeVar("T")
 C = TypeVar("C", bound=Command)
 
 #: A blocking read waits up to 1/16 longer, chosen at random, so that clients that started together
@@ -216,7 +217,7 @@ def blocking_ms(request: ApiRequest, wait_ns: int | None) -> int:
 # Writes
 
 
-async def write(request: ApiRequest, command: Command) -> Any:
+async def write(request: ApiRequest, command: Command[T]) -> T:
     """Run a command in the request's datacenter. Raise `HttpError` if it is rejected."""
     if command.origin is None and isinstance(command, AclCommand):
         command = replace(command, origin=origin_of(request, ""))
@@ -244,13 +245,13 @@ async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[
     ]
 
 
-def write_or_try(request: ApiRequest, command: Command) -> Awaitable[Any]:
+def write_or_try(request: ApiRequest, command: Command[T]) -> Awaitable[T | None]:
     """Like `write`, and record the author. With `?dry-run`, only validate, and return None."""
     command = with_origin(request, command)
     return _try(request, command) if DRY_RUN.of(request) else write(request, command)
 
 
-async def _try(request: ApiRequest, command: Command) -> Any:
+async def _try(request: ApiRequest, command: Command[T]) -> T | None:
     origin = replace(command.origin or WriteOrigin(), is_dry_run=True)
     result = await request.agent.write(replace(command, origin=origin))
     return None if result == WOULD_SUCCEED else accepted(result)

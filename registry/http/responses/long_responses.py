@@ -24,6 +24,7 @@ from registry.server.reading.list_cache import CachedRow, SharedRows
 from registry.server.reading.paged_cache import SharedPages
 from registry.state.pages import Pages
 
+Row = TypeVar("Row")
 T = TypeVar("T")
 
 #: How long a list is encoded before other tasks may run.
@@ -35,8 +36,8 @@ _ROWS_PER_LOOK: Final = 64
 
 async def set_list(
     response: ApiResponse,
-    rows: list[Any] | Pages,
-    show: Callable[[Any], T],
+    rows: list[Row] | Pages[Row],
+    show: Callable[[Row], T],
     fits: Callable[[T], bool] | None = None,
 ) -> None:
     """Encode `rows` as a JSON array, and set it as the body of `response`.

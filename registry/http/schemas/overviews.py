@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NotRequired, TypedDict
+from typing import Any, NotRequired, TypedDict, TypeVar
 
 import msgspec
 
@@ -23,6 +23,8 @@ from registry.state.base import ReadResult
 from registry.state.catalog.health import NodeOverview
 from registry.state.catalog.summaries import ServiceSummary
 from registry.state.pages import Pages
+
+Row = TypeVar("Row")
 
 
 class UiNodeObject(ApiObject, frozen=True):
@@ -69,11 +71,12 @@ def node_object(found: NodeOverview) -> UiNodeObject:
 
 
 async def encode_summaries(
-    meta: ReadResult, summaries: Callable[[Iterable[Any]], Iterable[ServiceSummary]]
+    meta: ReadResult[list[Row] | Pages[Row]],
+    summaries: Callable[[Iterable[Row]], Iterable[ServiceSummary]],
 ) -> list[msgspec.Raw]:
     """Return the JSON of each summary. `summaries` makes them from the rows of a read."""
 
-    def show(found: Iterable[Any]) -> Iterator[msgspec.Raw]:
+    def show(found: Iterable[Row]) -> Iterator[msgspec.Raw]:
         return (msgspec.Raw(summary_json(each)) for each in summaries(found))
 
     if not isinstance(meta.value, Pages):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
 from registry.calls.base import Call
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 
 T = TypeVar("T")
 
@@ -14,8 +14,10 @@ T = TypeVar("T")
 class TokenBackend(Protocol):
     """A `registry.agent.protocols.Backend` whose methods accept a token; "" is anonymous."""
 
-    async def write(self, command: Command, token: str = "") -> Any: ...
-    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult: ...
+    async def write(self, command: Command[T], token: str = "") -> T | Refused: ...
+    async def read(
+        self, query: Query[T], options: ReadOptions, token: str = ""
+    ) -> ReadResult[T]: ...
     async def ask(self, call: Call[T], token: str = "") -> T: ...
     def statistics(self) -> dict[str, dict[str, str]]: ...
 
@@ -37,12 +39,12 @@ class BoundBackend:
     def acting_as(self, token: str) -> BoundBackend:
         return BoundBackend(self._backend, token, self._admit)
 
-    def write(self, command: Command) -> Coroutine[Any, Any, Any]:
+    def write(self, command: Command[T]) -> Coroutine[Any, Any, T | Refused]:
         if self._admit is not None:
             self._admit(command, "")
         return self._backend.write(command, self._token)
 
-    def read(self, query: Query, options: ReadOptions) -> Coroutine[Any, Any, ReadResult]:
+    def read(self, query: Query[T], options: ReadOptions) -> Coroutine[Any, Any, ReadResult[T]]:
         if self._admit is not None:
             self._admit(query, options.mode)
         return self._backend.read(query, options, self._token)

@@ -15,7 +15,7 @@ from registry.server.acl.authorizer import Authorizer
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
 from registry.state.acl.grants import ResolveToken
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.base import ReadOptions, ReadQuery
 
 T = TypeVar("T")
 
@@ -28,7 +28,7 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
     authorizer: Authorizer
     handlers: CallHandlers
     #: Reads here or on the leader, without a token.
-    read: Callable[[Query, ReadOptions], Awaitable[ReadResult]]
+    read: ReadQuery
     #: Returns whether the server with an id confirms that it wants to be removed.
     is_leaving: Callable[[str], Awaitable[bool]]
     #: Whether another datacenter is the primary.

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from registry.errors import PrimaryChanged
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import ReadOptions, ReadQuery, WriteCommand
 from registry.state.cluster import GetOrigin, TrustPrimary, cluster_identity
 from registry.storage.store import Reader
 
@@ -26,8 +25,6 @@ logger = logging.getLogger("registry.server.acl")
 #: directory.
 ACCEPT_FILE: Final = "acl-accept-primary"
 
-ReadQuery = Callable[[Query, ReadOptions], Awaitable[ReadResult]]
-
 
 class PrimaryIdentity:
     def __init__(
@@ -35,7 +32,7 @@ class PrimaryIdentity:
         primary: str,
         read_primary: ReadQuery,
         reader: Reader,
-        propose: Callable[[Command], Awaitable[Any]],
+        propose: WriteCommand,
         data_dir: Path | None,
     ) -> None:
         self._primary, self._read_primary = primary, read_primary

@@ -15,9 +15,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,7 +25,7 @@ from registry.errors import PrimaryChanged, RegistryError, Rejected, TooLarge
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.backoff import Backoff
 from registry.runtime.wall_clock import now_ms
-from registry.server.acl.primary_identity import PrimaryIdentity, ReadQuery
+from registry.server.acl.primary_identity import PrimaryIdentity
 from registry.state.acl.replicas import (
     AclVersion,
     DropReplicas,
@@ -36,7 +36,7 @@ from registry.state.acl.replicas import (
     StoreReplicas,
 )
 from registry.state.acl.tables import content_hash
-from registry.state.base import Command, ReadOptions, Refused
+from registry.state.base import Command, ReadOptions, ReadQuery, Refused, WriteCommand
 from registry.values.acl import AclReplicationStatus
 
 logger = logging.getLogger("registry.server.acl")
@@ -62,7 +62,7 @@ class AclReplication:
         primary: str,
         read_primary: ReadQuery,
         read_here: ReadQuery,
-        propose: Callable[[Command], Awaitable[Any]],
+        propose: WriteCommand,
         identity: PrimaryIdentity,
         *,
         with_tokens: bool,
@@ -131,7 +131,7 @@ class AclReplication:
         self, kind: ReplicaKind, ids: tuple[str, ...], hashes: dict[str, bytes]
     ) -> bool:
         answer = await self._read_primary(GetReplicas(kind=kind, ids=ids), ReadOptions())
-        found: Replicas = answer.value
+        found = answer.value
         listed = {hashes[each] for each in ids}
         roles = tuple(each for each in found.roles if content_hash(each) in listed)
         tokens = tuple(each for each in found.tokens if content_hash(each) in listed)

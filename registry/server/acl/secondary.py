@@ -7,7 +7,7 @@ token, and the primary decides. Local tokens stay here.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from registry.calls.datacenters import RelayCall
 from registry.errors import Overloaded, Rejected
@@ -17,11 +17,12 @@ from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
 from registry.server.long_reads import answer_on_snapshot
-from registry.server.restores import WriteCommand
 from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.tables import AclCommand
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteCommand
 from registry.state.machine import StateMachine
+
+T = TypeVar("T")
 
 #: The shortest time between two checks of a waiting read's token in the primary.
 _RECHECK_S_MIN: Final = 1.0
@@ -78,7 +79,7 @@ class SecondaryAcl:
             self.validate_local_tokens()
         return command.is_global(self._machine.reader)
 
-    async def write_in_primary(self, command: Command, token: str) -> Any:
+    async def write_in_primary(self, command: Command[T], token: str) -> T | Refused:
         return await self.primary.write(command, token)
 
     def validate_local_tokens(self) -> None:
@@ -113,10 +114,9 @@ class SecondaryAcl:
     async def _ask_primary(self, secret: str) -> Grant | None:
         answer = await self._reserved.read(ResolveToken(secret=secret), ReadOptions())
         await self._identity.validate()  # a rebuilt primary is treated like an unreachable primary
-        grant: Grant | None = answer.value
-        return grant
+        return answer.value
 
-    async def _read_unchecked(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def _read_unchecked(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         snapshot = self._machine.snapshot()
         index, value = await answer_on_snapshot(query, snapshot, takes_pages=False)
         return ReadResult(index=index, value=value)

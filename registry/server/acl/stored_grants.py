@@ -9,10 +9,9 @@ from typing import Final
 
 from registry.server.acl.settings import AclSettings
 from registry.server.consensus import Consensus
-from registry.server.restores import WriteCommand
 from registry.state.acl.grants import Grant, grant_of
 from registry.state.acl.setup import SetUpAcl, bootstrap_index
-from registry.state.base import Command, Refused
+from registry.state.base import Command, Refused, WriteCommand
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 

@@ -48,8 +48,7 @@ from registry.server.peers.members import (
     server_of,
     servers_of,
 )
-from registry.server.restores import WriteCommand
-from registry.state.base import Command, Refused
+from registry.state.base import Command, Refused, WriteCommand
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import WARM_TOPIC, fold, get_check, get_node, get_service

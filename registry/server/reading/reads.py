@@ -10,7 +10,7 @@ import asyncio
 import math
 import time
 from collections.abc import Coroutine, Iterable
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -50,6 +50,8 @@ from registry.state.topics import Topic, Waiter
 from registry.values.consul_report import HANDOVER_KEY
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes import limits
+
+T = TypeVar("T")
 
 #: Wait of a blocking read whose index is ahead of the cluster, as after a loss of data. An
 #: immediate answer would put a client that keeps its index into a tight loop.
@@ -131,8 +133,8 @@ class Reads:
         self._has_own_checks, self._cold = has_own_checks, cold
 
     def read(
-        self, query: Query, options: ReadOptions, token: str = ""
-    ) -> Coroutine[Any, Any, ReadResult]:
+        self, query: Query[T], options: ReadOptions, token: str = ""
+    ) -> Coroutine[Any, Any, ReadResult[T]]:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
 
         A blocking read ends when the result changes, at its deadline (with the unchanged answer),
@@ -150,7 +152,7 @@ class Reads:
         answer = self._block if options.min_index else self._answer
         return answer(query, options, token)
 
-    async def _block(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+    async def _block(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
         """Run the query after each change of its topics, until there is a result to return."""
         await self._validate_waiting(query, options, token)
         now_s = asyncio.get_running_loop().time
@@ -251,7 +253,9 @@ class Reads:
                 await is_set_within(either.event, left_s)
                 await access.prepare_read(query, token)
 
-    async def _share_answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+    async def _share_answer(
+        self, query: Query[T], options: ReadOptions, token: str
+    ) -> ReadResult[T]:
         """Run the query once for all readers that one change has woken, such as many agents."""
         name = encode_query(query), options.mode, options.max_stale_ms, token
         result = await self._woken.together(name, lambda: self._answer(query, options, token))
@@ -259,14 +263,16 @@ class Reads:
             return replace(result, value=result.value.copy())
         return result
 
-    async def read_as(self, query: Query, resolved: ResolvedToken | None, token: str) -> ReadResult:
+    async def read_as(
+        self, query: Query[T], resolved: ResolvedToken | None, token: str
+    ) -> ReadResult[T]:
         """A stale read with permissions that the caller has checked. Secrets stay encrypted."""
         assert (resolved is None) == (self._access is None), "access control needs permissions"
         return await self._answer(query, _SHARED, token, resolved)
 
     async def _answer(
-        self, query: Query, options: ReadOptions, token: str, given: ResolvedToken | None = None
-    ) -> ReadResult:
+        self, query: Query[T], options: ReadOptions, token: str, given: ResolvedToken | None = None
+    ) -> ReadResult[T]:
         access = self._access if given is None else None
         if self._has_own_checks is not None and not self._has_own_checks.is_set():
             await self._wait_for_own_checks(self._has_own_checks, query, options)
@@ -291,7 +297,8 @@ class Reads:
                 )
                 # Read this index before any await, so that it matches the result.
                 own_index = subject_index(self._reader, query)
-                found = await self._run(query, options, resolved, permissions)
+                # mypy does not narrow `T` by the class of the query.
+                found: tuple[int, Any] = await self._run(query, options, resolved, permissions)
                 if access is not None and type(query) is ResolveToken:
                     found = found[0], access.for_agent(found[1])
                 if resolved and access and isinstance(query, SecretsQuery):
@@ -330,11 +337,11 @@ class Reads:
 
     async def _run(
         self,
-        query: Query,
+        query: Query[T],
         options: ReadOptions,
         resolved: ResolvedToken | None,
         permissions: Permissions | None,
-    ) -> tuple[int, Any]:
+    ) -> tuple[int, T]:
         """Run the query on the state as it is now, and return its index and value."""
         if isinstance(query, MemoryQuery):
             if resolved is None or permissions is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -13,9 +14,11 @@ from registry.server.acl.authorizer import Authorizer
 from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
 from registry.server.datacenters import RemoteBackend
 from registry.server.reading.reads import Reads
-from registry.state.acl.grants import ResolveToken
+from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.tables import AclQuery
 from registry.state.base import Query, ReadOptions, ReadResult
+
+T = TypeVar("T")
 
 
 class SecondaryReads(msgspec.Struct, frozen=True):
@@ -26,12 +29,12 @@ class SecondaryReads(msgspec.Struct, frozen=True):
     grants: PrimaryGrants
     primary: RemoteBackend
 
-    async def read(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
         """Like `Reads.read`, but the primary answers about tokens that this server lacks."""
         if isinstance(query, ResolveToken):
             await self.reads.admit(options)
             if not self.grants.is_stored(query.secret):
-                return await self._resolve(query.secret, options)
+                return cast("ReadResult[T]", await self._resolve(query.secret, options))
         elif isinstance(query, AclQuery) and query.reads_tokens and not self.grants.is_stored(""):
             return await self.primary.read(query, options, token)
         result = await self.reads.read(query, options, token)
@@ -41,8 +44,8 @@ class SecondaryReads(msgspec.Struct, frozen=True):
         return result
 
     async def _with_new_object(
-        self, missing: ReadResult, query: AclQuery, token: str
-    ) -> ReadResult:
+        self, missing: ReadResult[T], query: AclQuery[T], token: str
+    ) -> ReadResult[T]:
         """Ask the primary for a missing object: it may be too new to have been replicated."""
         with suppress(RegistryError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
@@ -51,7 +54,7 @@ class SecondaryReads(msgspec.Struct, frozen=True):
                 return replace(missing, value=found)
         return missing
 
-    async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult:
+    async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult[Grant | None]:
         """Resolve a token in the primary. No local change can wake a blocking read, so it returns
         after the TTL.
         """

@@ -8,12 +8,12 @@ leadership is lost in between, the caller gets an error and repeats the command 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from registry.runtime.tasks import task_group
-from registry.state.base import Command
+from registry.state.base import WriteCommand
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.records import checks_of_node, services_of_node
 from registry.state.kv import held_keys
@@ -35,7 +35,7 @@ _LOCKS_EACH: Final = 4
 async def propose_in_groups(
     command: Deregister | Register,
     machine: StateMachine,
-    propose: Callable[[Command], Coroutine[Any, Any, Any]],
+    propose: WriteCommand,
 ) -> None:
     """Propose most of the work of `command` in small groups. Does nothing if the work is small."""
     if next(islice(_parts(command, machine.reader), GROUP_MAX, None), None) is None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 from registry.errors import ServerTooOld
 from registry.raft.messages import Configuration
 from registry.server.cluster.reconcile import LocalServerFacts
@@ -12,7 +10,7 @@ from registry.server.peers.members import (
     Members,
     validate_level,
 )
-from registry.state.base import Command
+from registry.state.base import Command, WriteCommand
 from registry.state.level import RaiseLevel, state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import Need
@@ -34,9 +32,7 @@ class FeatureLevels:
     def _forget(self, member: Member) -> None:
         self._level_found = None
 
-    async def admit(
-        self, command: Command, need: Need, propose: Callable[[Command], Awaitable[object]]
-    ) -> None:
+    async def admit(self, command: Command, need: Need, propose: WriteCommand) -> None:
         """Check that all servers support a command, and raise the state's feature level to match.
 
         The level of the state is what keeps older servers from joining, from opening the data

@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from registry.errors import NoLeader
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
@@ -36,6 +36,8 @@ from registry.state.limits import (
 from registry.state.machine import StateMachine, encode_command
 from registry.state.txn import Txn, TxnOutcome
 from registry.values.reporting.recorder import Recorder
+
+T = TypeVar("T")
 
 #: Receives a stamped command at the moment it is submitted, and the future of its result.
 Observer = Callable[[Any, asyncio.Future[Any]], None]
@@ -64,7 +66,7 @@ class Proposer:
         for kind in kinds:
             self._observers.setdefault(kind, []).append(observer)
 
-    async def propose(self, command: Command, checked: set[str] | None = None) -> Any:
+    async def propose(self, command: Command[T], checked: set[str] | None = None) -> T | Refused:
         """Propose once, as the leader; raises `NotLeader` on other servers.
 
         `checked` are the permissions that were verified for the command (see `Rechecked`).
@@ -102,7 +104,7 @@ class Proposer:
         self._levels.validate(needed_level(write.command))
         return proceed(write)
 
-    async def _dry_run(self, command: Command) -> Any:
+    async def _dry_run(self, command: Command[T]) -> T | Refused:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
         self._levels.validate(needed_level(command))
         command = command.stamped(time.time_ns() // 1_000_000)
@@ -126,7 +128,7 @@ class Proposer:
             self._consensus.validate_size(len(data))
         return data
 
-    def _submit(self, command: Command, data: bytes, weight: int) -> Awaitable[Any]:
+    def _submit(self, command: Command[T], data: bytes, weight: int) -> Awaitable[T | Refused]:
         applied = self._consensus.submit(data)
         observers = self._observers.get(type(command), ())
         for observe in observers:

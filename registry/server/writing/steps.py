@@ -19,6 +19,7 @@ from registry.server.consensus import Consensus
 from registry.state.base import Command, Refused
 from registry.state.kv import KeyWrite
 
+T = TypeVar("T")
 C = TypeVar("C", bound=Command)
 
 _NO_DRY_RUN: Final = Refused("only plain writes and transactions have a dry run", "bad-request")
@@ -71,7 +72,7 @@ class WriteSteps:
         self._consensus, self._steps, self._last = consensus, steps, last
         self._chains: dict[type[Command], Proceed] = {}
 
-    def write(self, command: Command, token: str) -> Awaitable[Any]:
+    def write(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
         """Return the result of the command. Raises `NotLeader` unless this server leads."""
         if not self._consensus.is_leader:
             raise NotLeader(self._consensus.leader_id)

@@ -97,7 +97,7 @@ def _texts_of(reader: Reader, holder: Token | AclRole) -> Iterator[RuleText]:
         yield RuleText(*rendered)
 
 
-class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):
+class ResolveToken(AclQuery[Grant | None], tag="acl-resolve", frozen=True):
     """Look up a token by its secret. Returns its `Grant`, or None if the secret is unknown."""
 
     is_rate_limited = False
@@ -126,7 +126,7 @@ def proof_of(digest: bytes, grant: Grant) -> bytes:
     return hashlib.sha256(digest + encoded).digest()
 
 
-class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
+class OutdatedGrants(AclQuery[list[int]], tag="acl-outdated", frozen=True):
     """Find which of an agent's stored tokens were deleted, or have changed permissions.
 
     Returns their positions in `proofs`.

@@ -70,10 +70,10 @@ class _LoggedPermissions(Permissions):
         return resource == "key" or f"{resource}:{name!s}" in self._writes, None
 
 
-class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
+class Rechecked(Command[int | str | TxnOutcome], tag="rechecked", frozen=True, kw_only=True):
     """Apply `command`, or return `OVERTAKEN` if it now needs permissions beyond `writes`."""
 
-    command: Command
+    command: Command[int | str | TxnOutcome]
     writes: tuple[str, ...]  # the permissions that the leader checked, such as "service:web"
 
     authorize = servers_only
@@ -106,5 +106,4 @@ class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
             self.command.authorize(_LoggedPermissions(self.writes), tx)
         except Rejected:
             return OVERTAKEN
-        result: int | str | TxnOutcome | Refused = self.command.apply(tx)
-        return result
+        return self.command.apply(tx)

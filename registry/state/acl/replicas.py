@@ -49,7 +49,9 @@ class Replicas(msgspec.Struct, frozen=True, omit_defaults=True):
     tokens: tuple[Token, ...] = ()
 
 
-class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_only=True):
+class ListAclVersions(
+    AclQuery[list[AclVersion]], Listing[AclVersion], tag="acl-versions", frozen=True, kw_only=True
+):
     """The id and hash of each policy and role, and with `with_tokens` of each global token."""
 
     with_tokens: bool = False
@@ -72,7 +74,7 @@ class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_onl
         return max_index(reader, RULES_INDEX, TOKENS_INDEX)
 
 
-class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
+class GetReplicas(AclQuery[Replicas], tag="acl-replicas", frozen=True, kw_only=True):
     """Fetch policies, roles or global tokens by id. Unknown ids are skipped.
 
     Tokens include their secrets, so reading them needs acl write.
@@ -98,7 +100,7 @@ class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
         return index, Replicas(tokens=tuple(each for each in tokens if each and not each.local))
 
 
-class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, kw_only=True):
+class StoreReplicas(InternalAclCommand[None], tag="acl-replicas-store", frozen=True, kw_only=True):
     """Store policies, roles and tokens from the primary datacenter, which has validated them."""
 
     replicas: Replicas
@@ -120,7 +122,7 @@ class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, k
             save_token(tx, token)
 
 
-class DropReplicas(InternalAclCommand, tag="acl-replicas-drop", frozen=True, kw_only=True):
+class DropReplicas(InternalAclCommand[None], tag="acl-replicas-drop", frozen=True, kw_only=True):
     """Delete policies, roles or tokens that the primary datacenter no longer has."""
 
     kind: ReplicaKind

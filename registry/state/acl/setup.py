@@ -83,7 +83,9 @@ def close_bootstrap(tx: Transaction) -> None:
         tx.mark_changed(BOOTSTRAP_INDEX)
 
 
-class SetUpAcl(InternalAclCommand, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
+class SetUpAcl(
+    InternalAclCommand[None], TokenMaker[None], tag="acl-set-up", frozen=True, kw_only=True
+):
     """Create any missing built-in policies, the anonymous token and the configured master token.
 
     If `master_secret` is set, the cluster counts as bootstrapped afterwards.

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
-from registry.state.base import Command, Event, Query, Transaction, max_index
+from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -45,7 +45,7 @@ _LOCAL_TOKENS_INDEX: Final = "acl-local-tokens"
 _Named = TypeVar("_Named", bound=Policy | AclRole)
 
 
-class AclCommand(Command, frozen=True, kw_only=True):
+class AclCommand(Command[T_co], frozen=True, kw_only=True):
     """Base class of the commands that change ACLs. They need `acl:write`."""
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
@@ -63,14 +63,14 @@ class AclCommand(Command, frozen=True, kw_only=True):
         return False
 
 
-class GlobalCommand(AclCommand, frozen=True, kw_only=True):
+class GlobalCommand(AclCommand[T_co], frozen=True, kw_only=True):
     """An ACL change that secondary datacenters forward to the primary."""
 
     def is_global(self, reader: Reader) -> bool:
         return True
 
 
-class TokenMaker(AclCommand, frozen=True, kw_only=True):
+class TokenMaker(AclCommand[T_co], frozen=True, kw_only=True):
     """A command that may create a token. The leader chooses the ids."""
 
     new_accessor: str = ""
@@ -87,14 +87,14 @@ class TokenMaker(AclCommand, frozen=True, kw_only=True):
         return replace(token, accessor_id=accessor, secret_id=secret, created_ms=self.now_ms)
 
 
-class InternalAclCommand(AclCommand, frozen=True, kw_only=True):
+class InternalAclCommand(AclCommand[T_co], frozen=True, kw_only=True):
     """A command that only the leader itself proposes. No token allows it."""
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         raise PermissionDenied
 
 
-class AclQuery(Query, frozen=True, kw_only=True):
+class AclQuery(Query[T_co], frozen=True, kw_only=True):
     """Base class of the queries that read ACLs. They need `acl:read`."""
 
     waits_for: ClassVar[tuple[Topic, ...]] = (PERMISSIONS_TOPIC,)

@@ -109,7 +109,7 @@ def restore_progress(reader: Reader) -> RestoreProgress | None:
     return None if raw is None else _decode_progress(raw)
 
 
-class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
+class StagePiece(Command[None], frozen=True, kw_only=True, tag="restore-piece"):
     """Store one piece of a dump.
 
     Piece 0 starts a restore and deletes the pieces of an earlier one.
@@ -135,7 +135,7 @@ class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
         return None
 
 
-class DropRestore(Command, frozen=True, kw_only=True, tag="restore-drop"):
+class DropRestore(Command[None], frozen=True, kw_only=True, tag="restore-drop"):
     """Delete the pieces of an abandoned restore, unless a new restore has started since."""
 
     digest: bytes
@@ -157,7 +157,7 @@ def _drop_pieces(tx: Transaction, known: RestoreProgress | None) -> None:
         tx.delete(_PROGRESS)
 
 
-class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
+class SwitchState(Command[None], frozen=True, kw_only=True, tag="restore-switch"):
     """Replace the state with the staged backup that has this digest.
 
     `Refused` if the staged state has another digest. The leader sets `highest_index` after it has

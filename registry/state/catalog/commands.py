@@ -112,7 +112,7 @@ from registry.values.steering import (
 from registry.values.text.uuids import strict_uuid_error
 
 
-class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
+class Register(Command[bool], tag="catalog-register", frozen=True, kw_only=True):
     """Register a node, optionally with one service on it and with checks, all or nothing.
 
     Returns True or `Refused`. `skip_node_update` keeps an existing node unchanged.
@@ -203,7 +203,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
         return None
 
 
-class FailCheck(Command, tag="catalog-fail-check", frozen=True, kw_only=True):
+class FailCheck(Command[None], tag="catalog-fail-check", frozen=True, kw_only=True):
     """Make a check critical, or add it as critical.
 
     Write permission on the node is enough, since it already allows removing the check's service. So
@@ -237,7 +237,7 @@ class FailCheck(Command, tag="catalog-fail-check", frozen=True, kw_only=True):
         return set_check(tx, msgspec.structs.replace(check, status=CRITICAL, output=sent.output))
 
 
-class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
+class Deregister(Command[bool], tag="catalog-deregister", frozen=True, kw_only=True):
     """Remove the service `service_id` if set, else the check `check_id` if set, else the node.
 
     Returns True, also if the service, check or node does not exist.

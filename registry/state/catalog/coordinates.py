@@ -49,7 +49,7 @@ def coordinate_topic(node: str) -> Topic:
     return ("coordinate", fold(node))
 
 
-class UpdateCoordinates(Command, tag="coordinate-update", frozen=True, kw_only=True):
+class UpdateCoordinates(Command[bool], tag="coordinate-update", frozen=True, kw_only=True):
     """Store coordinates, ignoring nodes that are not in the catalog."""
 
     updates: tuple[NodeCoordinate, ...]
@@ -76,7 +76,9 @@ def delete_coordinates(tx: Transaction, node: str) -> None:
         tx.mark_changed(_INDEX, coordinate_topic(node), table_topic("coordinates"))
 
 
-class ListCoordinates(Query, tag="coordinate-nodes", frozen=True, kw_only=True):
+class ListCoordinates(
+    Query[list[NodeCoordinate]], tag="coordinate-nodes", frozen=True, kw_only=True
+):
     """The coordinates of all nodes: `list[NodeCoordinate]`, by node name."""
 
     uses_subject_index = True
@@ -90,7 +92,7 @@ class ListCoordinates(Query, tag="coordinate-nodes", frozen=True, kw_only=True):
         return max_index(reader, _INDEX), list(COORDINATES.scan(reader))
 
 
-class GetCoordinates(Query, tag="coordinate-node", frozen=True, kw_only=True):
+class GetCoordinates(Query[list[NodeCoordinate]], tag="coordinate-node", frozen=True, kw_only=True):
     """The coordinates of one node, one per segment: `list[NodeCoordinate]`, empty if unknown."""
 
     node: str

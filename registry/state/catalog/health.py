@@ -100,7 +100,7 @@ class InstanceSelection(msgspec.Struct, frozen=True):
         raise NotImplementedError
 
 
-class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
+class NodeChecks(DiscoveryQuery[list[Check]], tag="health-node", frozen=True, kw_only=True):
     """All checks on a node: `list[Check]`, in the order of their ids."""
 
     node: str
@@ -121,7 +121,7 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
         return (node_checks_topic(self.node),)
 
 
-class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=True):
+class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=True, kw_only=True):
     """The checks of a service's instances: `list[Check]`."""
 
     name: str
@@ -146,7 +146,7 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
         return (service_checks_topic(self.name), *by_meta)
 
 
-class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=True):
+class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True, kw_only=True):
     """The checks in a state, or all checks for the state "any": `list[Check]`."""
 
     state: str
@@ -198,7 +198,9 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
         return (own, *((table_topic("nodes"),) if self.node_meta else ()))
 
 
-class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=True):
+class ServiceHealth(
+    DiscoveryQuery[list[InstanceHealth]], tag="health-service", frozen=True, kw_only=True
+):
     """The instances of a service with their checks: `list[InstanceHealth]`.
 
     `tags` selects the instances that have all these tags; None selects all. `passing_only` omits an
@@ -219,7 +221,7 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     authorize = any_token
     visible = rows_where(may_read_instance)
 
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         return visible_instances(self, self.name, permissions, reader, self.run(reader))
 
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
@@ -277,7 +279,7 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
         return instance_topics(reader, self.name, connect=self.connect)
 
 
-class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
+class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=True):
     """Every instance of every service with its checks: `list[InstanceHealth]`, by service name.
 
     `names` limits the services. `tags` and `passing_only` work as in `ServiceHealth`.
@@ -299,7 +301,9 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
         yield from filter(self.fits, health_of(reader, instances))
         return self.index(reader)
 
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
+    def rows_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> Generator[InstanceHealth, None, int]:
         """Yield the readable rows.
 
         If a requested service is hidden from the token, return the whole catalog's index, which
@@ -362,7 +366,7 @@ class NodeOverview(msgspec.Struct, frozen=True, gc=False):
     checks: list[Check]
 
 
-class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
+class NodeHealth(Listing[NodeOverview], tag="health-nodes", frozen=True, kw_only=True):
     """Nodes with their services and checks: `list[NodeOverview]`. All nodes if `node` is ""."""
 
     node: str = ""

@@ -87,7 +87,7 @@ class NodeServicesResult(msgspec.Struct, frozen=True):
     services: list[Service]
 
 
-class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
+class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw_only=True):
     """The nodes that have every key/value pair of `node_meta`: `list[Node]`."""
 
     rpc_name = "Catalog.ListNodes"
@@ -144,7 +144,9 @@ def merged_tags(services: Iterable[Service | _Tagged]) -> dict[str, list[str]]:
     return {name: sorted(tags[name]) for name in sorted(tags)}
 
 
-class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=True):
+class ListServices(
+    DiscoveryQuery[dict[str, list[str]]], tag="catalog-services", frozen=True, kw_only=True
+):
     """The service names with the tags of their instances: `dict[str, list[str]]`, sorted."""
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
@@ -171,7 +173,7 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
     def run(self, reader: Reader) -> tuple[int, dict[str, list[str]]]:
         return self._listed(ALL_PERMISSIONS, reader)
 
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, dict[str, list[str]]]:
         index, value = self._listed(permissions, reader)
         return index, self.visible(permissions, value)
 
@@ -192,7 +194,9 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
         return (table_topic("services"), *((table_topic("nodes"),) if self.node_meta else ()))
 
 
-class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=True):
+class ServiceNodes(
+    DiscoveryQuery[list[ServiceInstance]], tag="catalog-service", frozen=True, kw_only=True
+):
     """The instances of a service: `list[ServiceInstance]`.
 
     With `tags`, only instances that have all these tags; None does not filter. `connect` returns
@@ -213,7 +217,7 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     authorize = any_token
     visible = rows_where(may_read_instance)
 
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         return visible_instances(self, self.name, permissions, reader, self.run(reader))
 
     def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
@@ -257,7 +261,9 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
         return instance_topics(reader, self.name, instances_topic, connect=self.connect)
 
 
-class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True):
+class NodeServices(
+    DiscoveryQuery[NodeServicesResult | None], tag="catalog-node", frozen=True, kw_only=True
+):
     """A node and its services: `NodeServicesResult | None`.
 
     `node` is a name, or the start of an id that only one node has.
@@ -316,7 +322,9 @@ def find_node(reader: Reader, name_or_id: str) -> Node | None:
     return get_node(reader, found[0].node) if len(found) == 1 else None
 
 
-class ListInstances(DiscoveryQuery, tag="catalog-instances", frozen=True, kw_only=True):
+class ListInstances(
+    DiscoveryQuery[list[ServiceInstance]], tag="catalog-instances", frozen=True, kw_only=True
+):
     """The instances on all nodes that have every key/value pair of `node_meta`:
     `list[ServiceInstance]`."""
 
@@ -368,7 +376,7 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     by_kind: dict[str, int]
 
 
-class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
+class CountUsage(Query[Usage], tag="catalog-usage", frozen=True, kw_only=True):
     """The numbers of nodes, services and instances: `Usage`.
 
     With `is_whole`, it needs `operator:read` and also counts what the token may not read.
@@ -426,7 +434,7 @@ class _Addressed(msgspec.Struct, frozen=True, gc=False):
 _decode_addressed = msgspec.msgpack.Decoder(_Addressed).decode
 
 
-class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
+class FindAddress(Query[AddressOwners], tag="address-owners", frozen=True, kw_only=True):
     """Find the nodes and services that have an IP address. Returns `AddressOwners`, in node order.
 
     Any spelling of the address matches. The query scans the tables: an index of addresses would
@@ -461,7 +469,7 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
         return (address_topic(self.address),)
 
 
-class FindHolder(Query, tag="holder", frozen=True, kw_only=True):
+class FindHolder(Query[str], tag="holder", frozen=True, kw_only=True):
     """Find another node that has a service or check with this id. Returns its name, or "".
 
     If the node `asked_at` has the id itself, the result is "". The query scans all nodes: it is

@@ -42,7 +42,7 @@ class ServiceSummary(msgspec.Struct, frozen=True, gc=False):
     sources: list[str]
 
 
-class SumUpServices(Listing, tag="health-summaries", frozen=True, kw_only=True):
+class SumUpServices(Listing[ServiceSummary], tag="health-summaries", frozen=True, kw_only=True):
     """Summaries by service name: `list[ServiceSummary]`. All services if `name` is ""."""
 
     name: str = ""

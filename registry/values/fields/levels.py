@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, Final, NamedTuple, get_args
+from typing import Any, Final, NamedTuple, get_args, get_origin
 
 import msgspec
 
@@ -78,8 +78,10 @@ def _fields_to_read(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
 
 
 def _may_have_need(hint: Any, outer: set[type]) -> bool:
+    if origin := get_origin(hint):  # such as `list[Node]` or `Command[T]`
+        return any(_may_have_need(it, outer) for it in (origin, *get_args(hint)))
     if not (isinstance(hint, type) and issubclass(hint, msgspec.Struct)):
-        return any(_may_have_need(it, outer) for it in get_args(hint))
+        return False
     # For a base class such as `Command`, or a recursive type, the level depends on the value.
     if hint in outer or hint.__subclasses__() or type(getattr(hint, "level", None)) is int:
         return True

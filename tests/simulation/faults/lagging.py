@@ -6,7 +6,7 @@ import asyncio
 
 from registry.agent.views.view import View
 from registry.errors import RegistryError
-from registry.state.kv import KvGet
+from registry.state.kv import KvEntry, KvGet
 from simulation.checks.recovery import Recovery
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
@@ -28,7 +28,7 @@ async def lagging_server(cluster: Cluster) -> None:
     seen: list[tuple[bytes, float]] = []  # the view's value and age, twice a second
 
     async def read() -> None:
-        view: View | None = None
+        view: View[KvEntry | None] | None = None
         while True:
             await asyncio.sleep(0.5)
             try:

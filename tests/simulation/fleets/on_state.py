@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -32,6 +32,8 @@ from simulation.fleets.site import APP, CHECK_S, Answer, Site, Tags
 from simulation.world.process import Process
 from support.agents.state import START_MS, newest_replica
 from support.inputs.releases import release_of, report_of, values_of
+
+T = TypeVar("T")
 
 #: After an election, each agent finds the leader within this time.
 _RECONNECT_S = 5
@@ -62,7 +64,7 @@ class StateSite(Site):
             await self._fleet.release(fate)
         self.scheduler.has_ended = True
 
-    def _write(self, command: Command) -> Any:
+    def _write(self, command: Command[T]) -> T | Refused:
         self._replica.now_ms = START_MS + round(self.now_s * 1000)
         self._written.set()
         result = self._replica.apply(command)
@@ -235,7 +237,10 @@ class StateSite(Site):
         if steps:
             rollout = with_first_state(reader, rollout)
         prepared = replace(command.prepared, rollouts=(rollout,))
-        number, self._backup = self._write(replace(command, prepared=prepared)).number, b""
+        outcome = self._write(replace(command, prepared=prepared))
+        assert not isinstance(outcome, Refused), outcome
+        number = outcome.number
+        self._backup = b""
         self._tags[number] = tags
         self._announce()
         return int(number)

@@ -7,6 +7,7 @@ import itertools
 import json
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import Any
 
 from registry.agent.views.view import View
 from registry.errors import RegistryError
@@ -106,7 +107,7 @@ class Views(Workload):
             for query in (*_RISING, _LISTING):
                 client.process.spawn(self._read(query))
 
-    async def _read(self, query: Query) -> None:
+    async def _read(self, query: Query[Any]) -> None:
         views, known, index = self._client.views, None, 0
         while not self._is_judged:
             with suppress(RegistryError):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 import dns.name
 import dns.rdata
@@ -38,6 +38,8 @@ from registry.features.queries import plugin as queries
 from registry.state.base import Query, ReadOptions, ReadResult
 from support.agents.state import Replica
 
+T = TypeVar("T")
+
 #: The time of all questions. It becomes the SOA serial number, so it must be easy to recognize.
 NOW_S = 1_700_000_000
 
@@ -55,7 +57,7 @@ class _Agent:
     token: str = ""
     views: None = None  # reads in the default mode use none
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         return ReadResult(index=1, value=self.replica.ask(query))
 
 

@@ -5,20 +5,22 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
 from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.state.backup.rows import BadRow, RowReader
-from registry.state.base import Command, Query
+from registry.state.base import Command, Query, Refused
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader, Store
+
+T = TypeVar("T")
 
 #: The initial time of a replica: milliseconds since 1970, a day in 2023.
 START_MS = 1_700_000_000_000
@@ -37,9 +39,10 @@ class Replica:
     def index(self) -> int:
         return self.machine.applied_index
 
-    def apply(self, command: Command) -> Any:
+    def apply(self, command: Command[T]) -> T | Refused:
         """Stamp one command, apply it at the next index, and return its result."""
-        return self.apply_all([command])[0]
+        result: T | Refused = self.apply_all([command])[0]
+        return result
 
     def apply_all(self, commands: Sequence[Command]) -> list[Any]:
         """Apply commands as one committed batch."""

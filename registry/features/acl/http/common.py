@@ -23,6 +23,7 @@ from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult, Refused
 from registry.values.acl import Token
 
+V = TypeVar("V")
 T = TypeVar("T")
 
 NOT_FOUND: Final = ErrorResponse(403, "ACL not found")
@@ -61,19 +62,22 @@ def object_body(table: Fields, invalid: ErrorResponse) -> Body:
 
 
 async def find_one(
-    request: ApiRequest, query: Query, missing: ErrorResponse = NOT_FOUND
-) -> ReadResult:
+    request: ApiRequest, query: Query[T | Refused | None], missing: ErrorResponse = NOT_FOUND
+) -> ReadResult[T]:
     """Run a query for one object. Raise `missing` if there is none, or if it has expired."""
     meta = await ask(request, query)
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, index_headers(meta))
     if meta.value is None or (isinstance(meta.value, Token) and meta.value.is_expired(now_ms())):
         raise missing.error(headers=index_headers(meta) if missing.text else ())
-    return meta
+    return meta.with_value(meta.value)
 
 
 async def respond_with_one(
-    request: ApiRequest, query: Query, show: Callable[[Any], T], missing: ErrorResponse = NOT_FOUND
+    request: ApiRequest,
+    query: Query[V | Refused | None],
+    show: Callable[[V], T],
+    missing: ErrorResponse = NOT_FOUND,
 ) -> ReadResponse[T]:
     meta = await find_one(request, query, missing)
     return read_response(query, meta, show(meta.value))

@@ -14,7 +14,7 @@ from registry.acl.permissions import ACCESSES, Permission, Permissions
 from registry.acl.rules import UNNAMED, parse_rules
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NOT_FOUND, AclRoutes, object_body
-from registry.features.acl.state.explaining import CallerPermissions, GetCallerPermissions, GetGrant
+from registry.features.acl.state.explaining import GetCallerPermissions, GetGrant
 from registry.features.acl.suggestion import suggest_rules
 from registry.features.acl.usage import GatherUsageCall, ServerUsage
 from registry.http.api import ApiRequest
@@ -113,7 +113,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     accessor, given = body.get("accessor_id", "").lower(), body.get("rules")
     if len(asked := body.get("requests", ())) > REQUESTS_MAX:
         raise _INVALID.error(f"more than {REQUESTS_MAX} requests")
-    caller: CallerPermissions = (await ask(request, GetCallerPermissions(), request.options)).value
+    caller = (await ask(request, GetCallerPermissions(), request.options)).value
     grant: Grant | None  # None: the caller's own permissions
     if accessor and accessor != caller.accessor:
         grant = await _grant(request, accessor)
@@ -144,7 +144,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
 
 async def _grant(request: ApiRequest, accessor: str) -> Grant:
     found = await ask(request, GetGrant(accessor=accessor), request.options)
-    grant: Grant | None = found.value
+    grant = found.value
     if grant is None or grant.is_expired(now_ms()):
         raise NOT_FOUND.error()
     return grant

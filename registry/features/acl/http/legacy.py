@@ -92,7 +92,7 @@ async def clone(request: ApiRequest) -> ReadResponse[LegacyIdObject]:
     """Create a copy of a legacy token."""
     query = GetOwnToken(secret=_SECRET.of(request))
     meta = await find_one(request, query, _DENIED)
-    token: Token = meta.value
+    token = meta.value
     if not legacy_type_of(token):
         raise _DENIED.error(headers=index_headers(meta))
     copy = SetLegacyToken(name=token.description, kind=legacy_type_of(token), rules=token.rules)

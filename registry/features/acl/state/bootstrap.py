@@ -15,7 +15,9 @@ from registry.values.acl import Token
 BOOTSTRAPPED: Final = "Bootstrap Token (Global Management)"
 
 
-class BootstrapAcl(InternalAclCommand, TokenMaker, tag="acl-bootstrap", frozen=True, kw_only=True):
+class BootstrapAcl(
+    InternalAclCommand[Token], TokenMaker[Token], tag="acl-bootstrap", frozen=True, kw_only=True
+):
     """Create a management token, once. `reset_index` is from the reset file of the leader."""
 
     reset_index: int = 0

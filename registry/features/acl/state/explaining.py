@@ -21,7 +21,7 @@ class CallerPermissions(msgspec.Struct, frozen=True):
     observes: bool = True
 
 
-class GetCallerPermissions(AclQuery, tag="acl-caller-rights", frozen=True):
+class GetCallerPermissions(AclQuery[CallerPermissions], tag="acl-caller-rights", frozen=True):
     """Returns the permissions of the caller's token. Without an authorizer, all is allowed."""
 
     authorize = any_token
@@ -38,7 +38,7 @@ class GetCallerPermissions(AclQuery, tag="acl-caller-rights", frozen=True):
         return acl_index(reader), CallerPermissions()
 
 
-class GetGrant(AclQuery, tag="acl-grant", frozen=True, kw_only=True):
+class GetGrant(AclQuery[Grant | None], tag="acl-grant", frozen=True, kw_only=True):
     """Returns the `Grant` of the token with this accessor, or None."""
 
     reads_tokens = True

@@ -44,7 +44,9 @@ def legacy_type_of(token: Token) -> str:
     )
 
 
-class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=True, kw_only=True):
+class SetLegacyToken(
+    GlobalCommand[str], TokenMaker[str], tag="acl-legacy-set", frozen=True, kw_only=True
+):
     """Create or replace a legacy token, and return its secret. A missing secret is generated."""
 
     secret: str = ""
@@ -73,7 +75,7 @@ class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=Tru
         return size_refusal(token) or save_token(tx, token).secret_id
 
 
-class DestroyLegacyToken(GlobalCommand, tag="acl-legacy-destroy", frozen=True, kw_only=True):
+class DestroyLegacyToken(GlobalCommand[None], tag="acl-legacy-destroy", frozen=True, kw_only=True):
     """Delete the token with this secret, if it exists. It need not be a legacy token."""
 
     secret: str
@@ -90,7 +92,9 @@ class DestroyLegacyToken(GlobalCommand, tag="acl-legacy-destroy", frozen=True, k
         return None
 
 
-class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, kw_only=True):
+class ListLegacyTokens(
+    AclQuery[list[Token]], Listing[Token], tag="acl-legacy-tokens", frozen=True, kw_only=True
+):
     """All legacy tokens, by secret. They include the secrets, so the query needs acl write."""
 
     uses_subject_index = True

@@ -119,7 +119,7 @@ def _mark_rule_changed(tx: Transaction, rule: BindingRule) -> None:
     )
 
 
-class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True):
+class SetAuthMethod(AclCommand[AclAuthMethod], tag="acl-method-set", frozen=True, kw_only=True):
     """Create or replace an auth method."""
 
     method: AclAuthMethod
@@ -161,7 +161,7 @@ def _method_error(method: AclAuthMethod) -> str | None:
     return f"MaxTokenTTL {format_duration(ttl_ns)} cannot be {side} than {format_duration(limit)}"
 
 
-class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only=True):
+class DeleteAuthMethod(AclCommand[None], tag="acl-method-delete", frozen=True, kw_only=True):
     """Delete an auth method with its rules and tokens, if it exists."""
 
     name: str
@@ -177,7 +177,9 @@ class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only
             tx.mark_changed(_INDEX, _topic("method", self.name), _topic("method"))
 
 
-class ShrinkAuthMethod(InternalAclCommand, tag="acl-method-shrink", frozen=True, kw_only=True):
+class ShrinkAuthMethod(
+    InternalAclCommand[bool], tag="acl-method-shrink", frozen=True, kw_only=True
+):
     """Delete some rules and tokens of an auth method, and return whether there may be more.
 
     The leader repeats this before `DeleteAuthMethod`, so that no single command takes long.
@@ -201,7 +203,7 @@ def _remove_group(tx: Transaction, name: str, only_local: bool) -> bool:
     return GROUP_MAX in (len(rules), len(tokens))
 
 
-class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=True):
+class SetBindingRule(AclCommand[BindingRule], tag="acl-binding-set", frozen=True, kw_only=True):
     """Replace a binding rule, or create one if it has no id."""
 
     rule: BindingRule
@@ -234,7 +236,7 @@ class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=Tru
         return rule
 
 
-class DeleteBindingRule(AclCommand, tag="acl-binding-delete", frozen=True, kw_only=True):
+class DeleteBindingRule(AclCommand[None], tag="acl-binding-delete", frozen=True, kw_only=True):
     """Delete a binding rule, if it exists."""
 
     id: str
@@ -247,7 +249,9 @@ class DeleteBindingRule(AclCommand, tag="acl-binding-delete", frozen=True, kw_on
         return None
 
 
-class CompleteLogin(InternalAclCommand, TokenMaker, tag="acl-login", frozen=True, kw_only=True):
+class CompleteLogin(
+    InternalAclCommand[Token], TokenMaker[Token], tag="acl-login", frozen=True, kw_only=True
+):
     """Create the token of a verified login. Roles and policies that do not exist are left out.
 
     Verifying takes time. The login is refused if its method or one of its rules has changed since.
@@ -275,7 +279,7 @@ class CompleteLogin(InternalAclCommand, TokenMaker, tag="acl-login", frozen=True
         return size_refusal(token) or save_token(tx, token)
 
 
-class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
+class Logout(AclCommand[None], tag="acl-logout", frozen=True, kw_only=True):
     """Delete the token of the request, if it comes from a login. This needs no permission."""
 
     accessor: str
@@ -295,7 +299,7 @@ class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
         remove_token(tx, self.accessor)
 
 
-class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
+class GetAuthMethod(AclQuery[AclAuthMethod | None], tag="acl-method", frozen=True, kw_only=True):
     """Returns the auth method with this name, or None. Seeing its secrets needs acl write."""
 
     name: str
@@ -314,7 +318,13 @@ class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
         return (_topic("method", self.name),)
 
 
-class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only=True):
+class ListAuthMethods(
+    AclQuery[list[AclAuthMethod]],
+    Listing[AclAuthMethod],
+    tag="acl-methods",
+    frozen=True,
+    kw_only=True,
+):
     """All auth methods, without their configuration."""
 
     uses_subject_index = True
@@ -325,7 +335,13 @@ class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only
         return max_index(reader, _INDEX)
 
 
-class ListOidcMethods(AclQuery, Listing, tag="acl-oidc-methods", frozen=True, kw_only=True):
+class ListOidcMethods(
+    AclQuery[list[AclAuthMethod]],
+    Listing[AclAuthMethod],
+    tag="acl-oidc-methods",
+    frozen=True,
+    kw_only=True,
+):
     """Lists only the names of the auth methods of the type `oidc`. This needs no permission."""
 
     authorize = any_token
@@ -339,7 +355,9 @@ class ListOidcMethods(AclQuery, Listing, tag="acl-oidc-methods", frozen=True, kw
         return max_index(reader, _INDEX)
 
 
-class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
+class GetBindingRule(
+    AclQuery[BindingRule | Refused | None], tag="acl-binding", frozen=True, kw_only=True
+):
     """Returns the binding rule with this id, or None."""
 
     id: str
@@ -354,7 +372,9 @@ class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
         return (_topic("rule", self.id),)
 
 
-class ListBindingRules(AclQuery, Listing, tag="acl-bindings", frozen=True, kw_only=True):
+class ListBindingRules(
+    AclQuery[list[BindingRule]], Listing[BindingRule], tag="acl-bindings", frozen=True, kw_only=True
+):
     """Lists the binding rules of one auth method, or of all methods if the name is ""."""
 
     auth_method: str = ""

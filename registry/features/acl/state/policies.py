@@ -44,7 +44,7 @@ _BUILTIN: Final = {
 }
 
 
-class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
+class SetPolicy(GlobalCommand[Policy], tag="acl-policy-set", frozen=True, kw_only=True):
     """Replace a policy, or create one if it has no id."""
 
     policy: Policy
@@ -74,7 +74,7 @@ def _builtin_error(reader: Reader, policy: Policy) -> str | None:
     return None
 
 
-class DeletePolicy(GlobalCommand, tag="acl-policy-delete", frozen=True, kw_only=True):
+class DeletePolicy(GlobalCommand[None], tag="acl-policy-delete", frozen=True, kw_only=True):
     """Delete a policy, if it exists."""
 
     id: str
@@ -90,7 +90,7 @@ class DeletePolicy(GlobalCommand, tag="acl-policy-delete", frozen=True, kw_only=
         return None
 
 
-class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
+class GetPolicy(AclQuery[Policy | Refused | None], tag="acl-policy", frozen=True, kw_only=True):
     """Returns the policy with the id or name in `link`, or None."""
 
     finds_replica = True
@@ -108,7 +108,9 @@ class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
         return (POLICIES.topic_of(self.link),)
 
 
-class ListPolicies(AclQuery, Listing, tag="acl-policies", frozen=True, kw_only=True):
+class ListPolicies(
+    AclQuery[list[Policy]], Listing[Policy], tag="acl-policies", frozen=True, kw_only=True
+):
     """All policies."""
 
     uses_subject_index = True
@@ -119,7 +121,7 @@ class ListPolicies(AclQuery, Listing, tag="acl-policies", frozen=True, kw_only=T
         return max_index(reader, RULES_INDEX)
 
 
-class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
+class SetRole(GlobalCommand[AclRole], tag="acl-role-set", frozen=True, kw_only=True):
     """Replace a role, or create one if it has no id."""
 
     role: AclRole
@@ -143,7 +145,7 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
         return size_refusal(role) or ROLES.save(tx, role)
 
 
-class DeleteRole(GlobalCommand, tag="acl-role-delete", frozen=True, kw_only=True):
+class DeleteRole(GlobalCommand[None], tag="acl-role-delete", frozen=True, kw_only=True):
     """Delete a role, if it exists."""
 
     id: str
@@ -157,7 +159,7 @@ class DeleteRole(GlobalCommand, tag="acl-role-delete", frozen=True, kw_only=True
         return None
 
 
-class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
+class GetRole(AclQuery[AclRole | Refused | None], tag="acl-role", frozen=True, kw_only=True):
     """Returns the role with the id or name in `link`, or None."""
 
     finds_replica = True
@@ -178,7 +180,9 @@ class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
         return (ROLES.topic_of(self.link), *POLICIES.link_topics(role.policies if role else ()))
 
 
-class ListRoles(AclQuery, Listing, tag="acl-roles", frozen=True, kw_only=True):
+class ListRoles(
+    AclQuery[list[AclRole]], Listing[AclRole], tag="acl-roles", frozen=True, kw_only=True
+):
     """Lists all roles, or only the roles that link to a given policy."""
 
     uses_subject_index = True

@@ -62,7 +62,7 @@ RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 _REAPED_MAX: Final = 64
 
 
-class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True):
+class CreateToken(TokenMaker[Token], tag="acl-token-create", frozen=True, kw_only=True):
     """Create a token. The leader generates the accessor and the secret if they are not given."""
 
     token: Token
@@ -144,7 +144,7 @@ def _is_local(reader: Reader, accessor: str) -> bool:
     return token is not None and token.local
 
 
-class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True):
+class UpdateToken(AclCommand[Token], tag="acl-token-update", frozen=True, kw_only=True):
     """Replace the description and the permissions of a token. A legacy token loses its rules."""
 
     token: Token
@@ -181,7 +181,7 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
         return _save_valid(tx, replace(token, **{name: getattr(known, name) for name in fixed}))
 
 
-class CloneToken(TokenMaker, tag="acl-token-clone", frozen=True, kw_only=True):
+class CloneToken(TokenMaker[Token], tag="acl-token-clone", frozen=True, kw_only=True):
     """Create a token with the permissions and the expiry of another."""
 
     accessor: str
@@ -206,7 +206,7 @@ class CloneToken(TokenMaker, tag="acl-token-clone", frozen=True, kw_only=True):
         return _save_valid(tx, with_current_links(tx, self.completed(copy)))
 
 
-class DeleteToken(AclCommand, tag="acl-token-delete", frozen=True, kw_only=True):
+class DeleteToken(AclCommand[None], tag="acl-token-delete", frozen=True, kw_only=True):
     """Delete a token, if it exists."""
 
     accessor: str
@@ -230,7 +230,7 @@ class DeleteToken(AclCommand, tag="acl-token-delete", frozen=True, kw_only=True)
         return None
 
 
-class ReapTokens(InternalAclCommand, tag="acl-token-reap", frozen=True, kw_only=True):
+class ReapTokens(InternalAclCommand[None], tag="acl-token-reap", frozen=True, kw_only=True):
     """Delete some expired tokens, the oldest first."""
 
     def apply(self, tx: Transaction) -> None:
@@ -245,7 +245,7 @@ def _shown(permissions: Permissions, token: Token) -> Token:
     return token if permissions.allows("acl", "", "write") else replace(token, secret_id=HIDDEN)
 
 
-class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
+class GetToken(AclQuery[Token | Refused | None], tag="acl-token", frozen=True, kw_only=True):
     """Returns the token with this accessor, or None. Seeing its secret needs acl write."""
 
     uses_subject_index = True
@@ -276,7 +276,9 @@ class ExpandedToken(msgspec.Struct, frozen=True):
     default_policy: str = ""  # the answering server's setting
 
 
-class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=True):
+class GetExpandedToken(
+    AclQuery[ExpandedToken | Refused | None], tag="acl-token-expanded", frozen=True, kw_only=True
+):
     """Like `GetToken`, with the linked objects."""
 
     reads_tokens = True
@@ -305,7 +307,7 @@ class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=
         return index, ExpandedToken(token, roles, tuple(POLICIES.linked(reader, tuple(links))))
 
 
-class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
+class GetOwnToken(AclQuery[Token | None], tag="acl-token-self", frozen=True, kw_only=True):
     """Returns the token with this secret, or None."""
 
     uses_subject_index = True
@@ -326,7 +328,9 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
         return (secret_topic(self.secret), *link_topics(token_with_secret(reader, self.secret)))
 
 
-class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True):
+class ListTokens(
+    AclQuery[list[Token]], Listing[Token], tag="acl-tokens", frozen=True, kw_only=True
+):
     """Lists the tokens that have not expired at `at_ms` and match all the filters that are set.
 
     A caller with acl write sees the secrets, and gets the tokens sorted by secret, as in Consul.

@@ -76,7 +76,9 @@ class ApplicationObject(ApiObject, frozen=True):
     rollout: UnfinishedObject | None
 
 
-class ListApplications(Listing, tag="config-release-applications", frozen=True, kw_only=True):
+class ListApplications(
+    Listing[ApplicationObject], tag="config-release-applications", frozen=True, kw_only=True
+):
     """Lists the known applications (`Current.is_known`), sorted by name.
 
     With `app`, returns only that application, even if it is not known.
@@ -165,7 +167,9 @@ class RepositoryObject(ApiObject, frozen=True):
     commit: str
 
 
-class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=True):
+class ListRepositories(
+    Listing[RepositoryObject], tag="config-repositories", frozen=True, kw_only=True
+):
     """Lists the repositories by name, with the claimed applications that the token may read."""
 
     waits_for = (TOPIC,)
@@ -190,7 +194,7 @@ class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=
         return 0
 
 
-class GetOverrides(Query, tag="config-overrides", frozen=True, kw_only=True):
+class GetOverrides(Query[Case], tag="config-overrides", frozen=True, kw_only=True):
     """Returns an application's current revision, which includes its overrides.
 
     If there are overrides, its documents are returned too, to show the values in the files.

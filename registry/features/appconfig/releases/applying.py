@@ -89,7 +89,7 @@ class Outcome(msgspec.Struct, frozen=True):
     plan: Plan | None = None  # added by the leader for the client; not in the log
 
 
-class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
+class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=True):
     """Store the next release, and serve it to each of its applications or begin their rollouts.
 
     A client sends a `proposal`. The leader checks the permissions, and replaces it by `prepared`.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from registry.features.appconfig.releases.applications import (
     ListRepositories,
     RepositoryObject,
 )
-from registry.features.appconfig.releases.applying import ApplyRelease, Outcome
+from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.comparing import (
     CHANGES_BYTES_MAX,
     REPORTED_MAX,
@@ -77,6 +77,7 @@ from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import Query, Refused
 
+Row = TypeVar("Row")
 T = TypeVar("T")
 
 routes = Routes(is_namespaced=True)
@@ -100,9 +101,9 @@ def _names_in(summary: Summary) -> tuple[str, ...]:
 
 async def _listed(
     request: ApiRequest,
-    query: Query,
-    names_of: Callable[[Any], Iterable[str]],
-    show: Callable[[Any], T] = lambda row: row,
+    query: Query[list[Row]],
+    names_of: Callable[[Row], Iterable[str]],
+    show: Callable[[Row], T],
 ) -> ReadResponse[list[T]]:
     """Run a list query, and leave out the applications that `block_endpoints` hides."""
     meta, paths = await ask(request, query), request.subjects
@@ -144,7 +145,7 @@ async def _command(request: ApiRequest) -> ApplyRelease:
 
 async def _planned(request: ApiRequest, command: ApplyRelease) -> Plan:
     origin = replace(origin_of(request, command.message), is_dry_run=True)
-    outcome: Outcome = await write(request, replace(command, origin=origin))
+    outcome = await write(request, replace(command, origin=origin))
     assert outcome.plan is not None
     request.declare(subjects_of(outcome.plan.claims))
     return outcome.plan
@@ -178,7 +179,7 @@ async def apply(request: ApiRequest) -> ReleaseOutcomeObject:
     # `block_endpoints` and the audit log need the affected applications, which only a plan reveals.
     if request.subjects is not None:
         await _planned(request, command)
-    outcome: Outcome = await write(request, command)
+    outcome = await write(request, command)
     assert outcome.plan is not None
     return await in_background(partial(outcome_object, outcome.plan, outcome.number))
 
@@ -214,14 +215,14 @@ async def state(request: ApiRequest) -> ReadResponse[ReleaseObject]:
     meta = await ask(request, query)
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, tuple(index_headers(meta)))
-    request.declare(subjects_of(_names_in(meta.value)))
-    return read_response(query, meta, await in_background(lambda _: release_object(meta.value)))
+    summary = meta.value
+    request.declare(subjects_of(_names_in(summary)))
+    return read_response(query, meta, await in_background(lambda _: release_object(summary)))
 
 
 async def _summary(request: ApiRequest) -> Summary:
     query = GetSummary(number=_number_of(request))
-    summary: Summary = accepted((await ask(request, query, at_once=True)).value)
-    return summary
+    return accepted((await ask(request, query, at_once=True)).value)
 
 
 @routes.put("/v1/release/approve/", *_CHANGING, _APPROVED)
@@ -344,14 +345,14 @@ async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObje
     """
     query = ListApplications(app=_ONLY.of(request), service=_SERVICE.of(request))
     request.declare(subjects_of([query.app] if query.app else []))
-    return await _listed(request, query, lambda each: [each.name])
+    return await _listed(request, query, lambda each: [each.name], lambda each: each)
 
 
 @routes.get("/v1/release/repositories", *READ)
 async def repositories(request: ApiRequest) -> ReadResponse[list[RepositoryObject]]:
     """List the repositories, each with the claimed applications that the token may read."""
     request.declare([])
-    return await _listed(request, ListRepositories(), lambda each: each.claims)
+    return await _listed(request, ListRepositories(), lambda each: each.claims, lambda each: each)
 
 
 @routes.get("/v1/release/overrides/", APPLICATION, *READ, INVALID)

@@ -19,7 +19,7 @@ from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
 from registry.errors import CommandRefused, InvalidInput
 from registry.features.appconfig.files.content import MANIFEST
-from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
+from registry.features.appconfig.releases.applying import MOVED, ApplyRelease
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.uploads import Upload, pack
 from registry.features.appconfig.store.rights import (
@@ -72,7 +72,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
         if not plan.has_changes:
             return self._result(plan, 0)
         command = _command(wanted, replace(proposal, base=plan.base))
-        outcome: Outcome = await self._actor.write(command)
+        outcome = await self._actor.write(command)
         assert outcome.plan is not None
         return self._result(outcome.plan, outcome.number)
 
@@ -99,7 +99,8 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 is_retry=wanted.retry,
                 lists_earlier_stops=True,
             )
-            plan: Plan = (await planner.write(_command(wanted, proposal))).plan
+            plan = (await planner.write(_command(wanted, proposal))).plan
+            assert plan is not None
             if not plan.missing:
                 break
             if needed := sent.intersection(plan.missing, unreadable):  # the leader runs 0.9.0

@@ -111,7 +111,7 @@ def summary_of(
     return Summary(shown, bool(release.tree), list(map(standing, rollouts)))
 
 
-class ListReleases(Listing, tag="config-release-list", frozen=True, kw_only=True):
+class ListReleases(Listing[Summary], tag="config-release-list", frozen=True, kw_only=True):
     """The stored releases, the newest first. With `app`, the history of that application."""
 
     app: str = ""
@@ -139,7 +139,7 @@ class ListReleases(Listing, tag="config-release-list", frozen=True, kw_only=True
         return 0
 
 
-class GetSummary(Query, tag="config-release-state", frozen=True, kw_only=True):
+class GetSummary(Query[Summary | Refused], tag="config-release-state", frozen=True, kw_only=True):
     """One release, with the state of each of its applications."""
 
     number: int
@@ -181,7 +181,9 @@ class StoredRelease(msgspec.Struct, frozen=True):
     reported: dict[str, list[Profiles]]
 
 
-class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
+class GetRelease(
+    Query[StoredRelease | Refused], tag="config-release-get", frozen=True, kw_only=True
+):
     """The content of one release; with `app`, of that application only. It does not block."""
 
     number: int

@@ -117,7 +117,7 @@ def _remove(tx: Transaction, release: Release) -> None:
     touch_release(tx, release.number)
 
 
-class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=True):
+class PurgeRelease(Command[None], tag="config-release-purge", frozen=True, kw_only=True):
     """Erase the files of a release, for example if they contain a password.
 
     The release stays in the list. A file is kept while it is served or another release contains it.

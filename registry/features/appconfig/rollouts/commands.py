@@ -68,7 +68,7 @@ OVERTAKEN: Final = Refused("the rollout has changed since it was judged", "confl
 # Commands from operators
 
 
-class _Steering(Command, frozen=True, kw_only=True):
+class _Steering(Command[None], frozen=True, kw_only=True):
     """The base of the operator commands that promote, pause or resume a running rollout."""
 
     app: _App
@@ -136,7 +136,7 @@ def is_second_person(permissions: Permissions, reader: Reader, release: Release)
     return accessor != ANONYMOUS_ACCESSOR and person_of(reader, accessor) != release.person
 
 
-class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only=True):
+class ApproveRelease(Command[None], tag="config-release-approve", frozen=True, kw_only=True):
     """Approve a release for these applications, and begin the rollouts that waited for approval."""
 
     number: Unsigned
@@ -173,7 +173,7 @@ class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only
 # Commands from the leader
 
 
-class LeaderCommand(Command, frozen=True, kw_only=True):
+class LeaderCommand(Command[None], frozen=True, kw_only=True):
     app: _App
     number: Unsigned
     reason: _Reason = ""

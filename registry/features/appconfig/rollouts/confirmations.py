@@ -20,7 +20,9 @@ from registry.values.fields.bounds import Bound, Unsigned
 CONFIRMED_AT_ONCE: Final = 64
 
 
-class AskedChecks(Query, tag="config-asked-checks", frozen=True, kw_only=True):
+class AskedChecks(
+    Query[list[tuple[int, int]]], tag="config-asked-checks", frozen=True, kw_only=True
+):
     """Returns the instances on a node whose checks a rollout wants confirmed.
 
     Each is a pair of a hash of the instance's id (`bucket_of`) and the Raft index of the request.
@@ -41,7 +43,7 @@ class AskedChecks(Query, tag="config-asked-checks", frozen=True, kw_only=True):
         return (asked_topic(self.node),)
 
 
-class ConfirmChecks(Command, tag="config-confirm-checks", frozen=True, kw_only=True):
+class ConfirmChecks(Command[None], tag="config-confirm-checks", frozen=True, kw_only=True):
     """Record that the checks of some instances have passed. Outdated confirmations are ignored."""
 
     node: str

@@ -65,8 +65,7 @@ def health_by_place(reader: Reader, service: str) -> dict[Place, str]:
 
 
 def _instances(reader: Reader, service: str) -> Sequence[InstanceHealth]:
-    found: Sequence[InstanceHealth] = ServiceHealth(name=service).run(reader)[1]
-    return found
+    return ServiceHealth(name=service).run(reader)[1]
 
 
 def _place(found: InstanceHealth) -> Place:

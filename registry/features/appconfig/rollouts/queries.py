@@ -132,7 +132,9 @@ def _shown(permissions: Permissions, trial: Trial) -> Trial:
     return replace(trial, error=HIDDEN) if hides_error else trial
 
 
-class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
+class GetRollout(
+    Query[RolloutObject | Refused], tag="config-rollout-get", frozen=True, kw_only=True
+):
     """Returns one rollout of an application, whether it is running or has ended."""
 
     app: str

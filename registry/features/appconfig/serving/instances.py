@@ -44,7 +44,7 @@ def after_command(tx: Transaction) -> None:
             tx.touch(bucket_topic(bucket_of((new or old).id)))
 
 
-class WatchInstances(Query, tag="config-watch-instances", frozen=True, kw_only=True):
+class WatchInstances(Query[list[int]], tag="config-watch-instances", frozen=True, kw_only=True):
     """Blocks until an instance whose id hashes to one of `buckets` registers or leaves.
 
     It returns only an index for each bucket, so it needs no permission.

@@ -128,7 +128,7 @@ def choose_release(current: Current, activity: Activity, restore_index: int, pin
     return Choice(current.number if revision is None else pin, revision, activity.pins)
 
 
-class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
+class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True):
     """Returns the sources of a configuration, or one file.
 
     Most instances get the same answer, so they share one query without `instance`. Its answer lists

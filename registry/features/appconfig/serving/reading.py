@@ -65,7 +65,7 @@ class Rendering(msgspec.Struct, frozen=True):
 
 
 class Reading(msgspec.Struct, frozen=True):
-    result: ReadResult  # its value is `Served`
+    result: ReadResult[Served]
     rendering: Rendering
     #: The successful response, if it was built once for several equal blocking requests.
     response: ApiResponse | None = None
@@ -221,7 +221,7 @@ class Renderer:
         return query, await self._rendered(request, query, form, result)
 
     async def for_group(
-        self, request: ApiRequest, query: ReadSources, form: Form, result: ReadResult
+        self, request: ApiRequest, query: ReadSources, form: Form, result: ReadResult[Served]
     ) -> Reading:
         reading = await self._rendered(request, query, form, result)
         if form.respond is None or reading.rendering.status != 200:
@@ -229,11 +229,11 @@ class Renderer:
         return replace(reading, response=form.respond(reading))
 
     async def _rendered(
-        self, request: ApiRequest, query: ReadSources, form: Form, result: ReadResult
+        self, request: ApiRequest, query: ReadSources, form: Form, result: ReadResult[Served]
     ) -> Reading:
         options = replace(request.options, min_index=0, wait_ms=0)
         for _ in range(_READINGS_MAX):
-            served: Served = result.value
+            served = result.value
             if served.problem:
                 return Reading(result, Rendering(served.status, served.problem.encode()))
             key: Hashable = served.digest, form.file, form.function, form.argument

@@ -102,7 +102,7 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return None if new == old else new
 
 
-class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
+class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True):
     """Store all of these reports, or none. Each needs write on the service of its instance."""
 
     app: _Name
@@ -177,7 +177,9 @@ class Outcome(enum.Enum):
     FULL = "too many applications"
 
 
-class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True):
+class CheckReports(
+    Query[list[tuple[Outcome, str]]], tag="config-check-reports", frozen=True, kw_only=True
+):
     """Returns for each report whether it needs to be stored, and the node of its instance.
 
     A report without a node refers to the application's instance with that id on the agent's `node`,

@@ -47,7 +47,7 @@ class Status(msgspec.Struct, frozen=True):
     is_behind: bool
 
 
-class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
+class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=True):
     """Returns a report for each instance of an application, empty if the instance has sent none."""
 
     app: str

@@ -15,7 +15,7 @@ SECRETS_MAX: Final = 256
 _Secrets = dict[str, tuple[bytes, SecretValue]]
 
 
-class ReadSecrets(SecretsQuery, tag="config-secrets", frozen=True, kw_only=True):
+class ReadSecrets(SecretsQuery[_Secrets], tag="config-secrets", frozen=True, kw_only=True):
     """Returns the key and the value of each of these secrets that is still stored, by id.
 
     The `plain` value is JSON. It is empty unless the token has `read-secret` on the key.

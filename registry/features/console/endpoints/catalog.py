@@ -60,8 +60,8 @@ async def services(request: ApiRequest) -> ApiResponse:
     request.declare(subjects.of_service(""))
     if not FILTER.is_in(request):
         all_services = SumUpServices()
-        meta = await ask(request, all_services, takes_pages=True)
-        return read_response(all_services, meta, await encode_summaries(meta, iter))
+        summed = await ask(request, all_services, takes_pages=True)
+        return read_response(all_services, summed, await encode_summaries(summed, iter))
     query = AllHealth()
     fits = await valid_filter(request, InstanceObject)
     meta = await ask(request, query, takes_pages=True)

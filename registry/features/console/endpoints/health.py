@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final, TypeVar
 
 import msgspec
 
-from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
+from registry.features.console.state.health import NodeStates, NodeZone, NodeZones, ServiceStates
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, encode_json
 from registry.http.operations import INDEX_HEADERS, Parameter, SuccessResponse
@@ -22,6 +22,9 @@ from registry.values.catalog import CRITICAL, fold
 from registry.values.health.capacity import CheckState, ServiceState, Triage, triage
 from registry.values.health.failures import Diagnosis, ExaminedService, group_failures
 
+Row = TypeVar("Row")
+T = TypeVar("T")
+
 routes = Routes(is_namespaced=True)
 
 _SERVICE: Final = Parameter("service", "Only this service.")
@@ -30,19 +33,19 @@ _HARMED: Final = Parameter(
 )
 
 
-async def _read(request: ApiRequest, query: Query) -> ReadResult:
+async def _read(request: ApiRequest, query: Query[list[Row]]) -> ReadResult[list[Row] | Pages[Row]]:
     return await ask(request, query, at_once=True, takes_pages=True)
 
 
-def _unchanged(row: object) -> object:
+def _unchanged(row: Row) -> Row:
     return row
 
 
 async def _list(
-    request: ApiRequest, query: Query, view: Callable[[Any], object]
-) -> ReadResponse[list[Any]]:
+    request: ApiRequest, query: Query[list[Row]], view: Callable[[Row], T]
+) -> ReadResponse[list[T]]:
     meta = await _read(request, query)
-    response = read_response(query, meta, list[Any]())
+    response = read_response(query, meta, list[T]())
     await set_list(response, meta.value, view)
     return response
 
@@ -111,13 +114,12 @@ async def triage_of_all(request: ApiRequest) -> ApiResponse:
     return read_response(query, services, await in_background(encode))
 
 
-async def _read_zones(request: ApiRequest, failing: list[CheckState]) -> Iterable[Any]:
+async def _read_zones(request: ApiRequest, failing: list[CheckState]) -> Iterable[NodeZone]:
     """Read the zones of the nodes, but only if several nodes are down."""
     if sum(each.status == CRITICAL for each in failing) <= 1:
         return ()
     return _rows(await _read(request, NodeZones()))
 
 
-def _rows(meta: ReadResult) -> Iterable[Any]:
-    rows: Iterable[Any] = meta.value.rows() if isinstance(meta.value, Pages) else meta.value
-    return rows
+def _rows(meta: ReadResult[list[Row] | Pages[Row]]) -> Iterable[Row]:
+    return meta.value.rows() if isinstance(meta.value, Pages) else meta.value

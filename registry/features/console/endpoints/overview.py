@@ -137,7 +137,7 @@ async def times(request: ApiRequest) -> ReadResponse[list[list[int]]]:
     """
     query = ChangeTimes()
     meta = await ask(request, query, at_once=True)
-    return read_response(query, meta, meta.value)
+    return read_response(query, meta, [list(row) for row in meta.value])
 
 
 @routes.get(

@@ -35,7 +35,7 @@ OUTPUT_MAX: Final = 512
 _CACHED_NODES_MAX: Final = 10_000
 
 
-class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
+class ServiceStates(Listing[ExaminedService], tag="service-states", frozen=True, kw_only=True):
     """Lists the health at `now_ms` of the service `name`, or of all services if `name` is ""."""
 
     now_ms: int
@@ -75,7 +75,7 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
         return AllHealth().index(reader)
 
 
-class NodeStates(Listing, tag="node-states", frozen=True, kw_only=True):
+class NodeStates(Listing[CheckState], tag="node-states", frozen=True, kw_only=True):
     """Returns the most relevant check of each node that is failing, flapping or recovered.
 
     `name` selects one node, and "" all nodes.
@@ -105,7 +105,7 @@ class NodeZone(msgspec.Struct, frozen=True, array_like=True):
     locality: Locality
 
 
-class NodeZones(Listing, tag="node-zones", frozen=True, kw_only=True):
+class NodeZones(Listing[NodeZone], tag="node-zones", frozen=True, kw_only=True):
     """Lists the region and zone of each node."""
 
     filtered_by = ("node", "service")

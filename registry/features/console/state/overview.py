@@ -19,7 +19,7 @@ from registry.storage.store import Reader
 COUNTED_MAX: Final = 10_000
 
 
-class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
+class KvCount(Query[int], tag="kv-count", frozen=True, kw_only=True):
     """The number of keys, at most `COUNTED_MAX`."""
 
     waits_for = (kv_prefix_topic(b""),)
@@ -34,7 +34,7 @@ class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
         return kv.table_index(reader), sum(1 for _ in islice(rows, COUNTED_MAX))
 
 
-class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
+class LockWaits(MemoryQuery[list[tuple[bytes, int]]], tag="lock-waits", frozen=True, kw_only=True):
     """Returns the keys that a session has locked, with the number of blocking reads on each.
 
     Clients wait for a lock with blocking reads, and so do holders to notice its loss. The answering

@@ -35,7 +35,7 @@ class FoundKeys(msgspec.Struct, frozen=True):
     more: bool
 
 
-class KvSearch(Query, tag="kv-search", frozen=True, kw_only=True):
+class KvSearch(Query[FoundKeys], tag="kv-search", frozen=True, kw_only=True):
     """The readable keys whose name contains `text`. An empty text finds nothing."""
 
     text: str
@@ -84,7 +84,7 @@ class FoundPlaces(msgspec.Struct, frozen=True):
     more: bool
 
 
-class CatalogSearch(Query, tag="catalog-search", frozen=True, kw_only=True):
+class CatalogSearch(Query[FoundPlaces], tag="catalog-search", frozen=True, kw_only=True):
     """The readable nodes whose address contains `text`, and the instances whose id or address does.
 
     The address of an instance includes its port. An empty text finds nothing.

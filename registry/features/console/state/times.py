@@ -101,7 +101,7 @@ def _thin(tx: Transaction) -> None:
             before = ms
 
 
-class ChangeTimes(Query, tag="change-times", frozen=True, kw_only=True):
+class ChangeTimes(Query[list[tuple[int, int]]], tag="change-times", frozen=True, kw_only=True):
     """Returns the recorded `(index, Unix time in ms)` pairs, sorted by index.
 
     A change was made at the time of the last row whose index is not higher. The time of changes

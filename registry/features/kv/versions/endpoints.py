@@ -15,9 +15,8 @@ from registry.features.kv.versions.queries import (
     FindVersion,
     ListVersions,
     Revision,
-    VersionPage,
 )
-from registry.features.kv.versions.recording import Purged, PurgeVersions
+from registry.features.kv.versions.recording import PurgeVersions
 from registry.features.kv.versions.storage import PRESENT, Point
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
@@ -228,7 +227,7 @@ async def history(request: ApiRequest) -> ApiResponse:
         limit=_LIMIT.of(request) or LIMIT,
     )
     meta = await ask(request, query)
-    page: VersionPage = accepted(meta.value)
+    page = accepted(meta.value)
     index, key = (page.following[0], _text(page.following[1])) if page.following else (None, None)
     versions = list(map(_version_object, page.revisions))
     found = KeyHistoryObject(_text(query.key), page.is_kept, versions, index, key)
@@ -236,7 +235,7 @@ async def history(request: ApiRequest) -> ApiResponse:
 
 
 async def _one_version(request: ApiRequest, key: bytes, at: Point) -> ApiResponse:
-    found: Revision | None = accepted((await ask(request, FindVersion(key=key, at=at))).value)
+    found = accepted((await ask(request, FindVersion(key=key, at=at))).value)
     if found is None:
         raise _ABSENT.error(key)
     if not _RAW.of(request):
@@ -254,7 +253,7 @@ async def purge(request: ApiRequest) -> PurgeObject:
     """
     command, count = with_origin(request, PurgeVersions(**_keys(request))), 0
     while True:
-        purged: Purged = await write(request, command)
+        purged = await write(request, command)
         count += purged.count
         if purged.next_key is None:
             return PurgeObject(count)

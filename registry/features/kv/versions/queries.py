@@ -22,7 +22,7 @@ from registry.features.kv.versions.storage import (
 )
 from registry.state.acl.declarations import unfiltered
 from registry.state.authors import shown_author
-from registry.state.base import Query, Refused
+from registry.state.base import Query, Refused, T_co
 from registry.state.indexes import state_index
 from registry.storage.store import Reader
 from registry.values.text.quote import quote
@@ -71,7 +71,7 @@ class DifferencePage(msgspec.Struct, frozen=True):
     has_more: bool  # whether more keys differ than fit into one transaction
 
 
-class _KeysQuery(Query, frozen=True, kw_only=True):
+class _KeysQuery(Query[T_co], frozen=True, kw_only=True):
     """A read of one key, or of the readable keys with a prefix."""
 
     key: bytes
@@ -120,7 +120,9 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
         return None
 
 
-class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
+class ListVersions(
+    _KeysQuery[VersionPage | Refused], tag="versions-list", frozen=True, kw_only=True
+):
     """Lists the newest versions from `since` to `until`.
 
     `start` is for paging: among the versions at the index `until`, keys before it are skipped.
@@ -152,7 +154,9 @@ class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
         return 0, VersionPage(page.items, following, histories.status.covers(self.key))
 
 
-class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
+class FindVersion(
+    _KeysQuery[Revision | Refused | None], tag="versions-find", frozen=True, kw_only=True
+):
     """The version of a key that was current at a point; None if the key did not exist."""
 
     at: Point
@@ -173,7 +177,9 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
         return 0, found
 
 
-class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=True):
+class CompareVersions(
+    _KeysQuery[DifferencePage | Refused], tag="versions-compare", frozen=True, kw_only=True
+):
     """Lists the keys whose value or flags have changed since `before`, to plan a rollback.
 
     The list is in key order. An erased value differs from every other version.

@@ -78,7 +78,7 @@ def after_command(tx: Transaction) -> None:
             return
 
 
-class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
+class SetVersioning(Command[None], tag="versions-set", frozen=True, kw_only=True):
     """Set the prefixes and limits of versioning, and start the resulting copying or cleanup.
 
     The versions of the keys that no prefix covers any more are dropped. Until they are gone, the
@@ -110,7 +110,7 @@ class Purged(msgspec.Struct, frozen=True):
     next_key: bytes | None  # the `start` of the next command; None at the end
 
 
-class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
+class PurgeVersions(Command[Purged], tag="versions-purge", frozen=True, kw_only=True):
     """Erase the old values of a key, or of the next batch of keys below a prefix from `start`.
 
     The versions stay, with their authors and reasons.
@@ -142,7 +142,7 @@ class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
         return Purged(count, next_key)
 
 
-class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
+class TidyVersions(Command[None], tag="versions-tidy", frozen=True, kw_only=True):
     """Do one piece of the pending copying or cleanup of versions. The leader proposes this."""
 
     authorize = servers_only

@@ -9,14 +9,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from registry.features.kv.versions.queries import CompareVersions, Difference, DifferencePage
+from registry.features.kv.versions.queries import CompareVersions, Difference
 from registry.features.kv.versions.restoring import RestoreKeys
 from registry.http.api import ApiRequest
 from registry.http.operations import ErrorResponse
 from registry.http.reads import ask
 from registry.http.responses.errors import accepted
 from registry.state.base import WOULD_SUCCEED, WriteOrigin
-from registry.state.txn import KvOperation, TxnOutcome
+from registry.state.txn import KvOperation
 
 LOST: Final = ErrorResponse(
     409, 'cannot roll back "…": …; nothing was rolled back; `partial` leaves such keys as they are'
@@ -41,7 +41,7 @@ async def make_plan(request: ApiRequest, query: CompareVersions, *, is_partial: 
 
     Raises `HttpError` if they are too many, or if a key cannot be restored without `is_partial`.
     """
-    page: DifferencePage = accepted((await ask(request, query)).value)
+    page = accepted((await ask(request, query)).value)
     if page.has_more:
         raise TOO_MANY.error()
     plan = Plan()
@@ -61,7 +61,7 @@ async def write_plan(request: ApiRequest, plan: Plan, origin: WriteOrigin) -> No
         return
     command = RestoreKeys(operations=tuple(map(_operation, plan.changes)), origin=origin)
     if (result := await request.agent.write(command)) != WOULD_SUCCEED:
-        outcome: TxnOutcome = accepted(result)
+        outcome = accepted(result)
         if outcome.errors:
             raise OVERTAKEN.error(outcome.errors[0].what)
 
