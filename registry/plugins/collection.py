@@ -44,7 +44,7 @@ COLLECT_LIMIT_S = 10.0
 #: hooks are used as soon as their plugin is configured.
 AT_START = frozenset({"registry_storage_engines"})
 
-HOOK_NAMES = [name for name in vars(hooks) if name.startswith("registry_")]
+HOOK_NAMES = [name for name in hooks.__all__ if name.startswith("registry_")]
 _DECLARATIONS = {name: getattr(hooks, name) for name in HOOK_NAMES}
 
 T = TypeVar("T", bound=msgspec.Struct)

@@ -41,8 +41,8 @@ _BORROWED = {
 class _Source:
     """The public definitions of a module."""
 
-    def __init__(self, module: ModuleType) -> None:
-        text = inspect.getsource(module)
+    def __init__(self, *modules: ModuleType) -> None:
+        text = "\n".join(map(inspect.getsource, modules))
         self._lines = text.splitlines()
         tree = ast.parse(text)
         #: The module's docstring without its title.
@@ -97,7 +97,9 @@ class _Source:
 
 
 def page() -> str:
-    specs, api = _Source(hooks), _Source(plugin_api)
+    subjects = "storage checks definitions watches lifecycle interfaces cluster markers"
+    specs = _Source(hooks, *(getattr(hooks, name) for name in subjects.split()))
+    api = _Source(plugin_api)
     names = specs.types.keys() | api.types.keys()
     parts = [specs.about, "## The hooks"]
     for hook in specs.hooks:

@@ -1,0 +1,178 @@
+"""Watches: actions of watches, receivers of all changes, and validators of writes."""
+
+from __future__ import annotations
+
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Iterable,
+    Sequence,
+)
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from registry.hooks.markers import hookspec
+
+
+class WatchHandler(msgspec.Struct, frozen=True, kw_only=True):
+    """An action that a watch can trigger.
+
+    `key` is the field of the watch definition that selects it ("args", "http_handler_config").
+    `create` receives the `WatchDefinition` and returns a plain or async function of (index, data as
+    JSON bytes). Each watch makes one call at a time; changes during a call are merged into the
+    next call.
+    """
+
+    key: str
+    create: Callable[[Any], Callable[[int, bytes], Awaitable[None]]]
+
+
+@hookspec
+def registry_watch_handlers() -> Iterable[WatchHandler]:
+    """Return actions that watches can trigger.
+
+    Called once at start, on every agent. If it raises, watches that use these actions are rejected.
+    """
+    raise NotImplementedError
+
+
+class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Who has made a write.
+
+    `client` is the address of the HTTP client, and `reason` its `?reason=`. `accessor` identifies
+    its token if access control is on. If a plugin has made the write, `identity` is "plugin:NAME".
+    """
+
+    client: str = ""
+    reason: str = ""
+    identity: str = ""
+    accessor: str = ""
+
+
+class Change(msgspec.Struct, frozen=True, kw_only=True):
+    """One change of the replicated state.
+
+    `index` is the log index of the write. Several changes may share one, but `(index, sequence)`
+    strictly increases. `time_ms` is the leader's clock when it received the write.
+
+    | `kind` | `key` | `value` after the change |
+    |---|---|---|
+    | "kv" | the key | as in `/v1/kv/`, without `Key` and with `Value` as bytes |
+    | "node" | its name | as in `/v1/catalog/nodes` |
+    | "service" | `node/service id` | as in `/v1/catalog/node/NAME`, plus its `Node` |
+    | "check" | `node/check id` | as in `/v1/health/node/NAME` |
+    | "member" | its node's name | `{"Status": "alive" or "failed"}` |
+    | "reset" | "" | None |
+    | "complete" | "" | None |
+
+    A `value` of None means that the object was deleted, or that the member left.
+
+    A sink receives "reset" when it may have missed changes: when it is new, and after the whole
+    state was replaced. The complete state follows, as changes that share one index. Objects that
+    are not among these changes no longer exist. To learn where the complete state ends, list
+    "complete" in the sink's `kinds`.
+    """
+
+    index: int
+    sequence: int
+    time_ms: int
+    kind: str
+    key: str
+    value: Any = None
+    origin: Origin | None = None
+
+
+class CursorLost(Exception):
+    """Raised by a sink's `deliver` if the sink has lost earlier changes. It then receives "reset"
+    and the complete state."""
+
+
+ChangeKind = Literal["kv", "node", "service", "check", "member", "reset", "complete"]
+
+
+class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
+    """Receives every change, in order and at least once.
+
+    `deliver(context, changes)` receives the `PluginContext` and up to `batch_max` changes of the
+    requested `kinds`. "reset" is always delivered. Returning acknowledges the changes, and must
+    happen within 60 seconds.
+
+    If `deliver` raises, the same changes are delivered again, after a pause that grows up to a
+    minute. Raise `CursorLost` to get the complete state instead.
+
+    With `where="leader"` only the leader delivers, and the next leader continues at the same
+    position. With "server" every server delivers on its own.
+
+    `name` identifies the sink's saved position and must be unique in the cluster.
+    """
+
+    name: str
+    deliver: Callable[..., Awaitable[None]]
+    kinds: frozenset[ChangeKind] = frozenset({"kv", "node", "service", "check", "member"})
+    where: Literal["leader", "server"] = "leader"
+    batch_max: Annotated[int, msgspec.Meta(ge=1)] = 500
+
+
+@hookspec
+def registry_change_sinks() -> Iterable[ChangeSink]:
+    """Return receivers of the changes of the replicated state.
+
+    Called once at start, on servers. `deliver` runs on the plugin's own event loop, between
+    `registry_start` and `registry_stop`. If the hook raises, this plugin's sinks are not available.
+    """
+    raise NotImplementedError
+
+
+class WriteRefused(Exception):
+    """Raised by a validator to refuse a write. The client gets `status` (400 or 403) and `text`."""
+
+    def __init__(self, text: str, status: int = 400) -> None:
+        self.text, self.status = str(text), 403 if status == 403 else 400
+        super().__init__(text)
+
+
+class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
+    """A requested write of one key.
+
+    `verb` is "set", "cas", "lock", "unlock", "delete", "delete-cas" or "delete-tree" (`key` is then
+    the prefix). `value` is None for deletions.
+    """
+
+    verb: str
+    key: str
+    value: bytes | None = None
+    flags: int = 0
+    origin: Origin | None = None
+
+
+class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
+    """Validates writes of keys under `prefix` before they are proposed.
+
+    `validate` is called once for each request that writes under `prefix`. It receives all KV writes
+    of the request in order. For a transaction, that *includes the writes outside the prefix*. It
+    returns to accept the writes, and raises `WriteRefused` to refuse them all. It may be async, or
+    block, for 2 seconds at most.
+
+    `on_failure` says whether writes are allowed or refused while the validator itself fails, or is
+    disabled after too many failures.
+    """
+
+    name: str
+    validate: Callable[[Sequence[KvWrite]], Any]
+    prefix: str = ""
+    on_failure: Literal["allow", "refuse"] = "allow"
+
+
+@hookspec
+def registry_kv_validators() -> Iterable[KvValidator]:
+    """Return functions that accept or refuse writes of keys.
+
+    Called once at start, on servers; install the plugin on each, since any may become the leader.
+    If the hook raises, this plugin's validators are not available.
+
+    `validate` runs on the leader, after the token is checked and before the write is proposed. It
+    runs on the plugin's own event loop if it is async, otherwise in a worker thread. It may see the
+    same write twice, for example when the write is retried after a change of leader.
+    """
+    raise NotImplementedError
