@@ -42,7 +42,7 @@ help:  ## this list
 # The script changes this file only if the packages must be installed again.
 ENVIRONMENT := $(VENV)/pyvenv.cfg
 $(ENVIRONMENT): FORCE
-	@VENV="$(VENV)" PYTHON="$(PYTHON:~/%=$(HOME)/%)" UV="$(UV)" sh tests/support/project/venv.sh
+	@VENV="$(VENV)" PYTHON="$(PYTHON:~/%=$(HOME)/%)" UV="$(UV)" sh tests/tools/venv.sh
 
 # Our own plugins. They share the environment's setuptools: one for each would take half a minute.
 PLUGINS := $(wildcard plugins/*/pyproject.toml)
@@ -83,7 +83,7 @@ $(VENV)/.test-all: $(VENV)/.test $(VENV)/.docs
 # An environment of its own, with the lowest version of each dependency.
 $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 	$(BIN)/python -m venv --clear $(if $(UV),--without-pip) $(VENV)/lowest
-	PYTHONPATH=tests $(BIN)/python -m support.project.requirements >$(VENV)/lowest/constraints.txt
+	PYTHONPATH=tests $(BIN)/python -m tools.releases.requirements >$(VENV)/lowest/constraints.txt
 	$(EDITABLE) $(call install_into,$(VENV)/lowest/bin) \
 		--constraint $(VENV)/lowest/constraints.txt \
 		--editable '.[grpc]' packaging pytest pytest-asyncio pytest-timeout pytest-xdist \
@@ -96,11 +96,11 @@ run: $(VENV)/.run  ## start the demo: an agent with config.d, and the example sh
 dist: $(ENVIRONMENT)  ## build the wheels of the agent, the plugins and the client, in dist
 	$(INSTALL) pip setuptools
 	rm -rf dist && mkdir dist
-	@PYTHONPATH=tests $(BIN)/python -m support.project.dist dist
+	@PYTHONPATH=tests $(BIN)/python -m tools.releases.dist dist
 
 docs: $(VENV)/.docs  ## build the manual as a site, in build/docs/site
 	@echo "Building the manual..."
-	@PYTHONPATH=tests $(BIN)/python -m support.project.manual build/docs
+	@PYTHONPATH=tests $(BIN)/python -m tools.docs.manual build/docs
 
 docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl-C)
 	@$(BIN)/python -u -m http.server --bind 127.0.0.1 --directory build/docs/site $(DOCS_PORT)
@@ -188,7 +188,7 @@ format: $(VENV)/.test  ## rewrite the sources in the house style
 	$(BIN)/ruff format .
 
 bench: $(VENV)/.run  ## speed beside a real Consul (VS=consul, else conda-forge's), with a picture in build/bench
-	PYTHONPATH=tests $(BIN)/python -m support.bench $(if $(VS),--vs '$(VS)') $(BENCH_ARGS)
+	PYTHONPATH=tests $(BIN)/python -m benchmarks $(if $(VS),--vs '$(VS)') $(BENCH_ARGS)
 
 screenshots: $(VENV)/.test  ## pictures of every page in build/screenshots, and the documents' in examples/ui
 	$(BIN)/python -m pytest tests/browser/test_pages.py tests/browser/test_timeline.py \

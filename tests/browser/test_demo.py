@@ -13,7 +13,7 @@ from browser.test_pages import WIDE
 from browser.test_timeline import lines
 from examples.test_shop import open_shop
 from registry.testing.agent_cluster import loopback_address
-from support.project.terminal import copy_demo
+from tools.docs.terminal import copy_demo
 
 
 def test_the_bad_release_is_shown(

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
 from browser.test_pages import PHONE, assert_accessible
-from support.project import manual
+from tools.docs import manual
 
 SITE = "https://manual.test/registry/"
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from support.bench.__main__ import main
+from benchmarks.__main__ import main
 
 pytestmark = [
     pytest.mark.slow,

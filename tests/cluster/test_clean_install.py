@@ -18,7 +18,7 @@ import pytest
 
 from registry import __version__
 from registry.testing.process import AgentProcess
-from support.project.dist import PROJECTS, REPOSITORY, build_wheels, package_of
+from tools.releases.dist import PROJECTS, REPOSITORY, build_wheels, package_of
 
 pytestmark = pytest.mark.campaign
 

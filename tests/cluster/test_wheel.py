@@ -13,7 +13,7 @@ from registry import __version__
 from registry.features.console.files import BUILT, POLICY
 from registry.testing.process import AgentProcess
 from support.plugins.packages import REPOSITORY, install_from
-from support.project.dist import PROJECTS, build_wheel, copy_sources, package_of
+from tools.releases.dist import PROJECTS, build_wheel, copy_sources, package_of
 
 pytestmark = pytest.mark.slow
 

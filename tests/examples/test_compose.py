@@ -15,9 +15,9 @@ import yaml
 from registry.cli.container import command_line
 from registry.testing.process import wait_until
 from support.network.netns import NamespaceNetwork, unavailable_reason
-from support.project.manual import DOCS
-from support.project.requirements import REPOSITORY
-from support.project.terminal import steps, terminal
+from tools.docs.manual import DOCS
+from tools.docs.terminal import steps, terminal
+from tools.releases.requirements import REPOSITORY
 
 EXAMPLE = "examples/docker-compose"
 SERVICES = yaml.safe_load((REPOSITORY / EXAMPLE / "docker-compose.yml").read_text())["services"]

@@ -30,7 +30,7 @@ from support.network.tunnels import tunnels
 from support.platforms.kube import CHART, KubeApiServer, kube_program, running_kube
 from support.platforms.pods import Kubelet, Pod, by_name, files_of
 from support.plugins.packages import REPOSITORY
-from support.project.terminal import Step, shows, steps
+from tools.docs.terminal import Step, shows, steps
 
 pytestmark = pytest.mark.slow
 

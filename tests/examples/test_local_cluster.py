@@ -21,8 +21,8 @@ from registry.testing.process import wait_until
 from support.agents.services import register
 from support.platforms.client_packages import need
 from support.platforms.linux import needs_loopback_addresses
-from support.project.manual import DOCS
-from support.project.terminal import steps, terminal
+from tools.docs.manual import DOCS
+from tools.docs.terminal import steps, terminal
 
 ROOT = Path(__file__).resolve().parents[2]
 CLUSTER = ROOT / "examples" / "local_cluster" / "cluster.py"

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from support.project.manual import DOCS
-from support.project.requirements import REPOSITORY
-from support.project.terminal import SHELLS, Step, copy_demo, follow, steps
+from tools.docs.manual import DOCS
+from tools.docs.terminal import SHELLS, Step, copy_demo, follow, steps
+from tools.releases.requirements import REPOSITORY
 
 README = REPOSITORY / "README.md"
 PAGES = [

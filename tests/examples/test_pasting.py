@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from support.project.requirements import REPOSITORY
-from support.project.terminal import BLOCK, STEP
+from tools.docs.terminal import BLOCK, STEP
+from tools.releases.requirements import REPOSITORY
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|\$\([^()]*\)|[^"])*["]""", re.S)
 

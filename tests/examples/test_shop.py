@@ -25,7 +25,7 @@ from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster, loopback_address
 from registry.testing.process import START_LIMIT_S, wait_until
 from support.platforms.linux import needs_loopback_addresses
-from support.project.terminal import Step, Terminal, copy_demo, section, steps, terminal
+from tools.docs.terminal import Step, Terminal, copy_demo, section, steps, terminal
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "shop"
 CANARY, *OTHERS = INSTANCES = ["pricing-8001", "pricing-8002", "pricing-8003"]

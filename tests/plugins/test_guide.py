@@ -11,8 +11,8 @@ from registry import hooks
 from registry.client import ApiError
 from registry.testing.pytest_plugin import StartAgent
 from support.plugins.packages import PLUGINS
-from support.project.manual import DOCS
-from support.project.terminal import section
+from tools.docs.manual import DOCS
+from tools.docs.terminal import section
 
 
 def test_the_guide_lists_every_hook() -> None:

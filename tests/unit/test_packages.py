@@ -12,7 +12,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from registry import __version__
-from support.project.requirements import installed, lowest, of_extras, of_image, pinned
+from tools.releases.requirements import installed, lowest, of_extras, of_image, pinned
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 

@@ -6,9 +6,9 @@ import pytest
 
 from registry import __version__
 from registry.state.level import FEATURE_LEVEL
-from support.upgrades.release import changelog_headings, main, release_error
 from support.upgrades.shapes import RECORD, Shapes
 from support.upgrades.stored import DIRECTORY, recorded_in
+from tools.releases.release import changelog_headings, main, release_error
 
 
 def test_the_last_release_is_recorded_at_its_level() -> None:

@@ -22,8 +22,8 @@ from registry.client import Client
 from registry.testing.agent_thread import agent_thread
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
-from support.project.manual import DOCS
 from support.runs.campaign import IS_CAMPAIGN
+from tools.docs.manual import DOCS
 
 pytestmark = pytest.mark.slow
 

@@ -15,11 +15,11 @@ from weakref import WeakSet
 
 import pytest
 
+from benchmarks.programs import CONSUL_VARIABLE, Program, find_consul
 from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, loopback_address
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.bench.programs import CONSUL_VARIABLE, Program, find_consul
 
 MASTER_TOKEN = "11111111-2222-3333-4444-555555555555"
 

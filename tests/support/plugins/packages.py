@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from registry.plugins.discovery import IGNORE_VARIABLE
-from support.project.dist import copy_sources
+from tools.releases.dist import copy_sources
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 PLUGINS = REPOSITORY / "plugins"

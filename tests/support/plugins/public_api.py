@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from support.project.manual import DOCS
-from support.project.terminal import section
+from tools.docs.manual import DOCS
+from tools.docs.terminal import section
 
 
 class PublicModule(NamedTuple):

@@ -127,4 +127,4 @@ def removed(old: Interface, new: Interface) -> list[str]:
 def record_text() -> str:
     things = sorted(present().items())
     lines = [" ".join([f"{thing}:", *sorted(parts)]) for thing, parts in things]
-    return "\n".join(["# By support.upgrades.release", *lines, ""])
+    return "\n".join(["# By tools.releases.release", *lines, ""])

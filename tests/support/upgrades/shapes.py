@@ -125,7 +125,7 @@ class Shapes:
         return found
 
     def __str__(self) -> str:
-        lines = [f"# By support.upgrades.release, at feature level {self.level}"]
+        lines = [f"# By tools.releases.release, at feature level {self.level}"]
         lines += [f"{name}: {text}" for name, text in self.roots.items()]
         for label, (form, fields) in sorted(self.shapes.items()):
             lines.append("; ".join([f"{label}: {form}", *map(": ".join, fields.items())]))

@@ -17,7 +17,7 @@ from registry.http.dispatch.routing import Router
 from registry.http.openapi import forms_of
 from registry.testing.command_line import RunCommand
 from support.http_api.endpoints import TABLES
-from support.project.summaries import summary
+from tools.docs.summaries import summary
 
 
 @cache

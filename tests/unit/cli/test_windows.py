@@ -12,7 +12,7 @@ import pytest
 
 from registry.cli.table import NOT_ON_WINDOWS
 from registry.testing.process import AgentProcess
-from support.project.requirements import REPOSITORY
+from tools.releases.requirements import REPOSITORY
 
 COMMAND_LINE = """
 from registry.cli.main import main

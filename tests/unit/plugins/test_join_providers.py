@@ -21,7 +21,7 @@ from registry.plugins import Plugins
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
 from registry.values.reporting.recorder import NullRecorder
-from support.project.manual import DOCS
+from tools.docs.manual import DOCS
 
 
 def find(arguments: Mapping[str, str]) -> object:

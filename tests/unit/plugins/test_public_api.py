@@ -17,7 +17,7 @@ from registry.cli.commands import new_plugin
 from registry.plugins.collection import HOOK_NAMES
 from support.plugins.packages import PLUGINS, REPOSITORY
 from support.plugins.public_api import PublicModule, public_modules
-from support.project.manual import DOCS
+from tools.docs.manual import DOCS
 
 PUBLIC = public_modules()
 

@@ -27,8 +27,8 @@ from registry.testing.in_process import agent_in_process
 from registry.values.reporting.recorder import NullRecorder
 from support.access.authorities import FileAuthority
 from support.agents.local_agent import running
-from support.project.manual import DOCS
 from support.timing.waiting import until
+from tools.docs.manual import DOCS
 
 Serve = Callable[[ForeignConnection], Awaitable[None]]
 

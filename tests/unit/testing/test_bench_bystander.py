@@ -2,8 +2,8 @@
 
 from unittest.mock import Mock
 
-from support.bench.agents import Refused
-from support.bench.rows.pool import write_as_bystander
+from benchmarks.agents import Refused
+from benchmarks.rows.pool import write_as_bystander
 
 
 def test_a_later_success_does_not_hide_a_refused_write() -> None:

@@ -8,11 +8,11 @@ from xml.etree import ElementTree
 import msgspec
 import pytest
 
-from support.bench import picture, programs, tables
-from support.bench.__main__ import main
-from support.bench.goals import GOALS
-from support.bench.results import Figures, Results, RowResult, ScaleResult, Setting, Spread
-from support.bench.rows import NAMES
+from benchmarks import picture, programs, tables
+from benchmarks.__main__ import main
+from benchmarks.goals import GOALS
+from benchmarks.results import Figures, Results, RowResult, ScaleResult, Setting, Spread
+from benchmarks.rows import NAMES
 
 SETTING = Setting("registry 9", "Consul v8", "2 cores", ["yaml"], ["history"])
 BROKEN = Figures(cpu_us=1, error="<500>")

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from support.project.terminal import copy_makefile
 from support.runs import campaigns
 from support.runs.campaign import SCALE_VARIABLE
 from support.runs.selection import REQUIRE_PROGRAMS
+from tools.docs.terminal import copy_makefile
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from support.project.requirements import REPOSITORY
+from tools.releases.requirements import REPOSITORY
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +45,7 @@ class Machine:
     def prepare(self, status: int = 0, **variables: str) -> str:
         """Run the script and return its output. By default, `true` stands in for uv."""
         base = {"PATH": str(self.programs), "HOME": str(self.home), "VENV": ".venv", "UV": "true"}
-        command = ["/bin/sh", str(REPOSITORY / "tests/support/project/venv.sh")]
+        command = ["/bin/sh", str(REPOSITORY / "tests/tools/venv.sh")]
         done = subprocess.run(
             command, cwd=self.clone, env=base | variables, capture_output=True, text=True
         )

@@ -23,7 +23,7 @@ from registry.values.acl import ServiceIdentity, Token
 from support.access.guarded import AS_ROOT, ROOT, Guarded
 from support.access.issuer import Issuer
 from support.fixtures.options import Options
-from support.project.manual import DOCS
+from tools.docs.manual import DOCS
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -1,0 +1,219 @@
+"""The registry beside a real Consul. `benchmarks.md` explains rows and columns."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import platform
+import resource
+import shlex
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from datetime import date
+from fnmatch import fnmatchcase
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import msgspec
+
+from benchmarks import aged, engines, etcd, picture, programs, scale, tables
+from benchmarks.agents import Bench, Fleet
+from benchmarks.generator import generate
+from benchmarks.goals import REQUIRED
+from benchmarks.programs import Etcd, MissingProgram, Program
+from benchmarks.results import Results, RowResult, Setting, merge
+from benchmarks.rows import NAMES, SCENES, Scene
+from benchmarks.runs import run_scene
+
+BUILD = Path(__file__).resolve().parents[2] / "build"
+
+_OTHER_SCENES = [etcd.SCENE, *engines.SCENES.values(), *map(aged.scene, aged.ENGINES)]
+_ALL = [*NAMES, *(name for scene in _OTHER_SCENES for name in scene.rows), scale.NAME]
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Return 0, 1 if a row failed, or 2 if the run was impossible. A missed goal is no failure."""
+    options = _parser().parse_args(arguments)
+    if options.list:
+        print(*_selected(options), sep="\n")
+        return 0
+    try:
+        results = merge([*map(_read, options.merge)]) if options.merge else _measure(options)
+        _write(results, options.out)
+        if options.publish:
+            _publish(results, options.publish)
+    except (MissingProgram, OSError, ValueError) as error:
+        print(f"bench: {error}", file=sys.stderr)
+        return 2
+    print("", tables.setting_text(results), *tables.summary(results), sep="\n")
+    print(f"The report is in {options.out}.")
+    return int(results.has_failed)
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser("make bench BENCH_ARGS=", description=__doc__)
+    add = parser.add_argument
+    add("--vs", metavar="COMMAND", help="the peer; else consul on the PATH, or conda-forge's")
+    add("--vs-etcd", default="etcd", metavar="COMMAND", help="the peer of the rows etcd_*")
+    add("--only", type=_rows, default=_ALL, metavar="ROWS", help="such as required,put_*")
+    add("--skip", type=_rows, default=[], metavar="ROWS")
+    add("--list", action="store_true", help="print the names of the rows")
+    add("--rounds", type=_at_least(1), default=1, help="of each row (1); the median counts")
+    add("--required-rounds", type=_at_least(1), default=3, help="at least, of a required row (3)")
+    add("--seconds", type=float, default=2.0, help="of one round (2)")
+    add("--agents", type=_at_least(1), default=2000, help="of the row scale (2000)")
+    add("--instances", type=_at_least(scale.INSTANCES_MIN), default=100_000, help="(100000)")
+    add("--members", type=_at_least(50), default=5000, help="of the rows pool_* (5000)")
+    add("--aged-keys", type=_aged_keys, default=aged.KEYS, help="of the rows aged_* (200000)")
+    add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
+    add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
+    add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
+    add("--publish", type=Path, metavar="PAGE", help="put the report into this benchmarks.md")
+    add("--profile", action="store_true", help="write py-spy's stacks of the registry to --out")
+    add("--network", type=_loopback, default="127.15.0", help="of the agents (127.15.0)")
+    return parser
+
+
+def _rows(patterns: str) -> list[str]:
+    names = []
+    for pattern in patterns.split(","):
+        found = REQUIRED if pattern == "required" else [n for n in _ALL if fnmatchcase(n, pattern)]
+        if not found:
+            raise argparse.ArgumentTypeError(f"no row matches {pattern}; --list prints them")
+        names += found
+    return names
+
+
+def _plugins(names: str) -> list[str]:
+    if unknown := set(names.split(",")) - set(programs.installed_plugins()):
+        raise argparse.ArgumentTypeError(f"not installed: {', '.join(sorted(unknown))}")
+    return sorted(names.split(","))
+
+
+def _at_least(least: int) -> Callable[[str], int]:
+    def number(text: str) -> int:
+        if int(text) < least:
+            raise argparse.ArgumentTypeError(f"must be at least {least}")
+        return int(text)
+
+    return number
+
+
+def _aged_keys(text: str) -> int:
+    unit = 4 * aged.STEP_KEYS
+    if _at_least(unit)(text) % unit:
+        raise argparse.ArgumentTypeError(f"must be a multiple of {unit}")
+    return int(text)
+
+
+def _loopback(network: str) -> str:
+    if not network.startswith("127."):
+        raise argparse.ArgumentTypeError("must begin with 127.")
+    return network
+
+
+def _selected(options: argparse.Namespace) -> list[str]:
+    return [name for name in _ALL if name in options.only and name not in options.skip]
+
+
+def _measure(options: argparse.Namespace) -> Results:
+    """Run the selected rows. Writes the report after each one, so an interruption loses little."""
+    ours = programs.the_registry(options.plugins)
+    peer = programs.the_peer(options.vs, BUILD / "consul")
+    results = Results(_setting(options, ours, peer), [str(date.today())], [options.seconds])
+    least = dict.fromkeys(REQUIRED, options.required_rounds)
+    least |= dict.fromkeys(aged.NAMES, aged.ROUNDS)
+    rounds = {name: max(options.rounds, least.get(name, 1)) for name in _selected(options)}
+    options.out.mkdir(parents=True, exist_ok=True)
+    profiles = options.out if options.profile else None
+    start = time.monotonic()
+    with TemporaryDirectory(prefix="bench-") as temporary:
+        directory = Path(temporary)
+        generator = programs.build_generator(directory)
+        generate(generator, {"mode": "certs", "dir": temporary})
+        bench = Bench(directory, generator, options.seconds, options.network, options.members)
+
+        def compare(scene: Scene, one: Program, other: Program, rows: dict[str, RowResult]) -> None:
+            with closing(Fleet(one, bench)) as first, closing(Fleet(other, bench)) as second:
+                for name, row in run_scene(scene, rounds, first, second, profiles):
+                    rows[name] = row
+                    print(tables.terminal_line(name, row), flush=True)
+                    _write(results, options.out)
+
+        @contextmanager
+        def optional(scene: Scene) -> Iterator[None]:
+            try:
+                yield
+            except MissingProgram as error:
+                results.skipped |= {name: str(error) for name in scene.rows if name in rounds}
+
+        print(tables.terminal_head(), flush=True)
+        for scene in SCENES:
+            compare(scene, ours, peer, results.rows)
+        with optional(etcd.SCENE):
+            real_etcd = Etcd(shlex.split(options.vs_etcd), os.environ)
+            results.etcd_version = real_etcd.version()
+            compare(etcd.SCENE, ours, real_etcd, results.etcd)
+        for name, scene in engines.SCENES.items():
+            with optional(scene):
+                compare(scene, engines.on_engine(ours, name), ours, results.engines)
+        for name in aged.ENGINES:
+            scene = aged.scene(name, options.aged_keys)
+            with optional(scene):
+                compare(scene, *aged.sides(name, options.plugins), results.aged)
+        if scale.NAME in rounds:
+            with closing(Fleet(ours, bench)) as fleet:
+                results.scale = scale.run_scale(fleet, options.agents, options.instances, profiles)
+            print("", tables.scale_text(results.scale), sep="\n")
+    print(f"The run took {time.monotonic() - start:.0f} s.")
+    return results
+
+
+def _setting(options: argparse.Namespace, ours: Program, peer: Program) -> Setting:
+    cores = len(os.sched_getaffinity(0))
+    return Setting(
+        ours=ours.version(),
+        peer=peer.version(),
+        machine=f"{cores} cores ({platform.machine()}, Python {platform.python_version()})",
+        plugins_loaded=options.plugins,
+        plugins_hidden=[
+            name for name in programs.installed_plugins() if name not in options.plugins
+        ],
+    )
+
+
+def _read(directory: Path) -> Results:
+    return msgspec.json.decode((directory / "results.json").read_bytes(), type=Results)
+
+
+def _write(results: Results, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / "results.json").write_bytes(msgspec.json.format(msgspec.json.encode(results)))
+    (directory / "results.md").write_text(tables.markdown(results), encoding="utf-8")
+    (directory / tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
+
+
+def _publish(results: Results, page: Path) -> None:
+    """Replace the page's section "Results", and the picture beside it."""
+    before, heading, rest = page.read_text(encoding="utf-8").partition("\n## Results\n\n")
+    if not heading:
+        raise ValueError(f'{page} has no section "Results"')
+    after = "".join(rest.partition("\n## ")[1:])
+    page.write_text(before + heading + tables.markdown(results) + after, encoding="utf-8")
+    page.with_name(tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
+
+
+def _terminate(*_: object) -> None:
+    """End by an exception, which stops the agents. A second signal must not interrupt that."""
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    sys.exit(128 + signal.SIGTERM)
+
+
+if __name__ == "__main__":
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # for the watchers
+    signal.signal(signal.SIGTERM, _terminate)
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,119 @@
+"""Rows that read and write keys, renew sessions and take locks."""
+
+from __future__ import annotations
+
+import uuid
+from functools import partial
+from typing import Any
+
+from benchmarks import data
+from benchmarks.generator import Job
+from benchmarks.results import Figures, median
+from benchmarks.rows.row import Row
+from benchmarks.sides import Side
+
+
+def transport(side: Side, https: bool) -> Job:
+    """Return the fields of a job that choose HTTP or HTTPS."""
+    if not https:
+        return {}
+    return {"addr": f"{side.front.ip}:8501", "ca": str(side.bench.directory / "ca.pem")}
+
+
+def get(stored: int, read: int, query: str = "", *, https: bool = False, **job: Any) -> Row:
+    """Read one of the first `read` keys at random, with `stored` keys in the store."""
+
+    def measure(side: Side) -> Figures:
+        path = f"/v1/kv/app<<r%200>>/k/<<r>>{query}"
+        return side.load(
+            path=path, n=read, expect='"Value":"<<r|b>>', **transport(side, https) | job
+        )
+
+    return Row(measure, lambda side: data.keys(side, stored))
+
+
+def get_large(size: int, count: int, **job: Any) -> Row:
+    """Read one of `count` values of `size` bytes."""
+
+    def measure(side: Side) -> Figures:
+        path = f"/v1/kv/big{size}/<<r>>"
+        return side.load(path=path, n=count, expect='"Value":"<<r|b>>', size=size, **job)
+
+    return Row(measure, lambda side: data.values(side, size, count))
+
+
+def get_tree(stored: int, **job: Any) -> Row:
+    """Read all keys of one of the 200 applications."""
+
+    def measure(side: Side) -> Figures:
+        path, expect = "/v1/kv/app<<r>>/k/?recurse", '"Key":"app<<r>>/k/'
+        return side.load(path=path, n=200, expect=expect, times=stored // 200, conns=8, **job)
+
+    return Row(measure, lambda side: data.keys(side, stored))
+
+
+def list_folders(count: int, size: int) -> Row:
+    """Write a key, then list `count` folders of `size` keys, as Vault does. Both count."""
+
+    def write_and_list(side: Side, folder: int) -> None:
+        side.back.put(f"/v1/kv/vault/f{folder}/{uuid.uuid4()}", b"new")
+        if len(side.front.get("/v1/kv/vault/?keys&separator=/")) != count:
+            raise RuntimeError("folders are missing")
+
+    def measure(side: Side) -> Figures:
+        return median([side.timed(partial(write_and_list, side, n)) for n in range(9)])
+
+    return Row(measure, lambda side: data.folders(side, count, size))
+
+
+def put(size: int, count: int, *, https: bool = False, **job: Any) -> Row:
+    """Write values of `size` bytes that never repeat, to `count` keys in turn."""
+
+    def measure(side: Side) -> Figures:
+        mark = uuid.uuid4().hex
+        figures = side.load(
+            method="PUT",
+            path=f"/v1/kv/app<<i%200>>/w{size}/<<i%{count}>>",
+            body=f"{mark}<<u>>{data.text_of(size - 48)}",
+            expect="true",
+            **transport(side, https) | job,
+        )
+        value = side.front.get_bytes(f"/v1/kv/app1/w{size}/1?raw")
+        if not value.startswith(mark.encode()) or len(value) != size:
+            raise RuntimeError("a written value did not come back")
+        return figures
+
+    return Row(measure)
+
+
+def transaction(size: int) -> Row:
+    """Write `size` keys in one transaction."""
+    body = data.template({"KV": {"Verb": "set", "Key": "app0/t/<<i%20000>>", "Value": "<<u|b>>"}})
+    job: Job = {"method": "PUT", "path": "/v1/txn", "body": body, "batch": size}
+    return Row(lambda side: side.load(expect='"Key"', times=size, **job))
+
+
+def check_and_set() -> Row:
+    """Read a counter and write its next value with `?cas`."""
+    return Row(lambda side: side.load(mode="cas", path="/v1/kv/app0/cas"))
+
+
+def renew(**job: Any) -> Row:
+    """Renew one of 2,000 sessions."""
+
+    def measure(side: Side) -> Figures:
+        ids, path = data.sessions(side), "/v1/session/renew/<<r|l>>"
+        return side.load(method="PUT", path=path, list=ids, n=len(ids), expect="<<r|l>>", **job)
+
+    return Row(measure, data.sessions)
+
+
+def lock() -> Row:
+    """Eight sessions contend for one lock. An operation is one turn of a holder."""
+
+    def measure(side: Side) -> Figures:
+        return side.load(
+            mode="lock", path="/v1/kv/app0/lock", list=data.sessions(side)[:8], conns=8
+        )
+
+    return Row(measure, data.sessions)

@@ -1,1 +1,0 @@
-"""Tools for the repository: wheels, versions, layers, the manual and its commands."""

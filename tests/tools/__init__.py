@@ -1,0 +1,1 @@
+"""Tools that `make` runs: for the environment, the import contracts, the manual and releases."""
