@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -11,10 +11,22 @@ from registry.plugins.features import FeatureHook
 
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
     from registry.agent.facade import AgentFacade
+    from registry.config.values import AgentConfig
     from registry.http.api import Routes
     from registry.http.dispatch.mounts import ApiRoute
     from registry.http.dispatch.pipeline import Interceptor, RequestPipeline
     from registry.http.endpoints.stream_topics import Feed
+    from registry.plugins import Plugins
+
+
+class HttpParts(Protocol):
+    """The parts of an agent that decide which routes it has. The agent need not be running."""
+
+    @property
+    def config(self) -> AgentConfig: ...
+
+    @property
+    def plugins(self) -> Plugins: ...
 
 
 class HttpExtension(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,4 +42,4 @@ class HttpExtension(msgspec.Struct, frozen=True, kw_only=True):
 
 
 #: Called when the HTTP server is created, and when a reload changes the plugins in use.
-http_hook: FeatureHook[[AgentFacade], HttpExtension] = FeatureHook("registry_http")
+http_hook: FeatureHook[[HttpParts], HttpExtension] = FeatureHook("registry_http")

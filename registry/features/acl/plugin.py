@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from types import ModuleType
-from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.hooks import SelfCheck, hookimpl
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
 
 
 @state_hook
@@ -51,7 +47,7 @@ def registry_self_checks() -> list[SelfCheck]:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.acl.http import (
         cluster,
         explain,

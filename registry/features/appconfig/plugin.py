@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
@@ -101,7 +101,7 @@ async def _send_reports(agent: AgentFacade) -> None:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.appconfig.releases import endpoints as releases
     from registry.features.appconfig.rollouts import endpoints as rollouts
     from registry.features.appconfig.serving import endpoints as serving

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.http.extensions import HttpExtension, http_hook
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 
 
 @agent_hook
@@ -20,7 +15,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     if not agent.config.audit.enabled:
         return HttpExtension()
     from registry.features.audit.log import AuditLog

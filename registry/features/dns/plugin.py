@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from types import ModuleType
-from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.hooks import FrontEnd, SelfCheck, hookimpl
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.state.extensions import state_hook
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
 
 
 @state_hook
@@ -30,7 +26,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.dns.endpoints import routes
 
     return HttpExtension(routes=[routes])

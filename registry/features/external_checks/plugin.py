@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.hooks import SelfCheck, hookimpl
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
 
 
 @server_hook
@@ -40,7 +35,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.external_checks.endpoints import routes
 
     return HttpExtension(routes=[routes])

@@ -16,7 +16,7 @@ from registry.config.validation_report import Finding
 from registry.config.values import AgentConfig
 from registry.errors import StorageError
 from registry.hooks import CheckType, LoginType
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.plugins import Plugins
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
@@ -35,7 +35,7 @@ def registry_state() -> list[ModuleType]:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.from_consul.hand_back import endpoints
     from registry.features.from_consul.snapshot.endpoints import routes
 

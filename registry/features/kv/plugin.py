@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 from types import ModuleType
-from typing import TYPE_CHECKING
 
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
 
 
 @state_hook
@@ -29,7 +25,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.kv.versions.endpoints import routes
 
     return HttpExtension(routes=[routes])

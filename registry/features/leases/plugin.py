@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
@@ -60,7 +60,7 @@ def _leases(actor: Actor) -> Leases:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.leases.endpoints import routes
 
     return HttpExtension(routes=[routes])

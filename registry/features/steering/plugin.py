@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.http.extensions import HttpExtension, http_hook
+from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
     from registry.agent.api.actor import Actor
-    from registry.agent.facade import AgentFacade
     from registry.plugin_api import Drains
 
 
@@ -44,7 +43,7 @@ def _drains(actor: Actor) -> Drains:
 
 
 @http_hook
-def registry_http(agent: AgentFacade) -> HttpExtension:
+def registry_http(agent: HttpParts) -> HttpExtension:
     from registry.features.steering.endpoints import routes
 
     return HttpExtension(routes=[routes])
