@@ -16,7 +16,6 @@ from collections.abc import Callable, Generator, Iterator
 import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
-from hypothesis.internal.conjecture import providers
 
 from registry import builtins
 from registry.agent.process.collector import YOUNG_OBJECTS_MAX
@@ -41,13 +40,11 @@ settings.register_profile(
     deadline=None,
     derandomize=not seeds.is_random(),
     database=None,
+    # Examples also depend on the constants in all loaded modules, so a failure prints its replay.
+    print_blob=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("tests")
-# Hypothesis also draws constants from the source of all loaded modules. Parsing them takes seconds,
-# and makes the examples depend on the tests that ran before. So only campaigns use these constants.
-if not seeds.is_random():
-    providers.is_local_module_file = lambda path: False
 
 #: The folders with slow files, in `tests` or beside it, the slowest first.
 SLOW = [

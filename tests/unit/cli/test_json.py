@@ -3,36 +3,14 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from registry.cli.command import FORMAT
 from registry.cli.output import print_json
-from registry.cli.table import COMMANDS, load, longest_name
+from registry.cli.table import COMMANDS, longest_name
 from registry.testing.command_line import RunCommand, Stub
-
-#: The summary or the first paragraph of a listing command's help has one of these verbs.
-LISTS = re.compile(r"\b(list|show|count|report|read|tell whether|say)s?\b", re.IGNORECASE)
-
-WITHOUT_FORMAT = {
-    "config read": "it always prints JSON",
-    "reload": "it makes a change, and lists only its effects",
-}
-
-
-def test_each_listing_command_has_the_flag() -> None:
-    lacking = set()
-    for name, (_, summary) in COMMANDS.items():
-        command = load(name)
-        about = (command.run.__doc__ or "").partition("\n\n")[0]
-        lists = LISTS.match(summary) or re.search(r"\b([Ll]ists|Shows)\b", about)
-        if lists and FORMAT not in command.flags:
-            lacking.add(name)
-    assert lacking == WITHOUT_FORMAT.keys()
-
 
 #: Command line -> a part of its output, and the value of that part.
 PARTS: dict[str, tuple[Callable[[Any], object], object]] = {

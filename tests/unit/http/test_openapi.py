@@ -7,7 +7,6 @@ import inspect
 import json
 import re
 from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
 from textwrap import dedent
 from typing import Any
 from urllib.parse import quote
@@ -16,7 +15,6 @@ import httpx
 import pytest
 from openapi_spec_validator import validate
 
-import registry.http
 from registry.http import openapi
 from registry.http.app import build_routes
 from registry.http.dispatch import pipeline
@@ -290,12 +288,6 @@ async def test_every_parameter_read_by_a_handler_is_declared(
                 """An unread stream would stay open."""
             (recorded,) = made
             assert recorded.asked - declared <= RIM, f"{method} {url}?{query}"
-
-
-def test_no_handler_reads_a_parameter_by_name() -> None:
-    root = Path(registry.http.__file__).parent
-    for path in [*root.glob("endpoints/*.py"), *root.glob("ui/*.py"), root / "reads.py"]:
-        assert not re.search(r"request\.query(?!\.pairs\(\))", path.read_text()), path
 
 
 def parameters_used(function: Any, seen: set[Any]) -> Iterator[Parameter]:

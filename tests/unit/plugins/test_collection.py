@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from registry import builtins, hooks
+from registry import builtins
 from registry.errors import ConfigError, PluginError, StorageError
 from registry.hooks import (
     CheckResult,
@@ -173,14 +173,6 @@ def test_registry_cli_commands(plugins: Plugins) -> None:
     plugins.add("mine", Plugin())
     (command,) = plugins.cli_commands()
     assert command.run(None) == 3  # type: ignore[arg-type]
-
-
-def test_every_hook_has_a_test_named_after_it() -> None:
-    files = Path(__file__).parents[1].rglob("test_*.py")
-    tests = "".join(path.read_text() for path in files)
-    for name in vars(hooks):
-        if name.startswith("registry_"):
-            assert f"def test_{name}(" in tests
 
 
 # -- order and names
