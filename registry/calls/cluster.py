@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, Self
+from typing import Any, Self
 
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.diagnostics import AbsentNode
 from registry.calls.base import Call, LeaderCall, decode, encode
 from registry.raft.messages import EngineCondition, LogPosition, Peer
 from registry.raft.shell.reports import LogStatus
@@ -235,17 +236,6 @@ class PingAgentsCall(Call[list[str]], frozen=True, array_like=True):
     authorize = needs("operator", "write")
 
     agents: list[tuple[str, str]]
-
-
-AbsenceReason = Literal["restarting", "no-gossip", "unknown"]
-
-
-class AbsentNode(msgspec.Struct, frozen=True, rename="pascal"):
-    """A node that is gone from gossip, but stays healthy in the catalog for `seconds_left`."""
-
-    node: str
-    reason: AbsenceReason
-    seconds_left: int
 
 
 class AbsentNodesCall(LeaderCall[list[AbsentNode]], frozen=True, array_like=True):

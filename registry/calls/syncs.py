@@ -7,6 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.diagnostics import BlockedRecord
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
 from registry.values.catalog import Adjustment
@@ -28,8 +29,6 @@ FILE_KIND: Final = "file"
 SYNCS_PER_S: Final = 200
 
 TokenKind = Literal["agent", "default", "dns"]
-
-Cause = Literal["unknown-token", "denied", "old-server", "rejected", "no-contact", "unchecked"]
 
 
 def spread_s(nodes: int) -> float:
@@ -57,21 +56,6 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
         """Whether an agent that synced in `synced` must sync again. A drain alone needs no sync."""
         may_have_token = self.acl_index not in (0, synced.acl_index)
         return may_have_token or (self.id, self.node_index) != (synced.id, synced.node_index)
-
-
-class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
-    """A node, service or check that its agent cannot write to the catalog.
-
-    `kind` is "node", "service" or "check", or "agent" for all records of an agent that does not
-    report to the leader. `service` is the service's name, or "".
-    """
-
-    node: str
-    kind: str
-    id: str = msgspec.field(name="ID")
-    service: str
-    cause: Cause
-    error: str
 
 
 class AgentProof(msgspec.Struct, frozen=True, array_like=True):

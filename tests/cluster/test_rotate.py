@@ -267,7 +267,7 @@ def test_gossip_without_the_directory_waits_for_a_failed_member(
     site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
     ask, old, path = Agents.ask, key_of(site, "gossip"), site.root / "new.key"
-    failed = [{"Name": "lost", "Status": 4}]
+    failed = [{"Name": "lost", "Addr": "127.0.0.9", "Port": 8301, "Status": 4}]
 
     def with_failed(agents: Agents, method: str, url: str, **more: Any) -> Any:
         answer = ask(agents, method, url, **more)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice, zip_longest
 
-from registry.calls.syncs import BLOCKED_MAX, FILE_KIND, TEXT_MAX, BlockedRecord
+from registry.api_objects.diagnostics import BlockedRecord
+from registry.calls.syncs import BLOCKED_MAX, FILE_KIND, TEXT_MAX
 from registry.config.files import FileFault
 from registry.errors import escape_bytes
 

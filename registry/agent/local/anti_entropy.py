@@ -38,13 +38,8 @@ from registry.agent.local.group_lock import GroupLock
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
-from registry.calls.syncs import (
-    BLOCKED_MAX,
-    TEXT_MAX,
-    BlockedRecord,
-    Cause,
-    OwnRecords,
-)
+from registry.api_objects.diagnostics import BlockedRecord, Cause
+from registry.calls.syncs import BLOCKED_MAX, TEXT_MAX, OwnRecords
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import (

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-import base64
 from datetime import UTC, datetime
 from typing import Any
 
+from registry.api_objects.kv_versions import (
+    KeyHistoryObject,
+    KeyRollbackObject,
+    KeyVersionObject,
+    PurgeObject,
+)
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.commands.kv import EXACT, REASON
 from registry.cli.on_call.timeline import author_text, for_api
 from registry.cli.output import print_json, say_bytes, table, warn
+from registry.cli.responses import decode
 from registry.client import ApiError, Response, key_path
 from registry.values.sizes.limits import printable
 from registry.values.text.goflags import Flag, switch, unsigned
@@ -86,48 +92,52 @@ def history(call: Invocation) -> None:
     if not call["limit"]:
         raise CommandError("-limit must be at least 1")
     asked = {"recurse": recurse, "from": _point(call["since"]), "to": _point(call["until"])}
-    versions: list[Any] = []
+    versions: list[KeyVersionObject] = []
+    as_json: list[object] = []
     while True:
         limit = min(PAGE_MAX, call["limit"] - len(versions))
-        page = _request(call, "GET", path, asked | {"limit": limit}, failure).json()
-        versions += page["Versions"]
-        if page["Next"] is None or len(versions) >= call["limit"]:
+        answer = _request(call, "GET", path, asked | {"limit": limit}, failure).json()
+        page = decode(answer, KeyHistoryObject)
+        versions += page.versions
+        as_json += answer["Versions"]
+        if page.next is None or len(versions) >= call["limit"]:
             break
-        asked |= {"to": page["Next"], "start": page["NextKey"]}
-    if not page["Kept"]:
+        asked |= {"to": str(page.next), "start": page.next_key}
+    if not page.kept:
         remedy = "to keep them, add the prefix to the servers' setting kv_versions.prefixes"
         if not versions:
             raise CommandError(f"Error! No versions are kept of {call.arguments[0]}; {remedy}")
         warn(f"Warning! No versions are kept of some keys with this prefix; {remedy}")
     if call.wants_json:
-        print_json(versions)
+        print_json(as_json)
     elif versions:
         print(_versions_table(versions, with_keys=recurse))
     else:
         warn("No version matches.")
-    if page["Next"] is not None:
+    if page.next is not None:
         warn(f"Only the newest {len(versions)} versions are shown: raise -limit.")
     return None
 
 
-def _versions_table(versions: list[Any], *, with_keys: bool) -> str:
+def _versions_table(versions: list[KeyVersionObject], *, with_keys: bool) -> str:
     rows = [["Index", "Time", "Key", "Value", "Author", "Reason"]]
     for each in versions:
-        time = each["Time"] and datetime.fromisoformat(each["Time"]).astimezone()
+        time = each.time and datetime.fromisoformat(each.time).astimezone()
         when = f"{time:%Y-%m-%d %H:%M:%S}" if time else "unknown"
-        author = author_text(each["Author"] or {}) or "-"
-        rows.append([str(each["Index"]), when, each["Key"], _short(each), author, each["Reason"]])
+        author = author_text(each.author) or "-"
+        rows.append([str(each.index), when, each.key, _short(each), author, each.reason])
     cells = [
         [printable(cell) for at, cell in enumerate(row) if with_keys or at != 2] for row in rows
     ]
     return table(cells)
 
 
-def _short(version: dict[str, Any]) -> str:
-    for field in ("Deleted", "Erased"):
-        if version[field]:
-            return f"({field.lower()})"
-    text = base64.b64decode(version["Value"]).decode("utf-8", "replace")
+def _short(version: KeyVersionObject) -> str:
+    if version.deleted:
+        return "(deleted)"
+    if version.erased:
+        return "(erased)"
+    text = (version.value or b"").decode("utf-8", "replace")
     return f'"{text}"' if len(text) <= SHOWN_CHARACTERS else f'"{text[: SHOWN_CHARACTERS - 1]}…"'
 
 
@@ -150,17 +160,18 @@ def rollback(call: Invocation) -> None:
     path, recurse = _keys(call, "/v1/history-rollback", "POINT")
     asked = {name: call[name] or None for name in ("reason", "dry-run", "partial")}
     asked |= {"recurse": recurse, "to": _point(call.arguments[1])}
-    outcome = _request(call, "PUT", path, asked, "Error rolling back").json()
+    answer = _request(call, "PUT", path, asked, "Error rolling back").json()
+    outcome = decode(answer, KeyRollbackObject)
     if call.wants_json:
-        print_json(outcome)
+        print_json(answer)
         return
-    for step in outcome["Operations"]:
-        source = "" if step["Index"] is None else f" to its version of index {step['Index']}"
-        print(f"{step['Verb']} {printable(step['Key'])}{source}")
-    for each in outcome["Left"]:
-        warn(f"Warning! Left {each['Key']} as it is: {each['Reason']}")
-    changed, left = len(outcome["Operations"]), len(outcome["Left"])
-    start = "Success! Rolled back" if outcome["Done"] else "Would roll back"
+    for step in outcome.operations:
+        source = "" if step.index is None else f" to its version of index {step.index}"
+        print(f"{step.verb} {printable(step.key)}{source}")
+    for each in outcome.left:
+        warn(f"Warning! Left {each.key} as it is: {each.reason}")
+    changed, left = len(outcome.operations), len(outcome.left)
+    start = "Success! Rolled back" if outcome.done else "Would roll back"
     end = f", and left {_count(left, 'key')}" if left else ""
     print(f"{start} {_count(changed, 'key')}{end}" if changed or left else "Nothing differs")
 
@@ -176,5 +187,6 @@ def purge(call: Invocation) -> None:
     """
     path, recurse = _keys(call, "/v1/history")
     asked = {"recurse": recurse, "reason": call["reason"] or None}
-    erased = _request(call, "DELETE", path, asked, "Error purging").json()["Versions"]
+    answer = _request(call, "DELETE", path, asked, "Error purging").json()
+    erased = decode(answer, PurgeObject).versions
     print(f"Success! Erased the values of {_count(erased, 'version')}")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
 from registry.cli.on_call.leases import validate_not_leased
 from registry.cli.on_call.out_of_service import read_for_hint
@@ -70,7 +72,8 @@ def _switch(call: Invocation, verb: str) -> None:
 
 
 def _warn_of_drains(call: Invocation, node: str) -> None:
-    for check in read_for_hint(call, key_path("/v1/health/node", node), stale=True) or ():
+    path = key_path("/v1/health/node", node)
+    for check in read_for_hint(call, path, list[dict[str, Any]], stale=True) or ():
         name = check["ServiceID"]
         if is_drain_id(check["CheckID"]) and fold(call["service"]) in ("", fold(name)):
             warn(plain(f"Warning! {name} stays {check['Notes']}; see `registry undrain`."))

@@ -18,9 +18,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from registry.api_objects.steering import DrainObject
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
 from registry.cli.on_call.out_of_service import DRAINS_PATH, read_for_hint, summary
 from registry.cli.output import warn
+from registry.cli.responses import decode
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
 from registry.runtime.tar_files import READ_BYTES_MAX, TAR_ERRORS, open_tar
@@ -78,11 +80,10 @@ def save(call: Invocation) -> None:
 
 
 def _warn_of_losses(given: Any) -> None:
-    import msgspec  # imported here, so that other commands start faster
-
+    # Imported here, so that other commands start faster.
     from registry.values.consul_report import ConsulReport
 
-    report = msgspec.convert(given, ConsulReport)
+    report = decode(given, ConsulReport)
     for title, findings in ("Not saved", report.skipped), ("Saved with a limit", report.warnings):
         for each in findings:
             warn(f"Warning! {title}: {each.count} {each}")
@@ -131,14 +132,14 @@ def restore(call: Invocation) -> None:
         open(path, "rb") as file,
         _progress(file),
     ):
-        before = read_for_hint(call, DRAINS_PATH, stale=True)
+        before = read_for_hint(call, DRAINS_PATH, list[DrainObject], stale=True)
         parameters = {"allow-missing-keys": call["allow-missing-keys"]}
         call.client.put("/v1/snapshot", parameters, body=file)
     print("Restored snapshot")
-    _warn_of_drains(before or [], read_for_hint(call, DRAINS_PATH, stale=False))
+    _warn_of_drains(before or [], read_for_hint(call, DRAINS_PATH, list[DrainObject], stale=False))
 
 
-def _warn_of_drains(before: list[Any], after: list[Any] | None) -> None:
+def _warn_of_drains(before: list[DrainObject], after: list[DrainObject] | None) -> None:
     """Warn about drains that the restore has ended or brought back. Agents do not resync drains."""
     old, new = ({summary(each) for each in it} for it in (before, after or ()))
     # The drains cannot be read if the restore has removed our token.

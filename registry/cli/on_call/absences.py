@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import msgspec
-
+from registry.api_objects.diagnostics import AbsentNode
 from registry.cli.on_call.reading import Reader
-from registry.values.health.capacity import Fact
+from registry.cli.responses import decode
 
 TITLE = "Absent nodes that count as healthy"
 
@@ -16,15 +15,10 @@ _REASONS = {
 }
 
 
-class Absence(Fact, frozen=True):
-    node: str
-    reason: str
-    seconds_left: int
-
-    def cells(self) -> list[str]:
-        return [self.node, _REASONS[self.reason].format(self.seconds_left)]
+def cells(absent: AbsentNode) -> list[str]:
+    return [absent.node, _REASONS[absent.reason].format(absent.seconds_left)]
 
 
-def read_absences(reader: Reader) -> list[Absence]:
+def read_absences(reader: Reader) -> list[AbsentNode]:
     found = reader.part("absent nodes", "/v1/internal/ui/absent-nodes", needs_leader=True)
-    return msgspec.convert(found or [], list[Absence])
+    return decode(found or [], list[AbsentNode])

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import msgspec
-
+from registry.api_objects.diagnostics import BlockedRecord
 from registry.cli.on_call.reading import Reader
-from registry.values.health.capacity import Fact
+from registry.cli.responses import decode
 
 TITLE = "Not synced to the catalog"
 
@@ -21,38 +20,25 @@ _CAUSES = {
 }
 
 
-class Blocked(Fact, frozen=True):
-    """A registration that an agent cannot sync to the catalog.
-
-    `kind` is "agent", "node", "service", "check" or "file". `service` names the affected service.
-    """
-
-    node: str
-    kind: str
-    id: str = msgspec.field(name="ID")
-    service: str
-    cause: str
-    error: str
-
-    def cells(self) -> list[str]:
-        if self.kind == "file":
-            return [self.node, f"file {self.id}", self.error]
-        renew = "register it again with a valid token"
-        if self.kind == "node" or not self.service:
-            renew = "run `registry acl set-agent-token agent` there"
-        needed = "service:write" if self.service else "node:write"
-        text = _CAUSES[self.cause].format(renew=renew, needed=needed, error=self.error)
-        return [self.node, f"{self.kind} {self.id}", text]
+def cells(record: BlockedRecord) -> list[str]:
+    if record.kind == "file":
+        return [record.node, f"file {record.id}", record.error]
+    renew = "register it again with a valid token"
+    if record.kind == "node" or not record.service:
+        renew = "run `registry acl set-agent-token agent` there"
+    needed = "service:write" if record.service else "node:write"
+    text = _CAUSES[record.cause].format(renew=renew, needed=needed, error=record.error)
+    return [record.node, f"{record.kind} {record.id}", text]
 
 
-def read_blocked(reader: Reader, service: str = "") -> list[Blocked]:
+def read_blocked(reader: Reader, service: str = "") -> list[BlockedRecord]:
     """Return the records that agents cannot sync, of one service or of all.
 
     Agents that could not be checked are noted in the reader.
     """
     path, parameters = "/v1/internal/ui/blocked-records", {"service": service or None}
     found = reader.part("records that are not synced", path, parameters, needs_leader=True)
-    records = msgspec.convert(found or [], list[Blocked])
+    records = decode(found or [], list[BlockedRecord])
     if names := sorted(f"agent {each.node}" for each in records if each.cause == "unchecked"):
         more = ["further agents"] if names[_NAMED_MAX:] else []
         reader.unchecked[_NO_REPORT] = names[:_NAMED_MAX] + more

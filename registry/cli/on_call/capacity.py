@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from typing import Any
 
-import msgspec
-
+from registry.api_objects.timeline import CheckHistoryObject
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
+from registry.cli.responses import decode
 from registry.client import ApiError, key_path
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
 from registry.values.health import capacity
@@ -27,7 +28,7 @@ from registry.values.steering import is_drain_id
 STYLES = {CRITICAL: screen.RED, WARNING: screen.YELLOW, MAINTENANCE: screen.CYAN, PASSING: ""}
 
 #: The rows of `/v1/timeline/checks` by the lower-case node name and check id.
-Histories = Mapping[tuple[str, str], Any]
+Histories = Mapping[tuple[str, str], CheckHistoryObject]
 
 
 def check_title(check: CheckState) -> str:
@@ -64,7 +65,8 @@ def service_row(service: ServiceState) -> tuple[str, list[str]]:
 def read_histories(reader: Reader, service: str = "") -> Histories:
     """Read the status histories of all checks, or of the checks of one service and its nodes."""
     rows = reader.part("times and flapping", "/v1/timeline/checks", {"service": service or None})
-    return {_check_key(row): row for row in rows or ()}
+    histories = decode(rows or [], list[CheckHistoryObject])
+    return {(each.node.lower(), each.check_id.lower()): each for each in histories}
 
 
 def read_instances(reader: Reader, service: str = "") -> list[Any]:
@@ -80,15 +82,23 @@ def read_instances(reader: Reader, service: str = "") -> list[Any]:
     return [each for name in names.values() for each in read_instances(reader, name)]
 
 
-def _check_key(check: Any) -> tuple[str, str]:
-    return check["Node"].lower(), check["CheckID"].lower()
+def past_of(histories: Histories, node: str, check_id: str, status: str) -> CheckPast:
+    """Summarize the history of a check that has this status now."""
+    history = histories.get((node.lower(), check_id.lower()))
+    # The status may have changed between the two reads. Use the history only if it matches.
+    if history is None or history.status != status:
+        return CheckPast()
+    return CheckPast(
+        since=decode(history.since, datetime) if history.since else None,
+        availability=history.availability,
+        downtime_s=history.downtime_s,
+        flapping=history.flapping,
+        recovered=history.recovered,
+    )
 
 
 def check_state(row: Any, histories: Histories) -> CheckState:
     """Combine a check, in the format of the API, with its history."""
-    history = histories.get(_check_key(row), {})
-    # The status may have changed between the two reads. Use the history only if it matches.
-    past = msgspec.convert(history if history.get("Status") == row["Status"] else {}, CheckPast)
     check = Check(
         node=row["Node"],
         check_id=row["CheckID"],
@@ -98,7 +108,7 @@ def check_state(row: Any, histories: Histories) -> CheckState:
         notes=row["Notes"],
         output=row["Output"],
     )
-    return capacity.check_state(check, past)
+    return capacity.check_state(check, past_of(histories, check.node, check.check_id, check.status))
 
 
 def instance_state(entry: Any, histories: Histories) -> InstanceState:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
 from registry.cli.on_call import screen
 from registry.cli.on_call.capacity import STYLES, check_text
 from registry.cli.on_call.reading import Reader
+from registry.cli.responses import decode
 from registry.values.health.capacity import MAINTENANCE
 from registry.values.health.failures import Diagnosis, FailureGroup, Harm
 from registry.values.leases import lease_check_id
@@ -21,7 +20,7 @@ _NAMES_MAX = 3
 def read_diagnosis(reader: Reader, service: str = "") -> Diagnosis | None:
     """Read the groups of failures, or only those that harm `service`. None if unavailable."""
     found = reader.part("failures", "/v1/internal/ui/health/triage", {"service": service or None})
-    return msgspec.convert(found, Diagnosis) if found and "Failures" in found else None
+    return decode(found, Diagnosis) if found else None
 
 
 def print_failures(

@@ -10,6 +10,7 @@ from registry.cli.command import FORMAT, CommandError, Invocation, command, fail
 from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.capacity import STYLES, capacity_text, check_text, service_row
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.cli.responses import decode
 from registry.errors import closest_name, did_you_mean
 from registry.values.health.capacity import InstanceState, ServiceState
 
@@ -40,7 +41,8 @@ def health(call: Invocation) -> int:
         # JSON output includes each service's availability, which takes another request.
         if call.wants_json:
             rows = reader.optional("/v1/internal/ui/health/services", {"service": name or None})
-            shares = {each["Name"]: each["Availability"] for each in rows or ()}
+            states = decode(rows or [], list[ServiceState])
+            shares = {each.name: each.availability for each in states}
             services = [replace(each, availability=shares.get(each.name)) for each in services]
     if call.wants_json:
         reader.print_json({"Services": services} | ({"Instances": instances} if name else {}))

@@ -9,12 +9,19 @@ import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
+from typing import Any, TypeVar
 
+from registry.api_objects.steering import (
+    DrainObject,
+    ObstacleObject,
+    TargetObject,
+    TargetWeightObject,
+)
 from registry.cli.command import Invocation
 from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.reading import Reader
 from registry.cli.on_call.timeline import author_text
+from registry.cli.responses import decode
 from registry.errors import RegistryError
 from registry.values.catalog import fold
 from registry.values.health.capacity import MAINTENANCE
@@ -29,58 +36,68 @@ HINT_TIMEOUT_S = 10
 #: The fields of `Target`, as the API names them.
 TARGET_FIELDS = ("Service", "ServiceID", "Node", "Zone")
 
+T = TypeVar("T")
+_Targeted = TypeVar("_Targeted", bound=TargetObject)
 
-def target_of(row: Any) -> Target:
-    return Target(*(row[name] for name in TARGET_FIELDS))
+
+class ListedDrain(DrainObject, frozen=True, tag_field="Kind", tag="drain"):
+    """A drain in a report, where `Kind` tells it from maintenance."""
 
 
-def read_drains(reader: Reader, service: str = "") -> list[Any]:
+class Maintenance(DrainObject, frozen=True, tag_field="Kind", tag="maintenance"):
+    """A node or an instance in maintenance, in the format of a drain."""
+
+
+def target_of(row: TargetObject) -> Target:
+    return Target(row.service, row.service_id, row.node, row.zone)
+
+
+def read_drains(reader: Reader, service: str = "") -> list[ListedDrain]:
     """Return the drains. With `service`, leave out the drains of other services."""
     found = reader.part("drains", DRAINS_PATH, {"service": service or None})
-    return [{"Kind": "drain", **each} for each in found or ()]
+    return decode(found or [], list[ListedDrain])
 
 
-def read_all(reader: Reader, histories: capacity.Histories) -> list[Any]:
+def read_all(reader: Reader, histories: capacity.Histories) -> list[DrainObject]:
     """Return the drains, and then the nodes and instances in maintenance in the same format."""
     asked = {"filter": 'CheckID contains "_maintenance"'}
     checks = reader.part("maintenance", "/v1/health/state/critical", asked)
     return [*read_drains(reader), *_in_maintenance(checks or (), histories)]
 
 
-def _in_maintenance(checks: Iterable[Any], histories: capacity.Histories) -> Iterable[Any]:
+def _in_maintenance(checks: Iterable[Any], histories: capacity.Histories) -> Iterable[Maintenance]:
     for check in checks:
         state = capacity.check_state(check, histories)
         if state.status == MAINTENANCE and not is_drain_id(state.check_id):
-            yield {
-                "Kind": "maintenance",
-                "Service": check["ServiceName"],
-                "ServiceID": check["ServiceID"],
-                "Node": check["Node"],
-                "Zone": "",
-                "Label": "",
-                "Reason": check["Notes"],
-                "ExpiresAt": "",
-                "Author": None,
-                "Time": time_text(round(state.since.timestamp() * 1000)) if state.since else "",
-            }
+            yield Maintenance(
+                service=check["ServiceName"],
+                service_id=check["ServiceID"],
+                node=state.node,
+                zone="",
+                label="",
+                reason=state.output,
+                expires_at="",
+                author=None,
+                time=time_text(round(state.since.timestamp() * 1000)) if state.since else "",
+            )
 
 
-def read_for_hint(call: Invocation, path: str, *, stale: bool) -> list[Any] | None:
-    """Read a list that only serves to print a hint. Return None if that fails or is slow."""
+def read_for_hint(call: Invocation, path: str, kind: type[T], *, stale: bool) -> T | None:
+    """Read a response that only serves to print a hint. Return None if that fails or is slow."""
     call.warns_of_filter = False
     with suppress(RegistryError):
-        return list(call.client.get(path, {"stale": stale}, timeout=HINT_TIMEOUT_S).json())
+        return decode(call.client.get(path, {"stale": stale}, timeout=HINT_TIMEOUT_S).json(), kind)
     return None
 
 
-def concerning(rows: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
+def concerning(rows: Sequence[_Targeted], entries: Sequence[Any]) -> list[_Targeted]:
     """Filter drains or weights: drop those for nodes and zones with no instance in `entries`."""
     nodes = {fold(each["Node"]["Node"]) for each in entries}
     zones = {_zone(each["Service"], each["Node"]) for each in entries} - {""}
     return [
         each
         for each in rows
-        if each["Service"] or fold(each["Node"]) in nodes or fold(each["Zone"]) in zones
+        if each.service or fold(each.node) in nodes or fold(each.zone) in zones
     ]
 
 
@@ -91,38 +108,39 @@ def _zone(*rows: Any) -> str:
     return fold(next(filter(None, stated), ""))
 
 
-def row(found: Any) -> tuple[str, list[str]]:
+def row(found: DrainObject | TargetWeightObject) -> tuple[str, list[str]]:
     """Return the style and table cells for a drain, a maintenance mode or a weight."""
-    author, reason = author_text(found["Author"] or {}), screen.excerpt(found["Reason"])
-    expiry = found.get("ExpiresAt")
+    author, reason = author_text(found.author), screen.excerpt(found.reason)
+    expiry = found.expires_at if isinstance(found, DrainObject) else ""
     about = [
         _effect_text(found),
         expiry and f"until {screen.clock(datetime.fromisoformat(expiry))}",
         author and f"by {author}",
         reason and f'reason "{reason}"',
     ]
-    since = screen.since(datetime.fromisoformat(found["Time"]) if found["Time"] else None)
+    since = screen.since(datetime.fromisoformat(found.time) if found.time else None)
     return screen.CYAN, [str(target_of(found)), since, ", ".join(filter(None, about))]
 
 
-def _effect_text(found: Any) -> str:
-    if "Weight" in found:
-        return f"weight {found['Weight']}"
-    if found.get("Kind") == "maintenance":
+def _effect_text(found: DrainObject | TargetWeightObject) -> str:
+    if isinstance(found, TargetWeightObject):
+        return f"weight {found.weight}"
+    if isinstance(found, Maintenance):
         return "in maintenance"
-    return f"drained as {screen.excerpt(label)}" if (label := found.get("Label")) else "drained"
+    return f"drained as {screen.excerpt(found.label)}" if found.label else "drained"
 
 
-def summary(drain: Any) -> str:
+def summary(drain: DrainObject) -> str:
     target, _, about = row(drain)[1]
     return screen.plain(f"{target}: {about}")
 
 
-def remedy(obstacle: Any, datacenter: str = "") -> str:
+def remedy(obstacle: ObstacleObject, datacenter: str = "") -> str:
     """Say what keeps an instance out of service, and name the command that ends it."""
-    target, reason = target_of(obstacle), screen.excerpt(obstacle["Reason"])
-    state = f"{target} is {_effect_text(obstacle)}" + (f' ("{reason}")' if reason else "")
-    if obstacle["Kind"] == "maintenance":
+    target, reason = target_of(obstacle), screen.excerpt(obstacle.reason)
+    effect = "in maintenance" if obstacle.kind == "maintenance" else "drained"
+    state = f"{target} is {effect}" + (f' ("{reason}")' if reason else "")
+    if obstacle.kind == "maintenance":
         words = ["maint", "-disable", *_flags(service=target.service_id)]
         return f"{state}. To end that, run on {target.node}: registry {shlex.join(words)}"
     flags = _flags(id=target.service_id, node=target.node, zone=target.zone, datacenter=datacenter)

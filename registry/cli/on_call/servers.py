@@ -11,11 +11,13 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from registry.cli.on_call.capacity import Histories
+from registry.cli.on_call.capacity import Histories, past_of
 from registry.cli.on_call.reading import Reader
 from registry.cli.output import STATUS_NAMES
+from registry.cli.responses import decode
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID
 from registry.values.health.capacity import Fact
+from registry.values.members import Member
 
 ALIVE, UNHEALTHY, UNKNOWN = "alive", "unhealthy", "unknown"
 
@@ -45,10 +47,11 @@ class ServerState(Fact, frozen=True):
 def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     """Return the servers, the missing ones first."""
     answer = reader.get("/v1/agent/members")
-    members = [each for each in answer.json() or () if each["Tags"].get("role") == "consul"]
+    agents = decode(answer.json() or [], list[Member])
+    members = [each for each in agents if each.tags.get("role") == "consul"]
     # Sort live members last, so that they replace former members with the same id or address.
-    members.sort(key=lambda each: STATUS_NAMES[each["Status"]] == ALIVE)
-    by_id = {each["Tags"].get("id"): each for each in members}
+    members.sort(key=lambda each: STATUS_NAMES[each.status] == ALIVE)
+    by_id = {each.tags.get("id"): each for each in members}
     by_address = {_address(each): each for each in members}
     report = reader.part("autopilot", "/v1/operator/autopilot/state", needs_leader=True)
     unhealthy = {
@@ -59,7 +62,7 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     # statuses are then meaningless for all servers.
     of_leader = by_address.get(reader.leader)
     is_gossip_blocked = reader.leader and (
-        STATUS_NAMES[of_leader["Status"]] == "failed" if of_leader else not answer.incomplete
+        STATUS_NAMES[of_leader.status] == "failed" if of_leader else not answer.incomplete
     )
     found = []
     for peer in _read_peers(reader, members):
@@ -68,7 +71,7 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
             name = peer.get("Node", "").replace("(unknown)", "")
             address, status = peer["Address"], UNKNOWN if answer.incomplete else "missing"
         else:
-            name, address, status = member["Name"], _address(member), STATUS_NAMES[member["Status"]]
+            name, address, status = member.name, _address(member), STATUS_NAMES[member.status]
         if is_gossip_blocked and status in ("failed", "missing"):
             if address == reader.leader or peer.get("ID") in healthy:
                 status = ALIVE
@@ -76,18 +79,18 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
                 status = UNKNOWN
         if status in (ALIVE, UNKNOWN) and peer.get("ID") in unhealthy:
             status = UNHEALTHY
-        since = _failed_at(histories, name)
+        since = past_of(histories, name, SERF_CHECK_ID, CRITICAL).since
         found.append(ServerState(name, address, address == reader.leader, status, since))
     return sorted(found, key=lambda each: (not each.is_missing, each.title))
 
 
-def _read_peers(reader: Reader, members: Sequence[Any]) -> list[Any]:
+def _read_peers(reader: Reader, members: Sequence[Member]) -> list[Any]:
     """Return the Raft peers, or the servers in gossip if no server answers.
 
     Each has "Address". Operators also get "ID" and "Node".
     """
     if reader.failure:
-        addresses = [_address(each) for each in members if STATUS_NAMES[each["Status"]] != "left"]
+        addresses = [_address(each) for each in members if STATUS_NAMES[each.status] != "left"]
     elif configuration := reader.optional("/v1/operator/raft/configuration"):
         return list(configuration["Servers"])
     else:
@@ -95,12 +98,6 @@ def _read_peers(reader: Reader, members: Sequence[Any]) -> list[Any]:
     return [{"Address": each} for each in addresses]
 
 
-def _address(member: Any) -> str:
-    host, port = member["Addr"], member["Tags"].get("port", "")
+def _address(member: Member) -> str:
+    host, port = member.address, member.tags.get("port", "")
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _failed_at(histories: Histories, name: str) -> datetime | None:
-    history = histories.get((name.lower(), SERF_CHECK_ID.lower()), {})
-    has_failed = history.get("Status") == CRITICAL and history.get("Since")
-    return datetime.fromisoformat(history["Since"]) if has_failed else None

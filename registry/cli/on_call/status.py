@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 
+from registry.api_objects.comparison import ComparisonObject
+from registry.api_objects.diagnostics import AbsentNode, BlockedRecord
+from registry.api_objects.steering import DrainObject
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import absences, blocked, capacity, out_of_service, screen
 from registry.cli.on_call.capacity import Histories, check_text, service_row
@@ -16,6 +18,7 @@ from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
+from registry.cli.responses import decode
 from registry.client import ApiError
 from registry.values.catalog import CRITICAL, WARNING
 from registry.values.findings import SERVERS, Finding
@@ -51,10 +54,10 @@ class Report(Diagnosis, frozen=True):
     problems: list[str]
     services: int | None
     findings: list[Finding]
-    absent_nodes: list[absences.Absence]
-    not_synced: list[blocked.Blocked]
-    out_of_service: list[Any]
-    comparison: Any
+    absent_nodes: list[AbsentNode]
+    not_synced: list[BlockedRecord]
+    out_of_service: list[DrainObject]
+    comparison: ComparisonObject | None
     comparison_error: str
 
     def exit_status(self) -> int:
@@ -166,7 +169,7 @@ def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[Check
 
 def _read_findings(reader: Reader) -> list[Finding]:
     found = reader.part("self-checks", "/v1/operator/findings")
-    return [_NOT_RUN] if found is None else msgspec.convert(found, list[Finding])
+    return [_NOT_RUN] if found is None else decode(found, list[Finding])
 
 
 def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str]:
@@ -213,8 +216,8 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         )
         screen.say_section("Failing nodes", list(map(_node_row, report.failing_nodes)), rows_max)
     for title, rows in (
-        (absences.TITLE, [(screen.YELLOW, each.cells()) for each in report.absent_nodes]),
-        (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
+        (absences.TITLE, [(screen.YELLOW, absences.cells(each)) for each in report.absent_nodes]),
+        (blocked.TITLE, [(screen.YELLOW, blocked.cells(each)) for each in report.not_synced]),
         (out_of_service.TITLE, list(map(out_of_service.row, report.out_of_service))),
     ):
         screen.say_section(title, rows, rows_max)

@@ -5,13 +5,20 @@ from __future__ import annotations
 import math
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
 
 from msgspec.structs import astuple
 
+from registry.api_objects.steering import (
+    DrainObject,
+    DrainOutcomeObject,
+    TargetWeightObject,
+    UndrainOutcomeObject,
+    WeightOutcomeObject,
+)
 from registry.cli.command import (
     FORMAT,
     CommandError,
@@ -25,6 +32,7 @@ from registry.cli.on_call import capacity, out_of_service, screen
 from registry.cli.on_call.out_of_service import DRAINS_PATH, TARGET_FIELDS, WEIGHTS_PATH
 from registry.cli.on_call.reading import DEGRADED, TIMEOUT_S, Reader, refusal_text
 from registry.cli.output import warn
+from registry.cli.responses import decode
 from registry.client import ApiError
 from registry.values.catalog import fold
 from registry.values.steering import FORCE_HINT, Target
@@ -71,12 +79,12 @@ def drain(call: Invocation) -> int:
         with _failing("Error listing what is out of service"):
             reader = Reader(call)
             found = out_of_service.read_all(reader, capacity.read_histories(reader))
-        return _print_list(call, reader, "OutOfService", found)
+        return _print_list(call, reader, found, {"OutOfService": found})
     target = _target(call)
     with _failing("Error draining"):
         if call["ttl"] > 0 and not call["force"]:
             _confirm_earlier_end(call, target)
-        count = _put_drain(call, target)["Instances"]
+        count = _put_drain(call, target).instances
     lasting = f" for {screen.span(call['ttl'] / 1e9)}" if call["ttl"] else ""
     _say_result(target, count, f"drained{lasting}")
     if count:
@@ -88,19 +96,20 @@ def _confirm_earlier_end(call: Invocation, target: Target) -> None:
     """Ask before a short drain replaces a longer one, which somebody else may rely on."""
     call.warns_of_filter = False
     found = call.client.get(DRAINS_PATH, {"service": target.service or None}, timeout=TIMEOUT_S)
-    for old in found.json():
+    for old in decode(found.json(), list[DrainObject]):
         if fold(str(out_of_service.target_of(old))) != fold(str(target)):
             continue
-        end_s = datetime.fromisoformat(at).timestamp() if (at := old["ExpiresAt"]) else math.inf
+        end_s = datetime.fromisoformat(at).timestamp() if (at := old.expires_at) else math.inf
         if time.time() + call["ttl"] / 1e9 + CLOCK_SKEW_S < end_s:
             _confirm(f"This would shorten the drain of {out_of_service.summary(old)}")
 
 
-def _put_drain(call: Invocation, target: Target) -> Any:
-    def put(*, force: bool) -> Any:
+def _put_drain(call: Invocation, target: Target) -> DrainOutcomeObject:
+    def put(*, force: bool) -> DrainOutcomeObject:
         body = _body(call, target, TTL=call["ttl"])
         asked = {"force": force}
-        return call.client.put(DRAINS_PATH, asked, json_body=body, timeout=TIMEOUT_S).json()
+        answer = call.client.put(DRAINS_PATH, asked, json_body=body, timeout=TIMEOUT_S)
+        return decode(answer.json(), DrainOutcomeObject)
 
     try:
         return put(force=call["force"])
@@ -123,9 +132,9 @@ def undrain(call: Invocation) -> int:
     """
     target = _target(call)
     with _failing("Error ending the drain"):
-        outcome = _delete(call, DRAINS_PATH, target)
-    count, was_drained = outcome["Instances"], outcome["WasDrained"]
-    if outcome["StillOut"]:
+        outcome = decode(_delete(call, DRAINS_PATH, target), UndrainOutcomeObject)
+    count, was_drained = outcome.instances, outcome.was_drained
+    if outcome.still_out:
         _warn_of_obstacles(call, target, outcome)
         return DEGRADED
     if not (was_drained or count):
@@ -134,13 +143,13 @@ def undrain(call: Invocation) -> int:
     return 0
 
 
-def _warn_of_obstacles(call: Invocation, target: Target, outcome: Any) -> None:
-    done = f"The drain of {target} has ended" if outcome["WasDrained"] else f"{target} has no drain"
-    share = f"{outcome['StillOut']} of {screen.counted(outcome['Instances'], 'instance')}"
+def _warn_of_obstacles(call: Invocation, target: Target, outcome: UndrainOutcomeObject) -> None:
+    done = f"The drain of {target} has ended" if outcome.was_drained else f"{target} has no drain"
+    share = f"{outcome.still_out} of {screen.counted(outcome.instances, 'instance')}"
     warn(screen.plain(f"Warning! {done}. Still out of service: {share}."))
-    for each in outcome["Obstacles"]:
+    for each in outcome.obstacles:
         warn("  " + screen.plain(out_of_service.remedy(each, call.client.settings.datacenter)))
-    if not outcome["Obstacles"]:
+    if not outcome.obstacles:
         warn("  This token may not read why. With node:read, `registry drain` shows it.")
 
 
@@ -158,24 +167,26 @@ def weight(call: Invocation) -> int:
         with _failing("Error listing the weights"):
             reader = Reader(call)
             found = reader.get(WEIGHTS_PATH).json()
-        return _print_list(call, reader, "Weights", found)
+            weights = decode(found, list[TargetWeightObject])
+        return _print_list(call, reader, weights, {"Weights": found})
     target = _target(call)
     if call["reset"] == (call["set"] is not None):
         raise UsageError("Give either -set or -reset")
     with _failing("Error changing the weight"):
         if call["reset"]:
-            outcome = _delete(call, WEIGHTS_PATH, target)
-            effect = "weight reset" if outcome["HadWeight"] else "had no weight"
+            outcome = decode(_delete(call, WEIGHTS_PATH, target), WeightOutcomeObject)
+            effect = "weight reset" if outcome.had_weight else "had no weight"
         else:
             body = _body(call, target, Weight=call["set"])
-            outcome = call.client.put(WEIGHTS_PATH, json_body=body, timeout=TIMEOUT_S).json()
+            answer = call.client.put(WEIGHTS_PATH, json_body=body, timeout=TIMEOUT_S)
+            outcome = decode(answer.json(), WeightOutcomeObject)
             effect = f"weight {call['set']}"
-    count = outcome["Instances"]
+    count = outcome.instances
     _say_result(target, count, effect)
-    if outcome["Shadowed"]:
-        shadowed = screen.counted(outcome["Shadowed"], "instance")
+    if outcome.shadowed:
+        shadowed = screen.counted(outcome.shadowed, "instance")
         return _degraded(f"Other targets set the weight of {shadowed}: see `registry weight`.")
-    if count or (call["reset"] and outcome["HadWeight"]):
+    if count or (call["reset"] and outcome.had_weight):
         return 0
     return _degraded("No instance matches: see `registry weight`.")
 
@@ -191,9 +202,14 @@ def _asks_for_list(call: Invocation, flags: tuple[Flag, ...]) -> bool:
     return not is_change
 
 
-def _print_list(call: Invocation, reader: Reader, name: str, found: list[Any]) -> int:
+def _print_list(
+    call: Invocation,
+    reader: Reader,
+    found: Sequence[DrainObject | TargetWeightObject],
+    as_json: Mapping[str, object],
+) -> int:
     if call.wants_json:
-        reader.print_json({name: found})
+        reader.print_json(as_json)
     else:
         screen.say_table(list(map(out_of_service.row, found)))
         reader.warn_of_limits()
@@ -205,7 +221,7 @@ def _body(call: Invocation, target: Target, **more: int) -> dict[str, Any]:
     return {**names, "Reason": call["reason"], **more}
 
 
-def _delete(call: Invocation, path: str, target: Target) -> Any:
+def _delete(call: Invocation, path: str, target: Target) -> object:
     names = "service", "service-id", "node", "zone", "reason"
     values = *astuple(target), call["reason"]
     asked = {name: value for name, value in zip(names, values, strict=True) if value}

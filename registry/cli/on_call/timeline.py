@@ -10,14 +10,19 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
+from registry.api_objects.base import AuthorObject
+from registry.api_objects.timeline import TimelineEntryObject, TimelineObject
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import TIMEOUT_S, Reader, stale_s, stale_text
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals
-from registry.client import AgentUnreachable, ApiError, Client
+from registry.cli.responses import decode
+from registry.client import AgentUnreachable, ApiError, Client, Response
 from registry.runtime.backoff import retry_pause_s
 from registry.values.text.goflags import Flag, switch, unsigned
 
@@ -52,6 +57,11 @@ _OF_RELEASES = {
     "unconfirmed": "was not confirmed and was taken back",
     "aborted": "was rolled back",
 }
+
+
+class _Entry(NamedTuple):
+    value: TimelineEntryObject
+    json: object  # as the agent sent it, for -format=json
 
 
 @command(
@@ -93,21 +103,27 @@ def timeline(call: Invocation) -> None:
     if has_more:
         reader.notes.append(f"Only the newest {len(entries)} entries are shown: raise -limit.")
     if call.wants_json and not call["follow"]:
-        reader.print_json({"Entries": entries, "More": has_more})
+        reader.print_json({"Entries": [each.json for each in entries], "More": has_more})
         return
-    show = _print_json_line if call.wants_json else _print_entry
-    for entry in entries if call.wants_json else fold_new_checks(entries):
-        show(entry)
+    if call.wants_json:
+        for each in entries:
+            print(json.dumps(each.json))
+    else:
+        for entry in fold_new_checks([each.value for each in entries]):
+            _print_entry(entry)
     reader.warn_of_limits()
     if not call["follow"]:
         if not entries:
             until = call["until"] and f" and until {call['until']}"
             warn(f"No entry matches since {call['since']}{until}.")
         return
-    after = next((each["ID"] for each in reversed(entries or newest)), None)
+    after = next((each.value.id for each in reversed(entries or newest)), None)
     with suppress(KeyboardInterrupt), ended_by_signals(), fails_as("Error following the timeline"):
-        for entry in _follow(call.client, filters, after, is_stale=reader.stale_s is not None):
-            show(entry)
+        for each in _follow(call.client, filters, after, is_stale=reader.stale_s is not None):
+            if call.wants_json:
+                print(json.dumps(each.json))
+            else:
+                _print_entry(each.value)
             sys.stdout.flush()
 
 
@@ -127,28 +143,35 @@ def for_api(text: str, now: datetime) -> str:
     return text
 
 
-def _read_newest(reader: Reader, filters: dict[str, Any], limit: int) -> tuple[list[Any], bool]:
+def _decode_page(answer: Response) -> tuple[list[_Entry], bool]:
+    """Return the entries of a response, and whether there are more."""
+    data = answer.json()
+    page = decode(data, TimelineObject)
+    return list(map(_Entry, page.entries, data["Entries"])), page.more
+
+
+def _read_newest(reader: Reader, filters: dict[str, Any], limit: int) -> tuple[list[_Entry], bool]:
     """Return up to `limit` entries, oldest first, and whether there are older ones."""
-    entries: list[Any] = []
+    entries: list[_Entry] = []
     while True:
-        before = entries[0]["ID"] if entries else None
+        before = entries[0].value.id if entries else None
         paging = {"before": before, "limit": min(PAGE_MAX, limit - len(entries))}
         try:
-            page = reader.get(PATH, filters | paging).json()
+            page, has_more = _decode_page(reader.get(PATH, filters | paging))
         except ApiError as error:
             if error.status == 404:
                 raise CommandError("This agent has no timeline: see plugins.disable") from error
             if error.status == 400:
                 raise CommandError(screen.plain(error.text)) from error
             raise
-        entries[:0] = page["Entries"]
-        if not page["More"] or not page["Entries"] or len(entries) >= limit:
-            return entries, page["More"]
+        entries[:0] = page
+        if not has_more or not page or len(entries) >= limit:
+            return entries, has_more
 
 
 def _follow(
     client: Client, filters: dict[str, Any], after: str | None, *, is_stale: bool
-) -> Iterator[Any]:
+) -> Iterator[_Entry]:
     """Yield the entries after a cursor, without end. Retries after transient errors."""
     index = failures = 0
     while True:
@@ -170,89 +193,89 @@ def _follow(
             warn(f"Warning! {stale_text(age_s)}")
         elif age_s is None and (failures or is_stale):
             warn("The timeline is current again.")
-        page, failures, is_stale = answer.json(), 0, age_s is not None
-        for entry in page["Entries"]:
-            after = entry["ID"]
+        page, has_more = _decode_page(answer)
+        failures = 0
+        is_stale = age_s is not None
+        for entry in page:
+            after = entry.value.id
             yield entry
-        index = 0 if page["More"] or answer.index < index else answer.index
+        index = 0 if has_more or answer.index < index else answer.index
 
 
-def fold_new_checks(entries: list[Any]) -> list[Any]:
+def fold_new_checks(entries: list[TimelineEntryObject]) -> list[TimelineEntryObject]:
     """Merge a new check's "critical" and "passing" entries if they are only seconds apart."""
     folded, new = dict(enumerate(entries)), dict[object, int]()
     for at, entry in enumerate(entries):
-        check = entry.get("Node"), entry.get("CheckID")
+        check = entry.node, entry.check_id
         first = new.pop(check, None)
         if _action(entry) == _NEW_CHECK:
             new[check] = at
-        elif first is not None and entry["Action"] == "passing":
-            added, passed = (datetime.fromisoformat(entries[it]["Time"]) for it in (first, at))
+        elif first is not None and entry.action == "passing":
+            added, passed = (datetime.fromisoformat(entries[it].time) for it in (first, at))
             if passed - added <= _AT_ONCE:
                 del folded[first]
-                folded[at] = entry | {"Action": "added and passing", "Previous": ""}
+                folded[at] = replace(entry, action="added and passing", previous="")
     return list(folded.values())
 
 
-def _print_json_line(entry: Any) -> None:
-    print(json.dumps(entry))
-
-
-def _print_entry(entry: Any) -> None:
-    when = screen.clock(datetime.fromisoformat(entry["Time"]))
-    start = f"{when}  {entry['Kind']:<11}  "
+def _print_entry(entry: TimelineEntryObject) -> None:
+    when = screen.clock(datetime.fromisoformat(entry.time))
+    start = f"{when}  {entry.kind:<11}  "
     screen.say(start + describe(entry), _STYLES.get(_action(entry), ""), len(start))
 
 
-def _action(entry: Any) -> str:
-    action: str = entry.get("Action", "")
-    is_new = action == "critical" and not (entry.get("Previous") or entry.get("Output"))
+def _action(entry: TimelineEntryObject) -> str:
+    action = entry.action
+    is_new = action == "critical" and not (entry.previous or entry.output)
     return _NEW_CHECK if is_new else action
 
 
-def describe(entry: Any) -> str:
+def describe(entry: TimelineEntryObject) -> str:
     """Describe a timeline entry and its author in one line. Unknown kinds of entries work too."""
-    if entry.get("Kind") == "release":
+    if entry.kind == "release":
         return _describe_release(entry)
     text = " ".join(filter(None, (_subject(entry), _action(entry))))
-    if previous := entry.get("Previous"):
+    if previous := entry.previous:
         text += f" (was {previous})"
-    if entry.get("Count", 1) > 1:
-        first = screen.clock(datetime.fromisoformat(entry.get("FirstTime", entry["Time"])))
-        text += f", {entry['Count']} changes since {first}"
+    if entry.count > 1:
+        first = screen.clock(datetime.fromisoformat(entry.first_time or entry.time))
+        text += f", {entry.count} changes since {first}"
     # Leave out the author if there is a check output, which explains the change better.
-    if "Output" not in entry and (author := author_text(entry.get("Author", {}))):
+    if not entry.output and (author := author_text(entry.author)):
         text += f", by {author}"
-    if reason := entry.get("Reason"):
+    if reason := entry.reason:
         text += f', reason "{screen.excerpt(reason)}"'
-    if output := entry.get("Output"):
+    if output := entry.output:
         text += f": {screen.excerpt(output)}"
     return text
 
 
-def _describe_release(entry: Any) -> str:
-    app, action = entry.get("Key", "").removeprefix("config/").rstrip("/"), entry["Action"]
-    text = f"{entry['Name']}{app and f' of {app}'} {_OF_RELEASES.get(action, f'was {action}')}"
-    if author := author_text(entry.get("Author", {})):
+def _describe_release(entry: TimelineEntryObject) -> str:
+    app, action = entry.key.removeprefix("config/").rstrip("/"), entry.action
+    text = f"{entry.name}{app and f' of {app}'} {_OF_RELEASES.get(action, f'was {action}')}"
+    if author := author_text(entry.author):
         text += f", by {author}"
-    return f"{text}: {' '.join(entry['Reason'].split())}" if entry.get("Reason") else text
+    return f"{text}: {' '.join(entry.reason.split())}" if entry.reason else text
 
 
-def _subject(entry: Any) -> str:
-    service, instance = entry.get("Service"), entry.get("ServiceID")
+def _subject(entry: TimelineEntryObject) -> str:
+    service, instance = entry.service, entry.service_id
     if service and instance and instance != service:
         service = f"{service} ({instance})"
-    key = entry.get("Key", "") + ("*" if entry.get("Prefix") else "")
-    owner = " on ".join(filter(None, (key or service or instance, entry.get("Node"))))
-    name = entry.get("Name", "")
-    if check_id := entry.get("CheckID"):
+    key = entry.key + ("*" if entry.prefix else "")
+    owner = " on ".join(filter(None, (key or service or instance, entry.node)))
+    name = entry.name
+    if check_id := entry.check_id:
         name = screen.check_title(name, check_id)
     return f'{owner} "{name}"' if owner and name else owner or name
 
 
-def author_text(author: Any) -> str:
-    accessor = author.get("AccessorID", "")[:8]  # `acl token read` accepts a prefix
-    token = f'"{author["Description"]}"' if author.get("Description") else ""
-    address = " via ".join(filter(None, (author.get("Address"), author.get("Node"))))
+def author_text(author: AuthorObject | None) -> str:
+    if author is None:
+        return ""
+    accessor = author.accessor_id[:8]  # `acl token read` accepts a prefix
+    token = f'"{author.description}"' if author.description else ""
+    address = " via ".join(filter(None, (author.address, author.node)))
     parts = [token, accessor and f"token {accessor}", address]
     first, *others = [each for each in parts if each] or [""]
     return f"{first} ({', '.join(others)})" if others else first

@@ -8,6 +8,8 @@ from urllib.parse import quote
 
 import msgspec
 
+from registry.api_objects.diagnostics import DnsExplanationObject
+from registry.api_objects.steering import TargetWeightObject
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import (
     absences,
@@ -22,6 +24,7 @@ from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.cli.responses import decode
 from registry.client import ApiError, key_path
 from registry.values.catalog import PASSING
 from registry.values.health.capacity import MAINTENANCE, Fact, InstanceState
@@ -82,19 +85,20 @@ def why(call: Invocation) -> int:
     with fails_as("Error explaining the name"):
         reader = Reader(call)
         dns = _read_dns(reader, name, call["tag"])
-        asked = dns or {"Service": name, "Tag": call["tag"], "Datacenter": "", "Connect": False}
-        service, tag = asked["Service"], asked["Tag"]
-        if asked["Datacenter"]:
-            reader = Reader(call, asked["Datacenter"])
-        path = key_path(f"/v1/health/{'connect' if asked['Connect'] else 'service'}", service)
+        service = dns.service if dns else name
+        tag = dns.tag if dns else call["tag"]
+        is_connect = dns is not None and dns.connect
+        if dns and dns.datacenter:
+            reader = Reader(call, dns.datacenter)
+        path = key_path(f"/v1/health/{'connect' if is_connect else 'service'}", service)
         not_synced = blocked.read_blocked(reader, service)
         if not (entries := reader.get(path).json()):
-            if asked["Connect"] and not reader.incomplete:
+            if is_connect and not reader.incomplete:
                 text = f'The catalog has no Connect proxy and no native instance of "{service}"'
             else:
                 text = no_instances_text(reader, service)
             if not_synced:
-                text += f". {blocked.TITLE}: {', '.join(not_synced[0].cells())}"
+                text += f". {blocked.TITLE}: {', '.join(blocked.cells(not_synced[0]))}"
             elif files := blocked.read_unknown_files(reader):
                 text += f". A faulty file may define it: {'; '.join(files)}"
             if reader.has_failed:
@@ -103,8 +107,8 @@ def why(call: Invocation) -> int:
         external = external_checks.read_checks(reader, service)
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
         drains = out_of_service.concerning(out_of_service.read_drains(reader, service), entries)
-        weights = reader.part("weights", out_of_service.WEIGHTS_PATH, {"service": service})
-        weights = out_of_service.concerning(weights or (), entries)
+        found = reader.part("weights", out_of_service.WEIGHTS_PATH, {"service": service})
+        weights = out_of_service.concerning(decode(found or [], list[TargetWeightObject]), entries)
         nodes = {each.instance.node.lower() for each in rows}
         absent = [each for each in absences.read_absences(reader) if each.node.lower() in nodes]
         is_troubled = any(check.is_notable for each in rows for check in each.instance.checks)
@@ -118,7 +122,12 @@ def why(call: Invocation) -> int:
         if value
     )
     if call.wants_json:
-        about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
+        about = dns and {
+            "Name": dns.name,
+            "IsServed": dns.is_served,
+            "Problems": dns.problems,
+            "Notes": dns.notes,
+        }
         reader.print_json(
             {
                 "Service": service,
@@ -140,9 +149,9 @@ def why(call: Invocation) -> int:
         releases.print_releases(applications)
         screen.say_section("Drains", list(map(out_of_service.row, drains)))
         screen.say_section("Weights", list(map(out_of_service.row, weights)))
-        _print_section(absences.TITLE, [each.cells() for each in absent])
-        _print_section(blocked.TITLE, [each.cells() for each in not_synced])
-        _print_section(external_checks.TITLE, [each.cells() for each in external])
+        _print_section(absences.TITLE, [absences.cells(each) for each in absent])
+        _print_section(blocked.TITLE, [blocked.cells(each) for each in not_synced])
+        _print_section(external_checks.TITLE, [external_checks.cells(each) for each in external])
         reader.warn_of_limits()
     if not any(each.is_returned for each in rows):
         return OUTAGE
@@ -154,10 +163,11 @@ def _print_section(title: str, rows: Sequence[list[str]]) -> None:
     screen.say_section(title, [(screen.YELLOW, each) for each in rows])
 
 
-def _read_dns(reader: Reader, name: str, tag: str) -> Any:
+def _read_dns(reader: Reader, name: str, tag: str) -> DnsExplanationObject | None:
     """Ask the agent how its DNS would answer for `name`. None if it has no DNS feature."""
     try:
-        return reader.get("/v1/internal/dns/explain", {"name": name, "tag": tag or None}).json()
+        answer = reader.get("/v1/internal/dns/explain", {"name": name, "tag": tag or None})
+        return decode(answer.json(), DnsExplanationObject)
     except ApiError as error:
         if error.status == 400:
             raise CommandError(screen.plain(error.text.removeprefix("Bad request: "))) from error
@@ -167,11 +177,13 @@ def _read_dns(reader: Reader, name: str, tag: str) -> Any:
     return None
 
 
-def _rows(entries: Sequence[Any], histories: Histories, tag: str, dns: Any) -> list[Explanation]:
+def _rows(
+    entries: Sequence[Any], histories: Histories, tag: str, dns: DnsExplanationObject | None
+) -> list[Explanation]:
     """Return an explanation for each instance, those left out of the answers first."""
     verdicts = {
-        (each["Node"], each["ServiceID"]): Verdict(each["Included"], each["Reasons"])
-        for each in (dns["Instances"] if dns else ())
+        (each.node, each.service_id): Verdict(each.included, each.reasons)
+        for each in (dns.instances if dns else ())
     }
     rows = []
     for entry in entries:
@@ -198,15 +210,20 @@ def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
 
 
 def _print(
-    rows: Sequence[Explanation], dns: Any, query: str, applications: Sequence[releases.Application]
+    rows: Sequence[Explanation],
+    dns: DnsExplanationObject | None,
+    query: str,
+    applications: Sequence[releases.Application],
 ) -> None:
     total = screen.counted(len(rows), "instance")
-    if dns and dns["IsServed"]:
+    if dns and dns.is_served:
         count = sum(each.is_returned for each in rows)
-        screen.say(f"DNS returns {count} of {total} for {dns['Name']}", screen.BOLD)
-    for style, kind in ((screen.RED, "Problems"), ("", "Notes")):
-        for text in dns[kind] if dns else ():
-            screen.say(f"  {text}", style)
+        screen.say(f"DNS returns {count} of {total} for {dns.name}", screen.BOLD)
+    if dns:
+        for problem in dns.problems:
+            screen.say(f"  {problem}", screen.RED)
+        for note in dns.notes:
+            screen.say(f"  {note}")
     count = sum(each.query.included for each in rows)
     screen.say(f"{query} returns {count} of {total}", screen.BOLD)
     for row in rows:

@@ -7,6 +7,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from registry.api_objects.base import AuthorObject
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_text
@@ -16,6 +17,7 @@ from registry.cli.release.directory import write_directory
 from registry.cli.release.outcomes import progress_text, summary_text
 from registry.cli.release.plans import names_text, print_difference, value_text, warn
 from registry.cli.release.rollouts import put, release_number
+from registry.cli.responses import decode
 from registry.client import ApiError, key_path
 from registry.values.text.goflags import Flag
 
@@ -49,7 +51,7 @@ def _row(release: Any) -> list[str]:
     time = screen.clock(datetime.fromisoformat(release["Time"]))
     result = summary_text(release["Applications"]) or "no rollout"
     result += ", purged" * release["Purged"]
-    author = author_text(release["Author"] or {})
+    author = author_text(decode(release["Author"] or {}, AuthorObject))
     return [str(release["Number"]), time, result, author, screen.excerpt(release["Message"])]
 
 
@@ -89,7 +91,11 @@ def _print_overrides(overrides: list[Any]) -> None:
         time = screen.clock(datetime.fromisoformat(each["Time"]))
         cells = [each["Name"], value, f"{each['Application']} ({where})", time]
         style = "" if each["Secret"] else screen.YELLOW
-        return style, [*cells, author_text(each["Author"] or {}), screen.excerpt(each["Message"])]
+        return style, [
+            *cells,
+            author_text(decode(each["Author"] or {}, AuthorObject)),
+            screen.excerpt(each["Message"]),
+        ]
 
     if overrides:
         heading = ("Override", "Value", "For", "Since", "Author", "Message")

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from registry.api_objects.keys import FingerprintsObject, PoolKeysObject, SecretsKeysObject
 from registry.cli.command import PROGRAM, CommandError, duration_flag
+from registry.cli.commands import keyring
 from registry.cli.output import warn
+from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.values.text.goflags import switch
 
@@ -48,6 +51,15 @@ class Agents:
             raise CommandError(f"{response.incomplete}: use the management token")
         return response.json()
 
+    def fingerprints(self) -> list[FingerprintsObject]:
+        return decode(self.ask("GET", FINGERPRINTS), list[FingerprintsObject])
+
+    def keyrings(self, parameters: Mapping[str, object] | None = None) -> list[PoolKeysObject]:
+        return decode(self.ask("GET", keyring.PATH, parameters=parameters), list[PoolKeysObject])
+
+    def secrets_keys(self) -> SecretsKeysObject:
+        return decode(self.ask("GET", SECRETS_KEYS), SecretsKeysObject)
+
     def validate_alone(self, refusal: str, *, others_are_gone: bool) -> None:
         """Raise `CommandError` if the cluster is, or once was, joined to other datacenters.
 
@@ -55,7 +67,7 @@ class Agents:
         """
         if len(self.ask("GET", "/v1/catalog/datacenters")) > 1:
             raise CommandError(refusal)
-        if not others_are_gone and any(it["WasFederated"] for it in self.ask("GET", FINGERPRINTS)):
+        if not others_are_gone and any(it.was_federated for it in self.fingerprints()):
             raise CommandError(f"{refusal}. If the others are gone for good, add -only-datacenter")
 
     def until(self, goal: str, check: Callable[[], Behind]) -> None:

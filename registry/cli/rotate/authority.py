@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
 
+from registry.api_objects.keys import FingerprintsObject
 from registry.cli.command import PROGRAM, Invocation, command, fails_as
 from registry.cli.init.directory import SECRET_FILES, ClusterDirectory
 from registry.cli.rotate.agents import ONLY_DATACENTER, Behind
@@ -88,9 +88,7 @@ def _begin(rotation: Rotation, *, others_are_gone: bool) -> None:
     path = rotation.directory.admin / SECRET_FILES.authority
     old = next(iter(by_fingerprint(path.read_text())), "")
     running = rotation.by_fingerprints(
-        lambda agent: (
-            None if agent["Issuer"] in ("", old) else f"has no certificate signed by {path}"
-        )
+        lambda agent: None if agent.issuer in ("", old) else f"has no certificate signed by {path}"
     )
 
     def is_ready() -> Behind:
@@ -109,12 +107,12 @@ def _deploy(rotation: Rotation, goal: str) -> None:
     progress = rotation.progress
     [new] = by_fingerprint(progress.authority)
 
-    def error(agent: Any) -> str | None:
-        if new not in agent["Authorities"]:
+    def error(agent: FingerprintsObject) -> str | None:
+        if new not in agent.authorities:
             return "lacks the new authority"
-        if progress.step >= 2 and agent["Issuer"] not in ("", new):
+        if progress.step >= 2 and agent.issuer not in ("", new):
             return "has its old certificate"
-        if progress.step >= 3 and progress.old_authority in agent["Authorities"]:
+        if progress.step >= 3 and progress.old_authority in agent.authorities:
             return "trusts the old authority"
         return None
 

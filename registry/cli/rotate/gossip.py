@@ -8,14 +8,15 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from msgspec.structs import replace
 
+from registry.api_objects.keys import FingerprintsObject, PoolKeysObject
 from registry.cli.command import PROGRAM, CommandError, Invocation, command
 from registry.cli.commands.keyring import PATH
 from registry.cli.commands.local import new_gossip_key
 from registry.cli.output import warn
+from registry.cli.responses import decode
 from registry.cli.rotate.agents import ABSENT, ONLY_DATACENTER, Agents, Behind
 from registry.cli.rotate.rotation import (
     FLAGS,
@@ -27,7 +28,7 @@ from registry.cli.rotate.rotation import (
 from registry.cli.rotate.staleness import agent_config
 from registry.runtime.private_files import replace_private_file, sync_directory
 from registry.values.encryption.fingerprints import fingerprint
-from registry.values.members import MemberStatus
+from registry.values.members import Member, MemberStatus
 from registry.values.text.goflags import Flag
 
 
@@ -83,8 +84,8 @@ def _rotate(rotation: Rotation, given: str, *, others_are_gone: bool) -> None:
             for each in rotation.hosts().values()
         }
 
-    def file_error(agent: Any) -> str | None:
-        is_stale = agent["GossipKey"] not in ("", fingerprint(b64decode(key)))
+    def file_error(agent: FingerprintsObject) -> str | None:
+        is_stale = agent.gossip_key not in ("", fingerprint(b64decode(key)))
         return "has the old key in `encrypt`" if is_stale else None
 
     if not rotation.progress.step:
@@ -147,7 +148,7 @@ class _Keyrings:
 
     def _install(self) -> Behind:
         self._change("POST", self.key)
-        return self._behind(lambda pool: pool["Keys"].get(self.key) == pool["NumNodes"])
+        return self._behind(lambda pool: pool.keys.get(self.key) == pool.num_nodes)
 
     def _use(self) -> Behind:
         self._change("POST", self.key)  # for an agent that has joined since the first step
@@ -157,30 +158,31 @@ class _Keyrings:
     def _remove_others(self) -> Behind:
         if behind := self._install() or self._use():
             return behind
-        keys = {key for pool in self.agents.ask("GET", PATH) for key in pool["Keys"]}
+        keys = {key for pool in self.agents.keyrings() for key in pool.keys}
         for key in sorted(keys - {self.key}):
             self._change("DELETE", key)
-        return self._behind(lambda pool: pool["Keys"] == {self.key: pool["NumNodes"]})
+        return self._behind(lambda pool: pool.keys == {self.key: pool.num_nodes})
 
     def _change(self, method: str, key: str) -> None:
         self.agents.ask(method, PATH, parameters={"relay-factor": 1}, json_body={"Key": key})
 
-    def _behind(self, is_done: Callable[[Any], bool]) -> Behind:
-        pools = self.agents.ask("GET", PATH, parameters={"relay-factor": 1})
+    def _behind(self, is_done: Callable[[PoolKeysObject], bool]) -> Behind:
+        pools = self.agents.keyrings({"relay-factor": 1})
         behind: Behind = {}
         expected = set(self.hosts())
-        for pool in sorted(pools, key=lambda pool: pool["WAN"]):
-            query = {"wan": 1 if pool["WAN"] else None}
-            members = self.agents.ask("GET", "/v1/agent/members", parameters=query)
+        for pool in sorted(pools, key=lambda pool: pool.wan):
+            query = {"wan": 1 if pool.wan else None}
+            listed = self.agents.ask("GET", "/v1/agent/members", parameters=query)
+            members = decode(listed or [], list[Member])
             if not members:
                 raise CommandError("Only a server sees the WAN pool: name one with -http-addr")
-            alive = {each["Name"]: each for each in members if each["Status"] == MemberStatus.ALIVE}
-            left = {each["Name"] for each in members if each["Status"] == MemberStatus.LEFT}
-            expected |= {each["Name"] for each in members} - left
+            alive = {each.name: each for each in members if each.status == MemberStatus.ALIVE}
+            left = {each.name for each in members if each.status == MemberStatus.LEFT}
+            expected |= {each.name for each in members} - left
             behind |= dict.fromkeys(expected - alive.keys(), ABSENT)
-            if pool["NumNodes"] != len(alive) or not is_done(pool):
-                behind["the WAN pool" if pool["WAN"] else "the LAN pool"] = "has other keys"
-            if not pool["WAN"]:
-                servers = (name for name, each in alive.items() if "wan_join_port" in each["Tags"])
-                self._left, expected = left, {f"{name}.{pool['Datacenter']}" for name in servers}
+            if pool.num_nodes != len(alive) or not is_done(pool):
+                behind["the WAN pool" if pool.wan else "the LAN pool"] = "has other keys"
+            if not pool.wan:
+                servers = (name for name, each in alive.items() if "wan_join_port" in each.tags)
+                self._left, expected = left, {f"{name}.{pool.datacenter}" for name in servers}
         return behind

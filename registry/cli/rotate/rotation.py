@@ -9,17 +9,17 @@ import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
+from registry.api_objects.keys import FingerprintsObject
 from registry.cli.command import CommandError, Invocation
 from registry.cli.init.cluster import CONFIG_DIR
 from registry.cli.init.command import DEFAULT_DIRECTORY
 from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, read_json
 from registry.cli.output import warn
 from registry.cli.processes import exit_text
-from registry.cli.rotate.agents import ABSENT, ANSWER_S, FINGERPRINTS, SILENT, WAIT, Agents, Behind
+from registry.cli.rotate.agents import ABSENT, ANSWER_S, SILENT, WAIT, Agents, Behind
 from registry.cli.rotate.lock import cluster_lock
 from registry.cli.rotate.staleness import (
     agent_config,
@@ -89,7 +89,9 @@ class Rotation:
         names = sorted(self.directory.tokens().keys() - {DNS_TOKEN})
         return {n: self.directory.hosts / n for n in names if n in servers or not only_servers}
 
-    def by_fingerprints(self, error: Callable[[Any], str | None]) -> Callable[[], Behind]:
+    def by_fingerprints(
+        self, error: Callable[[FingerprintsObject], str | None]
+    ) -> Callable[[], Behind]:
         """Return a function that fetches the agents' key fingerprints, and lists who is not ready.
 
         `error` gets one agent's fingerprints, and returns what is wrong with them or None.
@@ -99,12 +101,12 @@ class Rotation:
 
         def check() -> Behind:
             behind = dict.fromkeys(self.hosts(), ABSENT)
-            for agent in self.agents.ask("GET", FINGERPRINTS):
-                name = agent["Node"]
-                if agent["Answered"]:
+            for agent in self.agents.fingerprints():
+                name = agent.node
+                if agent.answered:
                     behind[name] = error(agent) or ""
                     (confirmed.discard if behind[name] else confirmed.add)(name)
-                elif agent["Alive"]:
+                elif agent.alive:
                     behind[name] = "" if name in confirmed else SILENT
                 else:
                     behind[name] = ABSENT

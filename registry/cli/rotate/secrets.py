@@ -6,14 +6,14 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 
+from registry.api_objects.keys import SecretsKeysObject, ServerKeysObject
 from registry.cli.command import PROGRAM, CommandError, Invocation, UsageError, command
 from registry.cli.commands.local import new_gossip_key
 from registry.cli.init.cluster import RETIRED, keys_in_use
 from registry.cli.init.directory import SECRET_FILES
 from registry.cli.output import warn
-from registry.cli.rotate.agents import ABSENT, ANSWER_S, SECRETS_KEYS, Agents, Behind
+from registry.cli.rotate.agents import ABSENT, ANSWER_S, Agents, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, addressed_agents, open_rotation
 from registry.client import AgentUnreachable, ApiError
 from registry.runtime.key_files import read_keys
@@ -62,19 +62,19 @@ def rotate_secrets(call: Invocation) -> None:
 def _reencrypt(agents: Agents) -> None:
     def attempt() -> Behind:
         agents.ask("PUT", "/v1/operator/reencrypt", timeout=max(agents.wait_s, ANSWER_S))
-        report = agents.ask("GET", SECRETS_KEYS)
-        needed = {each["Fingerprint"] for each in report["Needed"]}
+        report = agents.secrets_keys()
+        needed = {each.fingerprint for each in report.needed}
         return _behind(
             report,
-            lambda server: needed <= {server["Encrypts"]},
+            lambda server: needed <= {server.encrypts},
             "has secrets encrypted with another key",
         )
 
     def checked_attempt() -> Behind:
         # All servers must first agree on the key. Otherwise the leader would make all secrets
         # unreadable for a server that lacks the leader's key.
-        report = agents.ask("GET", SECRETS_KEYS)
-        keys = {each["Encrypts"] for each in report["Servers"] if not each["Error"]}
+        report = agents.secrets_keys()
+        keys = {each.encrypts for each in report.servers if not each.error}
         return _behind(report, lambda _: len(keys) == 1, "differs in its first key") or attempt()
 
     agents.until("all secrets are encrypted with the first key", checked_attempt)
@@ -103,11 +103,13 @@ def _back_up(agents: Agents) -> None:
             warn(f"Warning! The last backup needs the old key, and a new one has failed: {error}")
 
 
-def _behind(report: Any, is_done: Callable[[Any], bool], otherwise: str) -> Behind:
+def _behind(
+    report: SecretsKeysObject, is_done: Callable[[ServerKeysObject], bool], otherwise: str
+) -> Behind:
     return {
-        each["Node"]: f"does not answer ({each['Error']})" if each["Error"] else otherwise
-        for each in report["Servers"]
-        if each["Error"] or not is_done(each)
+        each.node: f"does not answer ({each.error})" if each.error else otherwise
+        for each in report.servers
+        if each.error or not is_done(each)
     }
 
 
@@ -130,13 +132,13 @@ class _Keys:
         """Ask the servers which keys they use. Raises `CommandError` if our files lack one."""
 
         def check() -> Behind:
-            report = self._rotation.agents.ask("GET", SECRETS_KEYS)
-            servers = report["Servers"]
-            used = [each["Encrypts"] for each in servers if each["Encrypts"]]
+            report = self._rotation.agents.secrets_keys()
+            servers = report.servers
+            used = [each.encrypts for each in servers if each.encrypts]
             # The most common key comes first, since one server may have old files.
             used = sorted(used, key=used.count, reverse=True)
-            used += [key for each in servers for key in each["Loaded"]]
-            used += [each["Fingerprint"] for each in report["Needed"]]
+            used += [key for each in servers for key in each.loaded]
+            used += [each.fingerprint for each in report.needed]
             if unknown := ", ".join(sorted(set(used) - self._known.keys())):
                 raise CommandError(
                     f"The cluster uses a key that {self._path} lacks: {unknown}. Add it from a "
@@ -179,12 +181,12 @@ class _Keys:
     def _give(self, keys: Sequence[str], goal: str) -> None:
         """Write these keys for the servers, and wait until each has exactly them."""
 
-        def is_done(server: Any) -> bool:
-            return (server["Encrypts"], set(server["Loaded"])) == (keys[0], set(keys))
+        def is_done(server: ServerKeysObject) -> bool:
+            return (server.encrypts, set(server.loaded)) == (keys[0], set(keys))
 
         def check() -> Behind:
-            report = self._rotation.agents.ask("GET", SECRETS_KEYS)
-            if any(each["Fingerprint"] not in keys for each in report["Needed"]):
+            report = self._rotation.agents.secrets_keys()
+            if any(each.fingerprint not in keys for each in report.needed):
                 raise CommandError(
                     "A secret encrypted with an old key has come back: repeat the command"
                 )
@@ -203,6 +205,6 @@ class _Keys:
     def _host_files(self) -> Iterable[Path]:
         return (each / "secrets.keys" for each in self._rotation.hosts(only_servers=True).values())
 
-    def _absent(self, report: Any) -> Behind:
-        answered = {each["Node"] for each in report["Servers"]}
+    def _absent(self, report: SecretsKeysObject) -> Behind:
+        answered = {each.node for each in report.servers}
         return dict.fromkeys(self._rotation.hosts(only_servers=True).keys() - answered, ABSENT)

@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from registry.cli.command import PROGRAM, CommandError
-from registry.cli.commands.keyring import PATH
 from registry.cli.init.directory import read_json
-from registry.cli.rotate.agents import FINGERPRINTS, SECRETS_KEYS, Agents
+from registry.cli.rotate.agents import Agents
 from registry.runtime.certificates import by_fingerprint, lifetime_of, read_certificate_files
 from registry.runtime.key_files import read_keys
 from registry.runtime.wall_clock import now_ms
@@ -25,11 +24,11 @@ from registry.values.text.times import time_text
 
 
 def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
-    report = agents.ask("GET", SECRETS_KEYS)
-    loaded = {key for each in report["Servers"] for key in each["Loaded"]}
-    used = {each["Encrypts"] for each in report["Servers"]}
-    used |= {each["Fingerprint"] for each in report["Needed"]}
-    if not any(each["Error"] for each in report["Servers"]):
+    report = agents.secrets_keys()
+    loaded = {key for each in report.servers for key in each.loaded}
+    used = {each.encrypts for each in report.servers}
+    used |= {each.fingerprint for each in report.needed}
+    if not any(each.error for each in report.servers):
         # Ignore keys that no server has loaded: deploying our files cannot erase them.
         used &= loaded
     # Leave out the keys of a key service, which are not in files.
@@ -41,9 +40,9 @@ def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
 
 
 def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None:
-    answers = [each for each in agents.ask("GET", FINGERPRINTS) if each["Answered"]]
-    issuers = {each["Issuer"] for each in answers} - {""}
-    in_files = {each["GossipKey"] for each in answers} - {""}
+    answers = [each for each in agents.fingerprints() if each.answered]
+    issuers = {each.issuer for each in answers} - {""}
+    in_files = {each.gossip_key for each in answers} - {""}
     changing: dict[str, Path] = {}
     for folder in hosts:
         if issuers - by_fingerprint((folder / "ca.pem").read_text()).keys():
@@ -56,9 +55,9 @@ def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None
     # Check a gossip key against the keyrings only if it differs from the agents' `encrypt`. An
     # unchanged key may be in no keyring, after a rotation in another datacenter.
     if changing:
-        pools = agents.ask("GET", PATH, parameters={"local-only": "true"})
+        pools = agents.keyrings({"local-only": "true"})
         for key, path in changing.items():
-            if not any(key in pool["Keys"] for pool in pools):
+            if not any(key in pool.keys for pool in pools):
                 raise _stale(path, "the gossip key")
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from registry.acl.filtering import Filtered
+from registry.api_objects.diagnostics import DnsExplanationObject, DnsInstanceObject
 from registry.errors import TokenNotFound
 from registry.features.dns import explanation
 from registry.features.dns.names import Lookup, LookupKind
@@ -19,7 +20,6 @@ from registry.http.operations import ErrorResponse, Parameter
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import CONSISTENCY, DATACENTER
 from registry.http.requests.targets import in_datacenter
-from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background
 from registry.state.base import ReadResult
 from registry.state.catalog.health import ServiceHealth
@@ -40,25 +40,6 @@ _PREPARED = ErrorResponse(
     400, 'Bad request: "…" is a prepared query; ask for the service that /v1/query/…/explain names'
 )
 _CONFLICT = ErrorResponse(400, 'Bad request: "…" does not go with this …; leave that out')
-
-
-class DnsInstanceObject(ApiObject, frozen=True):
-    node: str
-    service_id: str
-    included: bool
-    reasons: list[str]
-
-
-class DnsExplanationObject(ApiObject, frozen=True):
-    name: str
-    service: str
-    tag: str
-    datacenter: str
-    connect: bool
-    is_served: bool
-    problems: list[str]
-    notes: list[str]
-    instances: list[DnsInstanceObject]
 
 
 @routes.get(

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permission, Permissions
+from registry.api_objects.diagnostics import ExternalCheck
 from registry.calls.base import LeaderCall
 from registry.errors import PermissionDenied
 from registry.state.acl.declarations import any_token
@@ -80,20 +81,6 @@ class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
             raise PermissionDenied(f"Permission denied: a prober needs the rule {PROBER_RULE}")
         permissions.validate("service", PROBER_SERVICE, "write")
         permissions.validate("node", self.node, "write")
-
-
-class ExternalCheck(msgspec.Struct, frozen=True, rename="pascal"):
-    """The state of an external check. `Problem` says why it is not run, or is "".
-
-    `Probers` maps each agent that was assigned the check to its result: a status, "refused" or
-    "pending".
-    """
-
-    node: str
-    check_id: str = msgspec.field(name="CheckID")
-    service: str
-    problem: str
-    probers: dict[str, str]
 
 
 class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_like=True):

@@ -16,15 +16,9 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 
 from registry.agent.outbound.networks import AllowedNetworks
+from registry.api_objects.diagnostics import ExternalCheck
 from registry.errors import Rejected
-from registry.features.external_checks.calls import (
-    BATCH_MAX,
-    ExternalCheck,
-    HeartbeatCall,
-    Job,
-    Result,
-    Work,
-)
+from registry.features.external_checks.calls import BATCH_MAX, HeartbeatCall, Job, Result, Work
 from registry.features.external_checks.definitions import host_of
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, ip_of
 from registry.values.sizes import limits

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from registry.agent.facade import AgentFacade
+from registry.api_objects.diagnostics import ExternalCheck
 from registry.errors import RegistryError
-from registry.features.external_checks.calls import ExternalCheck, ExternalChecksCall
+from registry.features.external_checks.calls import ExternalChecksCall
 from registry.features.external_checks.definitions import has_kind
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes

@@ -10,11 +10,11 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from registry.api_objects.diagnostics import ExternalCheck
 from registry.errors import NotLeader, Rejected, Unavailable
 from registry.features.external_checks import esm
 from registry.features.external_checks.calls import (
     HEARTBEAT_S,
-    ExternalCheck,
     ExternalChecksCall,
     HeartbeatCall,
     Result,

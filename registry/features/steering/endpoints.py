@@ -8,6 +8,15 @@ from typing import Any, Final
 
 from msgspec.structs import asdict
 
+from registry.api_objects.base import AuthorObject
+from registry.api_objects.steering import (
+    DrainObject,
+    DrainOutcomeObject,
+    ObstacleObject,
+    TargetWeightObject,
+    UndrainOutcomeObject,
+    WeightOutcomeObject,
+)
 from registry.features.steering.state import (
     EndDrain,
     ReadDrains,
@@ -23,7 +32,6 @@ from registry.http.requests.bodies import json_body
 from registry.http.requests.params import CACHED, DATACENTER, FILTER, READ, REASON, parse_time
 from registry.http.requests.targets import with_origin, write
 from registry.http.responses.errors import to_error
-from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.body_readers import (
     duration,
     fields,
@@ -33,7 +41,6 @@ from registry.http.schemas.body_readers import (
     read_body,
     text,
 )
-from registry.http.schemas.objects import ApiObject
 from registry.values.steering import Target
 from registry.values.text.durations import SECOND
 from registry.values.text.times import time_text
@@ -42,73 +49,6 @@ routes = Routes(is_namespaced=True)
 
 DRAINS_PATH: Final = "/v1/drains"
 _WEIGHTS_PATH: Final = "/v1/weights"
-
-
-class _TargetObject(ApiObject, frozen=True):
-    service: str
-    service_id: str
-    node: str
-    zone: str
-
-
-class DrainObject(_TargetObject, frozen=True):
-    """A drain. The first four fields are its target, and `ExpiresAt` is "" for never.
-
-    A drain with a `Label` was set by a program, which may end it.
-    """
-
-    label: str
-    reason: str
-    expires_at: str
-    author: AuthorObject | None
-    time: str
-
-
-class DrainOutcomeObject(ApiObject, frozen=True):
-    """The result of a drain. `Instances` is the number of instances that its target has now."""
-
-    instances: int
-
-
-class ObstacleObject(_TargetObject, frozen=True):
-    """A reason why an instance stays out of service. `Kind` is `drain` or `maintenance`."""
-
-    kind: str
-    reason: str
-
-
-class UndrainOutcomeObject(ApiObject, frozen=True):
-    """The result of ending a drain.
-
-    `Instances` counts the instances of the target, and `StillOut` those that stay out of service
-    for other reasons. `Obstacles` lists up to 20 of these reasons, if the token may read them.
-    """
-
-    was_drained: bool
-    instances: int
-    still_out: int
-    obstacles: list[ObstacleObject]
-
-
-class TargetWeightObject(_TargetObject, frozen=True):
-    """A weight that an operator has set. The first four fields are its target."""
-
-    weight: int
-    reason: str
-    author: AuthorObject | None
-    time: str
-
-
-class WeightOutcomeObject(ApiObject, frozen=True):
-    """The result of setting a weight.
-
-    `Instances` counts the instances of the target. `Shadowed` counts those that keep a different
-    weight, which was set for another target.
-    """
-
-    had_weight: bool
-    instances: int
-    shadowed: int
 
 
 _DRAIN_FIELDS: Final = fields_of(Target) | fields(

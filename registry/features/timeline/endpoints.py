@@ -9,6 +9,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.base import AuthorObject
+from registry.api_objects.timeline import CheckHistoryObject, TimelineEntryObject, TimelineObject
 from registry.errors import PermissionDenied
 from registry.features.timeline.queries import (
     KEY_KINDS,
@@ -27,8 +29,6 @@ from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import READ, parse_time, parse_uint
 from registry.http.responses.long_responses import set_list
-from registry.http.schemas.authors import AuthorObject
-from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
 from registry.values.text.times import time_text
@@ -47,56 +47,6 @@ _LOOP_ENTRIES_MAX: Final = 100
 _PATH: Final = "/v1/timeline"
 _STATES: Final = ("passing", "warning", "critical", "any")
 _ID: Final = r"([0-9]{1,18})-([0-9]{1,9})"
-
-
-class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
-    """One change, or the last of `Count` similar changes since `FirstTime`.
-
-    If `Prefix` is true, the entry covers the keys that start with `Key`. Empty fields are omitted.
-    """
-
-    id: str
-    index: int
-    time: str
-    kind: str
-    action: str
-    previous: str = ""
-    node: str = ""
-    service: str = ""
-    service_id: str = ""
-    check_id: str = ""
-    key: str = ""
-    prefix: bool = False
-    name: str = ""
-    output: str = ""
-    author: AuthorObject | None = None
-    reason: str = ""
-    count: int = 0
-    first_time: str = ""
-
-
-class TimelineObject(ApiObject, frozen=True):
-    entries: list[TimelineEntryObject]
-    more: bool
-
-
-class CheckHistoryObject(ApiObject, frozen=True, omit_defaults=True):
-    """The history of a check.
-
-    A check from a Consul snapshot has no `Since` and `Availability` until its status changes.
-    """
-
-    node: str
-    check_id: str
-    service_id: str
-    service: str
-    status: str
-    changes: int
-    flapping: bool
-    since: str = ""
-    availability: float | None = None
-    downtime_s: int = 0
-    recovered: bool = False
 
 
 _time_text = partial(time_text, digits_min=3)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from registry.api_objects.comparison import (
+    ComparedServerObject,
+    ComparisonObject,
+    RunningComparisonObject,
+)
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import Parameter
 from registry.http.requests.params import DATACENTER
 from registry.http.requests.targets import validate_datacenter
-from registry.http.schemas.objects import ApiObject
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
 from registry.server.digests.verdicts import Comparison, ServerVerdict
 from registry.values.text.times import time_text
@@ -14,46 +18,6 @@ from registry.values.text.times import time_text
 routes = Routes()
 
 _ID = Parameter("id", "`Running.ID` of an earlier response, to wait for that comparison.")
-
-
-class ComparedServerObject(ApiObject, frozen=True):
-    """One server's result in the comparison of states.
-
-    `Status` is "equal", "different" or "not-compared". `Reason` says why the last comparison has no
-    result for the server.
-
-    The other fields describe the last comparison that included the server. `Tables` lists where it
-    differed. If `HasMajority` is true, most servers agree on another state. If it is false, this
-    server's state may be the correct one.
-    """
-
-    id: str
-    name: str
-    status: str
-    reason: str
-    tables: tuple[str, ...]
-    has_majority: bool
-    index: int
-    time: str | None
-
-
-class RunningComparisonObject(ApiObject, frozen=True):
-    """A comparison in progress. `Rows` is the number of rows that the slowest server has read."""
-
-    id: str
-    rows: int
-
-
-class ComparisonObject(ApiObject, frozen=True):
-    """The results of comparing the servers' states.
-
-    `Index` and `Time` belong to the last comparison, and are 0 and null if there was none.
-    """
-
-    index: int
-    time: str | None
-    servers: list[ComparedServerObject]
-    running: RunningComparisonObject | None
 
 
 @routes.get("/v1/operator/compare", DATACENTER)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 
-import msgspec
-
+from registry.api_objects.keys import FingerprintsObject, PoolKeysObject
 from registry.http.api import ApiRequest, HttpError, Parts, Routes
 from registry.http.operations import (
     BOOLEAN,
@@ -19,7 +18,6 @@ from registry.http.operations import (
 from registry.http.requests.bodies import json_body
 from registry.http.requests.params import NO_BOOL, NO_INT
 from registry.http.schemas.body_readers import fields, read_body, text
-from registry.http.schemas.objects import ApiObject
 from registry.values.encryption.fingerprints import Fingerprints
 from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import MemberStatus
@@ -57,16 +55,6 @@ _KEYRING: Parts = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
 _KEY = json_body({"type": "object", "properties": {"Key": TEXT}, "required": ["Key"]})
 
 
-class PoolKeysObject(ApiObject, frozen=True):
-    wan: bool = msgspec.field(name="WAN")
-    datacenter: str
-    segment: str
-    messages: dict[str, str]
-    keys: dict[str, int]
-    primary_keys: dict[str, int]
-    num_nodes: int
-
-
 @routes.get("/v1/operator/keyring", *_KEYRING, _READ)
 async def list_keys(request: ApiRequest) -> list[PoolKeysObject]:
     """List the gossip keys."""
@@ -81,16 +69,6 @@ async def list_keys(request: ApiRequest) -> list[PoolKeysObject]:
         )
         for pool in await _run_in_pools(request, KeyOperation.LIST, b"")
     ]
-
-
-class FingerprintsObject(ApiObject, frozen=True):
-    node: str
-    alive: bool
-    answered: bool
-    gossip_key: str
-    authorities: tuple[str, ...]
-    issuer: str
-    was_federated: bool
 
 
 @routes.get("/v1/operator/keyring/fingerprints", Requires("acl", "", "write"))

@@ -6,49 +6,17 @@ current key.
 
 from __future__ import annotations
 
+from registry.api_objects.keys import NeededKeyObject, SecretsKeysObject, ServerKeysObject
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import ErrorResponse
 from registry.http.requests.params import DATACENTER
 from registry.http.requests.targets import validate_datacenter, write
-from registry.http.schemas.objects import ApiObject
 from registry.server.secrets.calls import KeyReportCall
 from registry.state.reencryption import Reencrypt
 
 routes = Routes()
 
 _UNDECRYPTABLE = ErrorResponse(500, 'cannot decrypt "…": …')
-
-
-class NeededKeyObject(ApiObject, frozen=True):
-    """A key that is needed to decrypt stored secrets.
-
-    `Fingerprint` is the start of its SHA-256, or the name of a plugin's key service. `Secrets`
-    counts the values that need it, by where they are stored.
-    """
-
-    fingerprint: str
-    secrets: dict[str, int]
-
-
-class ServerKeysObject(ApiObject, frozen=True):
-    """The secrets keys of one server.
-
-    `Encrypts` is the key that it encrypts with, and `Loaded` lists the keys in its key file.
-    `Missing` says why it cannot use a needed key. If `Error` is set, these three are unknown.
-    """
-
-    id: str
-    node: str
-    voter: bool
-    error: str
-    encrypts: str
-    loaded: tuple[str, ...]
-    missing: dict[str, str]
-
-
-class SecretsKeysObject(ApiObject, frozen=True):
-    needed: list[NeededKeyObject]
-    servers: list[ServerKeysObject]
 
 
 @routes.get("/v1/operator/secrets-keys", DATACENTER)

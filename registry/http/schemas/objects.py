@@ -1,26 +1,15 @@
-"""Base class of the JSON objects in responses."""
+"""Derives the JSON objects in responses from records."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Self, TypeVar, get_type_hints
+from typing import Any, TypeVar, get_type_hints
 
 import msgspec
 
-from registry.values.text.api_names import api_name
+from registry.api_objects.base import ApiObject
 
-
-class ApiObject(msgspec.Struct, frozen=True, gc=False, rename=api_name):
-    """An object in a response. Its fields are encoded in the order of their definition."""
-
-    @classmethod
-    def of(cls, source: object, **stated: Any) -> Self:
-        """Build the object from the attributes of `source`. Keyword arguments override them."""
-        for name in cls.__struct_fields__:
-            if name not in stated:
-                stated[name] = getattr(source, name)
-        return cls(**stated)
-
+__all__ = ["ApiObject", "derived_from"]
 
 _Object = TypeVar("_Object", bound=ApiObject)
 

@@ -22,13 +22,13 @@ from itertools import chain, islice
 
 from msgspec.structs import astuple, replace
 
+from registry.api_objects.diagnostics import BlockedRecord
 from registry.calls.syncs import (
     BLOCKED_MAX,
     FILE_KIND,
     REPORT_WAIT_S,
     TEXT_MAX,
     AgentProof,
-    BlockedRecord,
     BlockedRecordsCall,
     Epoch,
     OwnRecords,

@@ -26,7 +26,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 
-from registry.calls.cluster import AbsenceReason, AbsentNode
+from registry.api_objects.diagnostics import AbsenceReason, AbsentNode
 from registry.calls.syncs import spread_s
 from registry.membership.agent_tags import restart_grace_s
 from registry.runtime.tasks import is_set_within

@@ -31,7 +31,8 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec.structs import replace
 
-from registry.calls.cluster import AbsentNode, AbsentNodesCall
+from registry.api_objects.diagnostics import AbsentNode
+from registry.calls.cluster import AbsentNodesCall
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, SYNC_FAILS, is_client
 from registry.membership.merge_rules import ForeignServers

@@ -17,8 +17,11 @@ import dns.message
 import dns.query
 import pytest
 
+from registry.api_objects.diagnostics import AbsentNode
+from registry.api_objects.timeline import TimelineEntryObject
 from registry.cli.on_call import absences, screen, timeline
 from registry.cli.on_call.servers import read_servers
+from registry.cli.responses import decode
 from registry.client import Client, Settings
 from registry.errors import ServerTooOld
 from registry.testing.agent_thread import agent_thread
@@ -332,7 +335,7 @@ def test_status_says_why_a_part_is_not_checked(
 def test_why_names_the_absent_nodes_of_its_instances(
     run: RunCommand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    absent = [absences.Absence(each, "restarting", 18) for each in ("n1", "n2")]
+    absent = [AbsentNode(each, "restarting", 18) for each in ("n1", "n2")]
     monkeypatch.setattr(absences, "read_absences", lambda _: absent)
     assert re.findall(r"(\w+) +has announced a restart", run("why", "cache").out) == ["n1"]
 
@@ -362,7 +365,7 @@ def test_a_token_that_sees_nothing_gets_no_all_clear(run: RunCommand) -> None:
 def test_without_any_server_gossip_names_them(cli: RunCommand, stub: Stub) -> None:
     tags = {"role": "consul", "port": "8300"}
     members = [
-        {"Name": name, "Addr": f"10.0.0.{status}", "Status": status, "Tags": tags}
+        {"Name": name, "Addr": f"10.0.0.{status}", "Port": 8301, "Status": status, "Tags": tags}
         for name, status in (("failed", 4), ("retired", 3))
     ]
     stub.answers["GET /v1/status/leader"] = 500, b"No cluster leader"
@@ -509,13 +512,22 @@ def test_since_accepts_what_the_commands_print(run: RunCommand, text: str, sent:
     assert run("timeline", f"-since={text}", "-limit=1").status == 0
 
 
+ENTRY = {
+    "ID": "a",
+    "Index": 1,
+    "Time": "2025-01-31T10:00:00Z",
+    "Kind": "check",
+    "Action": "critical",
+}
+
+
 @pytest.mark.parametrize("in_period", ["a", ""])
 def test_follow_continues_at_its_cursor_after_a_failure(
     cli: RunCommand, stub: Stub, monkeypatch: pytest.MonkeyPatch, in_period: str
 ) -> None:
     def page(names: str) -> StubAnswer:
         return 200, json.dumps(
-            {"Entries": [{"ID": each} for each in names], "More": False}
+            {"Entries": [ENTRY | {"ID": each} for each in names], "More": False}
         ).encode()
 
     start = [page("a"), page(in_period)]  # the newest entry of all, and those since -since
@@ -545,6 +557,7 @@ def comparison(*statuses: str, has_majority: bool = True, **more: Any) -> dict[s
     when = {"Index": 7, "Time": "2020-01-01T00:00:00Z"}
     servers = [
         {
+            "ID": f"id{number}",
             "Name": f"s{number}",
             "Status": status,
             "Reason": "does not answer" if status == "not-compared" else "",
@@ -597,6 +610,7 @@ def test_compare_and_status_show_the_same_comparison(
 def test_a_new_check_that_passes_at_once_has_one_line(
     result: dict[str, str], expected: list[str]
 ) -> None:
-    new = {"Node": "a", "CheckID": "web", "Action": "critical", "Time": "2025-01-31T10:00:00Z"}
+    new = ENTRY | {"Node": "a", "CheckID": "web"}
     entries = [new, new | {"Action": "passing", "Previous": "critical"} | result]
-    assert [each["Action"] for each in timeline.fold_new_checks(entries)] == expected
+    folded = timeline.fold_new_checks(decode(entries, list[TimelineEntryObject]))
+    assert [each.action for each in folded] == expected

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, field
 
+from registry.api_objects.base import AuthorObject
 from registry.errors import InvalidInput
 from registry.features.appconfig.releases.drafts import digests_of
 from registry.features.appconfig.releases.proposals import (
@@ -38,7 +39,6 @@ from registry.features.appconfig.rollouts.schemas import (
 )
 from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.features.appconfig.store.revisions import Override
-from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import Throttle
 from registry.state.authors import Author

@@ -8,15 +8,15 @@ import msgspec
 from msgspec import UnsetType
 
 from registry import __version__, version_in_build
+from registry.api_objects.diagnostics import AbsentNode, BlockedRecord
 from registry.calls.cluster import (
-    AbsentNode,
     AbsentNodesCall,
     AutopilotCall,
     AutopilotReport,
     ReplicationHistoryCall,
     ServerHealth,
 )
-from registry.calls.syncs import BlockedRecord, BlockedRecordsCall
+from registry.calls.syncs import BlockedRecordsCall
 from registry.features.console.state.overview import COUNTED_MAX, KvCount, LockWaits
 from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects

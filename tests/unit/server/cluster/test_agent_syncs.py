@@ -10,11 +10,10 @@ import pytest
 from msgspec.structs import replace
 
 from registry.acl.permissions import NO_PERMISSIONS
+from registry.api_objects.diagnostics import BlockedRecord, Cause
 from registry.calls.syncs import (
     AgentProof,
-    BlockedRecord,
     BlockedRecordsCall,
-    Cause,
     OwnRecords,
     OwnRecordsCall,
     SyncReportCall,

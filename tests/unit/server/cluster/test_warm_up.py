@@ -11,7 +11,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from registry.calls.syncs import AgentProof, BlockedRecord, SyncReportCall
+from registry.api_objects.diagnostics import BlockedRecord
+from registry.calls.syncs import AgentProof, SyncReportCall
 from registry.errors import CatalogCold
 from registry.membership.agent_tags import CLIENT_ROLE, PROOF_TAG, proof_tag
 from registry.rpc.stream import Hello
