@@ -25,6 +25,7 @@ from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.features import FeatureHook, implementations_in
 from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import IsolatedFrontEnd
+from registry.plugins.hook_options import options_error
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.redacted_settings import redacted_settings
 from registry.plugins.self_checks import missing_self_check
@@ -46,6 +47,7 @@ AT_START = frozenset({"registry_storage_engines"})
 
 HOOK_NAMES = [name for name in hooks.__all__ if name.startswith("registry_")]
 _DECLARATIONS = {name: getattr(hooks, name) for name in HOOK_NAMES}
+_LIST_HOOKS = {"registry_permissions", *(rule.hook for rule in isolation.RULES.values())}
 
 T = TypeVar("T", bound=msgspec.Struct)
 P = ParamSpec("P")
@@ -120,10 +122,15 @@ class Plugins:
         record = self._record(name, source, version)
         manager = pluggy.PluginManager(hooks.PROJECT)
         manager.register(plugin, name=record.name)
-        marked = [caller.name for caller in manager.get_hookcallers(plugin) or ()]
+        marked = {caller.name: caller for caller in manager.get_hookcallers(plugin) or ()}
         _record_hook_errors(plugin, marked, record)
+        declared = [hook for hook in HOOK_NAMES if hook in marked]
+        for hook in declared:
+            if reason := options_error(marked[hook], returns_list=hook in _LIST_HOOKS):
+                record.failed("load", reason)
+                return
         # Declare only the hooks that this plugin implements. Declaring all takes milliseconds.
-        if declared := _DECLARATIONS.keys() & marked:
+        if declared:
             module = ModuleType(hooks.__name__)
             vars(module).update({hook: _DECLARATIONS[hook] for hook in declared})
             try:
@@ -132,7 +139,7 @@ class Plugins:
                 record.failed("load", _last_line(error))
                 return
         self._managers[record.name] = manager
-        record.hooks = [hook for hook in HOOK_NAMES if hook in marked]
+        record.hooks = declared
         if source == BUILTIN:
             self._features[record.name] = plugin
             record.hooks += [each.hook.name for each in implementations_in(plugin)]
@@ -334,7 +341,7 @@ class Plugins:
         return [record for record in self._records.values() if hook in record.hooks]
 
     def hook_of(self, record: PluginRecord, hook: str) -> Callable[..., Any]:
-        """The plugin's implementation of a hook. Call it with keyword arguments, as pluggy does."""
+        """The plugin's function for a hook that returns no list. It takes keyword arguments."""
         caller: Callable[..., list[Any]] = getattr(self._managers[record.name].hook, hook)
 
         def call(**arguments: Any) -> Any:
@@ -535,12 +542,14 @@ class Plugins:
 
         def items() -> list[Any]:
             # Consume the result within the call: it may be a generator, which runs plugin code.
-            result = self.hook_of(record, hook)(**arguments)
-            if not isinstance(result, Iterable | None):
-                raise TypeError(
-                    f"returned {type(result).__name__}, expected a list of {kind.__name__}"
-                )
-            return [] if result is None else list(result)
+            joined: list[Any] = []
+            for result in getattr(self._managers[record.name].hook, hook)(**arguments):
+                if not isinstance(result, Iterable):
+                    raise TypeError(
+                        f"returned {type(result).__name__}, expected a list of {kind.__name__}"
+                    )
+                joined += result
+            return joined
 
         try:
             given = record.call_now(hook, items, limit_s=COLLECT_LIMIT_S)
@@ -596,10 +605,13 @@ def _wants_builtin(selection: PluginSelection, name: str) -> bool:
     return name == BUILTIN or name not in selection.disable
 
 
-def _record_hook_errors(plugin: object, marked: list[str], record: PluginRecord) -> None:
+def _record_hook_errors(
+    plugin: object, marked: Mapping[str, pluggy.HookCaller], record: PluginRecord
+) -> None:
     """Record likely mistakes: unknown hook names, and hook functions without the decorator."""
-    for name in marked:
-        if name not in HOOK_NAMES:
+    functions = [each.function for caller in marked.values() for each in caller.get_hookimpls()]
+    for name, caller in marked.items():
+        if name not in HOOK_NAMES and not all(each.optionalhook for each in caller.get_hookimpls()):
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             record.failed(name, f"there is no hook of this name{hint}")
@@ -614,7 +626,7 @@ def _record_hook_errors(plugin: object, marked: list[str], record: PluginRecord)
     for name in HOOK_NAMES:
         function = getattr(plugin, name, None)
         # An imported declaration is not an implementation: `from registry.hooks import *`.
-        if name not in marked and callable(function) and function is not getattr(hooks, name):
+        if callable(function) and function not in (*functions, getattr(hooks, name)):
             record.failed(name, "not marked with @hookimpl, so never called")
     if not marked and not of_features:
         record.failed("load", "implements no hook")
