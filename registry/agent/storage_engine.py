@@ -24,8 +24,10 @@ from registry.config.values import DEFAULT_STORAGE_ENGINE, AgentConfig
 from registry.errors import ConfigError, StorageError
 from registry.hooks import StorageEngine
 from registry.plugins import Plugins
+from registry.plugins.isolation import IsolatedEngine
 from registry.runtime.private_files import make_private_directory, open_private, sync_directory
 from registry.storage.format import FORMAT_KEY
+from registry.storage.sizes import sizes_error
 from registry.storage.store import Store
 
 MARKER_PREFIX = "storage-engine-"
@@ -87,6 +89,8 @@ def open_with_own_engine(setting: str, directory: Path, plugins: Plugins) -> Sto
         )
         if any(found) and not found.marked and not is_expected:
             _validate_finds_data(engine, directory)
+        if engine.name not in found.marked:
+            validate_engine_sizes(engine, directory.parent)
         store: Store = engine.open(directory)
         try:
             if engine.durable and found.marked != [engine.name]:
@@ -100,6 +104,23 @@ def open_with_own_engine(setting: str, directory: Path, plugins: Plugins) -> Sto
             f"owner, permissions and free space ({error.strerror})"
         ) from error
     return store
+
+
+def validate_engine_sizes(engine: StorageEngine, parent: Path | None = None) -> None:
+    """Raise `ConfigError` if a plugin's engine cannot store all that a client may write.
+
+    The trial uses a temporary store in `parent`, by default in TMPDIR.
+    """
+    if not isinstance(engine, IsolatedEngine):
+        return
+    if parent is not None:
+        make_private_directory(parent)
+    with tempfile.TemporaryDirectory(prefix="store-trial-", dir=parent) as scratch:
+        if error := sizes_error(engine.open(Path(scratch, "store"))):
+            raise _refusal(
+                f"the storage engine {engine.name} {error}. One request could stop this server: "
+                "choose another engine, or correct its plugin (see `registry docs plugin-recipes`)"
+            )
 
 
 def _contents(directory: Path) -> _Contents:

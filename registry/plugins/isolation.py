@@ -87,6 +87,10 @@ PANEL_BYTES_MAX = 512 << 10
 DELIVERY_LIMIT_S = 60.0
 
 
+class IsolatedEngine(StorageEngine, frozen=True, kw_only=True):
+    """A plugin's storage engine. Unlike a built-in engine, it is tried before its first use."""
+
+
 def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> StorageEngine:
     """Wrap a storage engine's `open`, so that a failure is recorded as an error of the plugin.
 
@@ -109,7 +113,7 @@ def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> St
                 raise record.failed(hook, f"the store's {name} must be `def`, not `async def`")
         return store
 
-    return replace(engine, open=open_store)
+    return IsolatedEngine(**asdict(replace(engine, open=open_store)))
 
 
 def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:

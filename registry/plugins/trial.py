@@ -10,6 +10,7 @@ from typing import Any
 from registry.errors import PluginError, RegistryError
 from registry.plugins.collection import Plugins
 from registry.plugins.record import BUILTIN, PluginRecord
+from registry.storage.sizes import sizes_error
 from registry.storage.store import Store
 
 _ENGINES, _COMMANDS = "registry_storage_engines", "registry_cli_commands"
@@ -21,7 +22,7 @@ _CONFIGURE_LIMIT_S = 5.0
 def try_out(plugins: Plugins) -> None:
     """Exercise the plugins without an agent, and record their errors.
 
-    This collects all contributions, validates the default settings, opens each storage engine, and
+    This collects all contributions, validates the default settings, tries each storage engine, and
     builds each command's parser.
     """
     plugins.collect_all()
@@ -43,7 +44,8 @@ def _open(engine: Any, record: PluginRecord) -> None:
         store = engine.open(Path(directory, "store"))
         if not isinstance(store, Store):
             raise record.failed(_ENGINES, f"returned {type(store).__name__}, expected a Store")
-        store.close()
+        if error := sizes_error(store):
+            raise record.failed(_ENGINES, f"the storage engine {engine.name} {error}")
 
 
 def _configure(command: Any, record: PluginRecord) -> None:

@@ -89,6 +89,10 @@ class Store(Reader, Protocol):
     It also has `get` and `scan` of `Reader`. The agent calls these two and `write` on its event
     loop, so they must be fast. Every engine passes `registry.testing.storage.StoreContract`.
 
+    A store must take keys of up to 1 MiB, and values of 4 MiB or more, because clients decide both.
+    Before a server first uses a plugin's engine, it tries these sizes on a temporary store, and
+    refuses to start if the engine fails.
+
     No method is `async def`. A closed store raises `StorageError` when it is read or written.
     """
 

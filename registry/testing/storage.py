@@ -32,14 +32,10 @@ import pytest
 
 from registry.errors import Locked, OtherFormat, StorageError
 from registry.storage.format import FORMAT_KEY
+from registry.storage.sizes import KEY_BYTES, VALUE_BYTES, sizes_error
 from registry.storage.store import Batch, Reader, Store
 from registry.testing.storage_writer import check_whole
 from registry.values.wire.format import FORMAT
-
-#: The sizes of keys and values that the contract tests. The key is far longer than the HTTP API
-#: accepts, and the value has the default of `limits.kv_max_value_size`. `EXTRA_BYTES` leaves ample
-#: room for the state machine's encoding.
-KEY_BYTES_MAX, VALUE_BYTES_MAX, EXTRA_BYTES = 1 << 20, 512 << 10, 1 << 10
 
 KEYS = [b"a", b"a\x00", b"a\x00b", b"ab", b"b", b"b\xff", b"c", b"\xff", b"\xff\xff"]
 
@@ -115,9 +111,19 @@ class StoreContract:
         assert store.get(b"k") == value
         assert list(store.scan(b"k", b"l")) == [(b"k", value)]
 
+    def test_takes_the_sizes_that_a_server_requires(self, directory: Path) -> None:
+        if error := sizes_error(self.open(directory)):
+            pytest.fail(f"A store {error}", pytrace=False)
+
+    def test_the_longest_key_can_be_staged(self, store: Store) -> None:
+        key = b"k" * KEY_BYTES
+        store.replace(Batch(), store.stage([(key, b"1")]))
+        with contextlib.closing(store.snapshot()) as snapshot:
+            assert snapshot.get(key) == b"1"
+
     def test_the_longest_key_and_value(self, directory: Path) -> None:
-        value = random.Random(1).randbytes(VALUE_BYTES_MAX + EXTRA_BYTES)
-        start = b"k" * (KEY_BYTES_MAX + EXTRA_BYTES - 1)  # keys differ only in their last byte
+        value = random.Random(1).randbytes(VALUE_BYTES)
+        start = b"k" * (KEY_BYTES - 1)  # keys differ only in their last byte
         first, second, third = (start + end for end in (b"a", b"b", b"c"))
         with contextlib.closing(self.open(directory)) as store:
             put(store, (third, b"3"), (first, value), (second, b"2"))

@@ -29,7 +29,7 @@ from registry.agent.restart_note import RestartNote
 from registry.agent.roles.base import AgentRole
 from registry.agent.roles.settings import secret_settings, server_settings
 from registry.agent.self_checks.runner import SelfChecks
-from registry.agent.storage_engine import open_with_own_engine
+from registry.agent.storage_engine import open_with_own_engine, validate_engine_sizes
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.telemetry.slow_collector import SlowCollector
@@ -311,6 +311,7 @@ def open_store(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> 
     elif (engine := plugins.storage_engine(config.engine_name)).durable:
         raise ConfigError(f"the storage engine {engine.name} needs a data_dir", field="data_dir")
     else:
+        validate_engine_sizes(engine)
         store = engine.open(Path("store"))
     if isinstance(store, CachingStore):
         store.resize_caches(min(config.storage_cache_mb << 20, sys.maxsize))

@@ -24,7 +24,7 @@ from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.dispatch.routing import Router
 from registry.http.server import HttpServer
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
-from registry.testing import storage
+from registry.storage import sizes
 from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade, serving
 from registry.values.sizes.limits import HEAD, URL
@@ -691,5 +691,5 @@ async def test_https_without_a_certificate_rejects_only_handshakes() -> None:
 
 
 def test_engines_are_tested_with_the_longest_key_and_value() -> None:
-    assert URL.maximum < storage.KEY_BYTES_MAX
-    assert LimitsConfig().kv_max_value_size == storage.VALUE_BYTES_MAX
+    assert URL.maximum < sizes.KEY_BYTES
+    assert LimitsConfig().kv_max_value_size < sizes.VALUE_BYTES

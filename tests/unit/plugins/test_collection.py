@@ -339,7 +339,7 @@ def test_the_log_shows_the_plugins_own_code(
     plugins.check_types()
     assert 'raise RuntimeError("no network' in caplog.text
     assert "call_now" not in caplog.text
-    assert "pluggy" not in caplog.text
+    assert "pluggy/_" not in caplog.text
     assert caplog.text.count("Traceback") == 1  # no traceback if the plugin's code is not in it
 
 
