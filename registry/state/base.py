@@ -503,6 +503,7 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     wait_ms: int = 0  # the time to block, with default, maximum and jitter already applied
     #: Whether the caller accepts a long list as `registry.state.pages.Pages`. If it gets a plain
     #: list instead, it must not modify that list, because other reads may share the rows.
+    #: `ReadResult[T]` does not show pages, so handlers use `takes_pages` of `ask`, whose type does.
     takes_pages: bool = False
 
 

@@ -611,13 +611,13 @@ def choose_reading(lookup: Lookup, rules: Rules) -> Steps[tuple[Lookup, list[Ins
     sends clients to another service. With access control, `primary.db` keeps meaning the service
     `db` while no instance has that tag, since a service `primary.db` may have another owner.
     """
-    found = yield Read(health_query(lookup), lookup.datacenter)
+    found: list[InstanceHealth] = yield Read(health_query(lookup), lookup.datacenter)
     is_owned = rules.has_acls and found and len(lookup.labels) == 2
     if len(lookup.labels) > 1 and not is_owned and not selected(lookup, found):
         dotted = yield from _dotted(lookup, is_optional=bool(found))
         for other in other_readings(lookup):
             if other.name == lookup.name or is_listed(dotted, other.name):
-                instances = yield Read(health_query(other), lookup.datacenter)
+                instances: list[InstanceHealth] = yield Read(health_query(other), lookup.datacenter)
                 if selected(other, instances):
                     return other, instances
     return lookup, found

@@ -64,7 +64,7 @@ from registry.values.leases import leased_service
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
 from registry.values.text.quote import first_few
 
-Row = TypeVar("Row")
+Row = TypeVar("Row", bound=StoredDrain | StoredWeight)
 
 #: The most services or obstacles that the result of a command lists.
 _NAMED_MAX: Final = 20
@@ -157,7 +157,9 @@ class SetDrain(TargetCommand[DrainOutcome], tag="drain-set", frozen=True, kw_onl
     ttl_ms: TimeMs = 0
     force: bool = False
 
-    def visible(self, permissions: Permissions, value: Any) -> Any:
+    def visible(
+        self, permissions: Permissions, value: DrainOutcome | Refused
+    ) -> DrainOutcome | Refused:
         if isinstance(value, Refused):
             return value
         names = [
@@ -257,7 +259,9 @@ class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_o
 
     label: str = ""
 
-    def visible(self, permissions: Permissions, value: Any) -> Any:
+    def visible(
+        self, permissions: Permissions, value: UndrainOutcome | Refused
+    ) -> UndrainOutcome | Refused:
         if isinstance(value, Refused):
             return value
         shown = (each for each in value.obstacles if _may_read(permissions, each.target))
@@ -389,7 +393,7 @@ class _TargetListing(Listing[Row], frozen=True, kw_only=True):
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.service or self.target) and self.may_hide(permissions)
 
-    def rows_of(self, reader: Reader, table: Table[Any]) -> Generator[Row, None, int]:
+    def rows_of(self, reader: Reader, table: Table[Row]) -> Generator[Row, None, int]:
         if self.target:
             yield from table.scan(reader, *key_of(self.target))
         elif self.service:
@@ -401,14 +405,14 @@ class _TargetListing(Listing[Row], frozen=True, kw_only=True):
 
 
 class ReadDrains(_TargetListing[StoredDrain], tag="drain-list", frozen=True, kw_only=True):
-    """Lists drains, as a `list[StoredDrain]`."""
+    """Lists drains."""
 
     def rows(self, reader: Reader) -> Generator[StoredDrain, None, int]:
         return self.rows_of(reader, DRAINS)
 
 
 class ReadWeights(_TargetListing[StoredWeight], tag="weight-list", frozen=True, kw_only=True):
-    """Lists weights, as a `list[StoredWeight]`."""
+    """Lists weights."""
 
     def rows(self, reader: Reader) -> Generator[StoredWeight, None, int]:
         return self.rows_of(reader, WEIGHTS)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from registry.http import subjects
 from registry.http.api import ApiRequest, encode_json
@@ -25,15 +25,18 @@ from registry.state.catalog.health import (
     ChecksInState,
     NodeChecks,
     NodeHealth,
+    NodeOverview,
     ServiceHealth,
 )
 from registry.state.catalog.records import fold
-from registry.state.catalog.summaries import SumUpServices
+from registry.state.catalog.summaries import ServiceSummary, SumUpServices
 from registry.state.key_listings import KvList
-from registry.state.kv import KvGet
-from registry.state.locks import HeldLocks
+from registry.state.kv import KvGet, KvPair
+from registry.state.locks import Held, HeldLocks
 from registry.state.sessions import SessionList, SessionsOfNode
 from registry.values.catalog import SERVERS_SERVICE_ID, is_maintenance_id
+
+Row = TypeVar("Row")
 
 #: Key and value of an item, both as JSON.
 Item = tuple[bytes, bytes]
@@ -57,23 +60,23 @@ class TopicKind(NamedTuple):
     subjects_of: Callable[[str], list[subjects.Subject]]
 
 
-def _show_entries(rows: Iterable[Any]) -> Iterator[Item]:
+def _show_entries(rows: Iterable[KvPair]) -> Iterator[Item]:
     return ((key_json(key), entry_json(key, entry)) for key, entry in rows)
 
 
-def _show_names(rows: Iterable[Any]) -> Iterator[Item]:
+def _show_names(rows: Iterable[KvPair]) -> Iterator[Item]:
     return ((key_json(key), entry_json(key, entry, with_value=False)) for key, entry in rows)
 
 
-def _show_summaries(rows: Iterable[Any]) -> Iterator[Item]:
+def _show_summaries(rows: Iterable[ServiceSummary]) -> Iterator[Item]:
     return ((encode_json(fold(row.name)), summary_json(row)) for row in rows)
 
 
-def _show_nodes(rows: Iterable[Any]) -> Iterator[Item]:
+def _show_nodes(rows: Iterable[NodeOverview]) -> Iterator[Item]:
     return ((encode_json(fold(row.node.node)), encode_json(node_object(row))) for row in rows)
 
 
-def _show_node_summaries(rows: Iterable[Any]) -> Iterator[Item]:
+def _show_node_summaries(rows: Iterable[NodeOverview]) -> Iterator[Item]:
     """Yield a short summary of each node: its own checks, and how many services it has."""
     for row in rows:
         failing = {check.service_id for check in row.checks if check.status != "passing"}
@@ -90,16 +93,16 @@ def _show_node_summaries(rows: Iterable[Any]) -> Iterator[Item]:
         yield encode_json(fold(row.node.node)), encode_json(summary)
 
 
-def _show_locks(rows: Iterable[Any]) -> Iterator[Item]:
+def _show_locks(rows: Iterable[Held]) -> Iterator[Item]:
     for held in rows:
         keys = b",".join(map(key_json, held.keys))
         yield encode_json(held.session), b'{"Count":%d,"Keys":[%b]}' % (held.count, keys)
 
 
-def _lists(name: Callable[[Any], str], show: Callable[[Any], Any]) -> TopicView:
+def _lists(name: Callable[[Row], str], show: Callable[[Row], object]) -> TopicView:
     """Return a function that groups rows by `name`, and yields each group as one JSON list."""
 
-    def show_lists(rows: Iterable[Any]) -> Iterator[Item]:
+    def show_lists(rows: Iterable[Row]) -> Iterator[Item]:
         lists: defaultdict[str, list[bytes]] = defaultdict(list)
         for row in rows:
             lists[fold(name(row))].append(encode_json(show(row)))

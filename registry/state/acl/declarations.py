@@ -1,6 +1,6 @@
 """Short declarations of the permissions that commands, queries and calls need.
 
-    class ListNodes(Query):
+    class ListNodes(Query[list[Node]]):
         authorize = any_token
         visible = rows_where(may_read_node)
 

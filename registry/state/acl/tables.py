@@ -111,7 +111,7 @@ class AclQuery(Query[T_co], frozen=True, kw_only=True):
     def visible(self, permissions: Permissions, value: Any) -> Any:
         return value
 
-    def is_local(self, value: Any) -> bool:
+    def is_local(self, value: object) -> bool:
         """Whether the answer is a local object, which exists only in the answering datacenter."""
         return isinstance(value, Token) and value.local
 

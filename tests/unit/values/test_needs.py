@@ -8,8 +8,9 @@ import msgspec
 import pytest
 from msgspec import UNSET, UnsetType
 
+from registry.calls.state import CommandCall, QueryCall
 from registry.state.acl.rechecked import Rechecked
-from registry.state.base import Command
+from registry.state.base import Command, Query, ReadOptions
 from registry.state.bounds import bounds_decoder
 from registry.values.fields.levels import NO_NEED, Need, Since, need_of
 
@@ -38,6 +39,10 @@ class Change(Command, frozen=True, kw_only=True, tag="change"):
     texts: list[str] | None = None
 
 
+class Find(Query[int], frozen=True):
+    part: Part
+
+
 OWNED, OWNER = Part(owner="ann"), Need(4, "Part.owner")
 
 
@@ -52,6 +57,10 @@ OWNED, OWNER = Part(owner="ann"), Need(4, "Part.owner")
         pytest.param(Change(one=NewPart()), Need(6, "NewPart"), id="member of a union"),
         pytest.param(Change(many=(Part(size=0), OWNED)), Need(5, "Part.size"), id="the highest"),
         pytest.param(Rechecked.around(Change(one=OWNED), set()), OWNER, id="in a command"),
+        pytest.param(CommandCall(command=Change(one=OWNED)), OWNER, id="forwarded command"),
+        pytest.param(
+            QueryCall(query=Find(OWNED), options=ReadOptions()), OWNER, id="forwarded query"
+        ),
     ],
 )
 def test_the_need_of_a_value(value: Any, need: Need) -> None:

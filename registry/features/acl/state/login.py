@@ -15,7 +15,7 @@ import re
 import uuid
 from collections.abc import Generator, Iterator
 from itertools import islice
-from typing import Any, Final, Self
+from typing import Final, Self
 
 import msgspec
 from msgspec.structs import replace
@@ -306,7 +306,9 @@ class GetAuthMethod(AclQuery[AclAuthMethod | None], tag="acl-method", frozen=Tru
 
     uses_subject_index = True
 
-    def visible(self, permissions: Permissions, value: Any) -> Any:
+    def visible(
+        self, permissions: Permissions, value: AclAuthMethod | None
+    ) -> AclAuthMethod | None:
         if value is None or permissions.would_allow("acl", "", "write"):
             return value
         return value.without_secrets()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -254,7 +254,9 @@ class GetToken(AclQuery[Token | Refused | None], tag="acl-token", frozen=True, k
 
     accessor: str
 
-    def visible(self, permissions: Permissions, value: Any) -> Any:
+    def visible(
+        self, permissions: Permissions, value: Token | Refused | None
+    ) -> Token | Refused | None:
         return _shown(permissions, value) if isinstance(value, Token) else value
 
     def run(self, reader: Reader) -> tuple[int, Token | Refused | None]:
@@ -286,13 +288,15 @@ class GetExpandedToken(
 
     accessor: str
 
-    def visible(self, permissions: Permissions, value: Any) -> Any:
+    def visible(
+        self, permissions: Permissions, value: ExpandedToken | Refused | None
+    ) -> ExpandedToken | Refused | None:
         if not isinstance(value, ExpandedToken):
             return value
         token = _shown(permissions, value.token)
         return replace(value, token=token, default_policy=permissions.default_policy)
 
-    def is_local(self, value: Any) -> bool:
+    def is_local(self, value: object) -> bool:
         return isinstance(value, ExpandedToken) and value.token.local
 
     def run(self, reader: Reader) -> tuple[int, ExpandedToken | Refused | None]:
@@ -347,7 +351,7 @@ class ListTokens(
     auth_method: str = ""
     service: str = ""
 
-    def visible(self, permissions: Permissions, value: Any) -> Any:
+    def visible(self, permissions: Permissions, value: list[Token]) -> list[Token]:
         return [_shown(permissions, token) for token in value]
 
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
