@@ -117,6 +117,19 @@ async def test_each_repository_has_its_own_key(
         assert caplog.text.count(reason) == 1
 
 
+async def test_a_plan_warns_that_an_encrypted_value_needs_a_key(agent: Guarded) -> None:
+    for path, text, is_encrypted in [
+        ("application.yml", FILES["application.yml"], True),
+        ("new-prod.properties", f"db.password={VALUE}", True),
+        ("new/default.json", f'{{"db": {{"password": "{VALUE}"}}}}', True),
+        ("application.yml", f"cipher: aes  # was {VALUE}", False),
+    ]:
+        files = {path: text, "registry.yaml": "applications: [new]"}
+        plan = await agent.ok("PUT release/plan", body={"Files": files, "Repository": "new"})
+        start = f"{path}: the encrypted text of db.password needs this repository's key"
+        assert [each.startswith(start) for each in plan["Warnings"]] == [True] * is_encrypted
+
+
 async def test_the_work_of_one_answer_is_bounded(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:

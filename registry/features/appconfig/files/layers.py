@@ -32,8 +32,17 @@ from registry.features.appconfig.files.spring import SUFFIXES, format_of
 from registry.features.appconfig.files.tree import Part
 from registry.values.text.quote import first_few
 
-#: Matches a value that Jasypt or sops has encrypted.
-_ENCRYPTED: Final = re.compile(r"\s*ENC[(\[]")
+#: How an encrypted value starts (for Jasypt, sops and Spring's server), and the warning about it.
+#: The keys for `{cipher}` are on the agents that applications read from, which a plan cannot see.
+_ENCRYPTED: Final = {
+    ("ENC(", "ENC["): (
+        "is served as it is. Unless the application decrypts it, use `release set -secret`"
+    ),
+    ("{cipher}",): (
+        "needs this repository's key in the setting `spring-config.keys` of the agents. Without "
+        "it, Spring falls back to the value in its jar. Set the key, or use `release set -secret`"
+    ),
+}
 _UTF8_IN_VALUE: Final = re.compile(rb"(?m)^[ \t]*[^\s#!].*[\xc2-\xf4][\x80-\xbf]")
 #: Matches the expressions that dynaconf evaluates while it loads a file.
 _COMPUTED: Final = re.compile(rb"dynaconf_include|(?<=[\"' =])@[a-z_]{3,20}(?=[\"' ])")
@@ -78,7 +87,7 @@ class Parser:
     def _parse(self, place: Place) -> Iterator[Part]:
         data = self._as_utf8(place)
         # `properties()` is slow. Skip it if there is no secret, Spring setting or placeholder.
-        is_plain = place.dialect != "spring" and not re.search(rb"ENC|spring|\$\{", data)
+        is_plain = place.dialect != "spring" and not re.search(rb"cipher|ENC|spring|\$\{", data)
         documents = parse(data, place.format, place.dialect)
         self.warnings += (f"{place.path}: {each}" for each in _unevaluated(place, data))
         # Whether `spring.profiles` restricts a document to some profiles. In other files, such as
@@ -182,12 +191,10 @@ def _unevaluated(place: Place, data: bytes) -> Iterator[str]:
 def _warnings(
     place: Place, properties: Mapping[str, str], conditions: Sequence[Condition]
 ) -> Iterator[str]:
-    if names := [name for name, value in properties.items() if _ENCRYPTED.match(value)]:
-        shown = first_few([repr(each[:200])[1:-1] for each in names], _NAMES_SHOWN_MAX)
-        yield (
-            f"the encrypted text of {shown} is served as it is. "
-            "Unless the application decrypts it, use `release set -secret`"
-        )
+    for marks, warning in _ENCRYPTED.items():
+        if names := [name for name, it in properties.items() if it.lstrip().startswith(marks)]:
+            shown = first_few([repr(each[:200])[1:-1] for each in names], _NAMES_SHOWN_MAX)
+            yield f"the encrypted text of {shown} {warning}"
     if not conditions:
         yield "a document with on-cloud-platform is never served: use on-profile"
     if place.format == "env" and (mark := _UNEXPANDED.search("\n".join(properties.values()))):
