@@ -18,7 +18,7 @@ from registry.cli.command import (
     usage_line,
 )
 from registry.cli.output import drop_output, warn, write_utf8
-from registry.cli.table import COMMANDS, GROUPS, PACKAGES, load, longest_name
+from registry.cli.table import COMMANDS, EVERYDAY, GROUPS, PACKAGES, load, longest_name
 from registry.errors import RegistryError, closest_name, did_you_mean
 from registry.values.text.goflags import FlagError, HelpWanted, parse_flags
 
@@ -203,10 +203,13 @@ def _plugins_overview() -> str:
 
 
 def group_help(group: str) -> str:
-    return (
-        f"Usage: {PROGRAM} {group} <subcommand> [options] [args]\n\n  {GROUPS[group]}.\n\n"
-        "Subcommands:\n" + _listing(_summaries(group))
-    )
+    head = f"Usage: {PROGRAM} {group} <subcommand> [options] [args]\n\n  {GROUPS[group]}.\n\n"
+    summaries = _summaries(group)
+    if everyday := EVERYDAY.get(group):
+        first = _listing(summaries, everyday)
+        others = _listing(summaries, sorted(summaries.keys() - everyday))
+        return f"{head}Everyday subcommands:\n{first}\n\nOther subcommands:\n{others}"
+    return f"{head}Subcommands:\n{_listing(summaries)}"
 
 
 def _summaries(group: str) -> dict[str, str]:
@@ -215,6 +218,6 @@ def _summaries(group: str) -> dict[str, str]:
     return {name.split()[-1]: every[name] for name in every if name.rpartition(" ")[0] == group}
 
 
-def _listing(names: dict[str, str]) -> str:
+def _listing(names: dict[str, str], shown: Sequence[str] = ()) -> str:
     width = max(map(len, names))
-    return "\n".join(f"    {name.ljust(width)}    {names[name]}" for name in sorted(names))
+    return "\n".join(f"    {name.ljust(width)}    {names[name]}" for name in shown or sorted(names))

@@ -174,6 +174,9 @@ GROUPS = {
     "tls cert": "Create certificates signed by a CA",
 }
 
+#: The commands that a group's help lists first, in the order in which a user needs them.
+EVERYDAY = {"release": ("plan", "apply", "status", "wait", "set", "rollback")}
+
 #: Commands and groups that need an agent's own code, prepare its host, or supervise programs.
 NOT_ON_WINDOWS = (
     "agent",

@@ -72,7 +72,7 @@ _OF_OVERRIDE = (
     "release init [options] DIRECTORY",
     Flag(
         "framework",
-        "Such as spring, rails, dotnet or helm. By default it is the one whose files are found.",
+        "Such as spring, rails, dotnet or helm. Needed unless a file such as Chart.yaml tells.",
         default="",
         metavar="name",
     ),
@@ -91,7 +91,8 @@ def init(call: Invocation) -> None:
     _, found = _send_directory(call, "init", directory, {"Framework": call["framework"]})
     with file_fails_as("Error writing the manifest", str(file)), file.open("xb") as manifest:
         manifest.write(found["Manifest"].encode())
-    print(found["Manifest"])
+    for line in found.get("Summary", ()):  # an agent of 0.9.0 sends none
+        print(line)
     print(f"Wrote {file}. Review it with `registry release plan {directory.root}`.")
 
 

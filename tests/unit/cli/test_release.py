@@ -18,10 +18,12 @@ import pytest
 from registry.cli import output
 from registry.cli.release import making, outcomes, reading
 from registry.cli.release.directory import remote_name
+from registry.cli.table import COMMANDS
 from registry.testing.command_line import RunCommand, command_process
 from registry.testing.process import AgentProcess, wait_until
 from support.access.guarded import ROOT, guarded_thread
 from support.agents.services import register
+from tools.docs.manual import DOCS
 
 
 @pytest.fixture
@@ -195,11 +197,19 @@ def test_git_tells_two_directories_of_one_name_apart(registry: RunCommand, cli: 
     assert "has removed blue, red" in cli("release", "remove", "example.com/blue/config").out
 
 
+def test_the_help_starts_with_the_commands_of_the_guide(cli: RunCommand) -> None:
+    guide = re.findall(r"\| `registry release (\w+)", (DOCS / "config-server.md").read_text())
+    listed = re.findall(r"(?m)^    (\w+)", cli("release", "-h").out)
+    assert listed[:6] == guide[:6]
+    assert sorted(listed) == [it.split()[1] for it in COMMANDS if it.startswith("release ")]
+
+
 def test_init_proposes_a_manifest_that_works(registry: RunCommand) -> None:
     directory({"Api/appsettings.json": '{"A": 1}', "Api/appsettings.Staging.json": '{"A": 2}'})
     assert "release init" in registry("release", "plan", "config").err
     assert "dotnet" in registry("release", "init", "config", "-framework=net").err
-    assert registry("release", "init", "config", "-framework=dotnet").status == 0
+    done = registry("release", "init", "config", "-framework=dotnet")
+    assert (done.status, done.out.startswith("Took the directory for dotnet")) == (0, True)
     assert "Api (Staging)\n  + A: 2\n" in registry("release", "plan", "config").out
     assert "exists" in registry("release", "init", "config").err
 

@@ -1,7 +1,4 @@
-"""Proposes a manifest for a directory, by recognizing a framework from the file names.
-
-Guessing is acceptable here, because a person reviews the manifest, and a plan shows its effect.
-"""
+"""Proposes a manifest for the files of one framework, and says what the manifest means."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ import json
 import posixpath
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -20,17 +17,17 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of, parse
 from registry.features.appconfig.files import spring
 from registry.features.appconfig.files.content import DEFAULT, MANIFEST, is_name
-from registry.features.appconfig.files.layouts import recognize
-from registry.features.appconfig.files.manifest import Rule
+from registry.features.appconfig.files.layouts import survey
+from registry.features.appconfig.files.manifest import Rule, read_manifest
 from registry.features.appconfig.files.paths import (
     is_documentation,
     is_hidden,
     is_project_file,
     is_server_file,
-    scripts_beside,
     stem_of,
 )
 from registry.features.appconfig.files.patterns import compiled
+from registry.values.text.quote import first_few
 
 #: Matches paths to skip: folders of tests, dependencies and build output, and paths with characters
 #: that a manifest pattern cannot express.
@@ -38,12 +35,23 @@ _SKIPPED: Final = re.compile(
     r"(^|/)(\.[^/]*|node_modules|vendor|target|obj|bin|dist|src/test|tests|testdata|templates"
     r"|ci|hack|crds|locales|i18n)/|[{}*:\\]"
 )
-#: The files whose content helps to recognize a framework. Other files are not read, because a
-#: repository may have megabytes of data.
-_TELLING: Final = re.compile(
-    r"(.*/)?(settings|config)\.[^/]*"
-    r"|([^/]*/|.*(conf|nacos|_GROUP).*/)?[^./][^/]*\.(ya?ml|properties)"
-)
+#: The path by which each framework is recognized. The user must name any other framework.
+_SIGNS: Final = {
+    "spring": r"application(-[^/]*)?\.(ya?ml|properties)",
+    "nacos": r".*_GROUP/[^/]*",
+    "folders": r"(?!config/)[^/]*/default\.(ya?ml|json|toml|properties)",
+    "dotnet": r"(.*/)?appsettings\.json",
+    "helm": r"(.*/)?Chart\.yaml",
+    "rails": r"config/(application\.rb|database\.yml)",
+    "dynaconf": r"(.*/)?settings\.toml",
+    "spring-boot": r"(.*/)?src/main/resources/application[^/]*\.(ya?ml|properties)",
+    "node-config": r"config/default\.(ya?ml|json)",
+    "dotenv": r"(.*/)?\.env",
+    "nginx": r"nginx\.conf",
+}
+#: The files that may have a section for each profile. A repository may have megabytes of others.
+_TELLING: Final = re.compile(r"(.*/)?(settings|config)\.[^/]*|((.*/)?config/)?[^/]*\.ya?ml")
+_SHOWN_MAX: Final = 10
 #: Matches files that are not released: examples, and files with one machine's secrets.
 _UNRELEASED: Final = re.compile(
     r".*[-._](example|sample|template|dist|schema)(\..*)?|\.env.*\.local(\..*)?|\.secrets\..*"
@@ -104,69 +112,53 @@ def _has_values(path: str) -> bool:
     return format_of(path) is not None and not (is_project_file(path) or _SKIPPED.search(path))
 
 
-def propose_manifest(paths: list[str], files: dict[str, bytes], framework: str = "") -> str:
-    """Write a manifest for `framework`, or for the frameworks that the files suggest.
+def propose_manifest(
+    paths: list[str], files: dict[str, bytes], framework: str = ""
+) -> tuple[str, list[str]]:
+    """Return a manifest, and lines that tell the user how it understands the directory.
 
-    The first line names the frameworks. `files` has the content of some files for which
-    `is_telling` holds. Raises `InvalidInput`.
+    `files` has the content of some files for which `is_telling` holds. Raises `InvalidInput`.
     """
-    choice = f"name one of {', '.join(FRAMEWORKS)}"
-    if framework and framework not in FRAMEWORKS:
-        raise InvalidInput(f"{framework[:64]!r} is not a known framework: {choice}")
     paths = sorted(each for each in paths if each != MANIFEST and not is_documentation(each))
-    visible = [each for each in paths if not is_hidden(each)]
+    name, reason = (framework, "you named it") if framework else _recognize(paths)
+    if name not in FRAMEWORKS:
+        raise InvalidInput(f"{name[:64]!r} is not a known framework: {_CHOICE}")
     folders = _folders(paths, files)
-    kinds = _frameworks_of(folders, framework, has_gemfile="Gemfile" in paths)
-    name = framework or _suggested(visible, folders, kinds)
     if name in ("spring", "nacos"):
-        lines = _spring(visible, folders, name)
+        lines = _spring(folders, name)
     elif name == "folders":
         lines = ["layout: folders"]
-    elif name == "nginx":
-        lines = _with_rules(_of_one_server(visible), paths, files)
     else:
-        kinds = dict.fromkeys(_for_plain(folders), name) if name == "plain" else kinds
-        rules = {it.path: _RULES[kinds[it.path]](it) for it in folders if it.path in kinds}
-        lines = _with_rules(rules, paths, files)
+        rules = _nginx(paths) if name == "nginx" else _rules_of(name, folders, files)
+        lines = _with_rules(rules, paths)
     if not lines:
-        what = f"no files of {framework} found" if framework else "no configuration found"
-        raise InvalidInput(f"{what}: {choice}, or write {MANIFEST} by hand")
+        raise InvalidInput(f"no files of {name} found: {_CHOICE}")
     title = f"# For {name}. `registry release plan` shows what each file means."
-    return "\n".join([title, *lines, ""])
+    text = "\n".join([title, *lines, ""])
+    return text, [f"Took the directory for {name}, because {reason}.", *_summary(text, paths)]
 
 
-def _suggested(paths: list[str], folders: list[_Folder], kinds: dict[str, str]) -> str:
-    """Guess the directory's framework. Several are joined, as in "helm and dotenv"."""
-    free = (each for each in folders if kinds.get(each.path) in (None, "spring-boot"))
-    served = " ".join(f"/{each.path}" for each in free if _is_served(each))
-    return (
-        _layout(paths)
-        or (served and ("nacos" if re.search("nacos|_GROUP", served) else "spring"))
-        or " and ".join(each for each in _RULES if each in kinds.values())
-        or ("plain" if _for_plain(folders) else "nginx")
-    )
+def _recognize(paths: list[str]) -> tuple[str, str]:
+    """Return the only framework whose typical file is there, and the reason, or raise."""
+    paths = [each for each in reversed(paths) if not _SKIPPED.search(each)]
+    found = {name: it for name, sign in _SIGNS.items() for it in paths if re.fullmatch(sign, it)}
+    if len(found) != 1:
+        seen = " and ".join(f"{name} ({path[:255]!r})" for name, path in found.items())
+        raise InvalidInput(f"found the typical files of {seen or 'no framework'}: {_CHOICE}")
+    name, path = found.popitem()
+    return name, f"it has {path[:255]!r}"
 
 
-def _layout(paths: list[str]) -> str:
-    """Return the layout that the directory clearly has without a manifest, if any."""
-    with contextlib.suppress(InvalidInput):
-        layout, foreign_file = recognize(paths)
-        is_filled = any(is_server_file(it) or _has_values(it) for it in paths)
-        return layout if is_filled and not foreign_file else ""
-    return ""
-
-
-def _frameworks_of(folders: list[_Folder], named: str, has_gemfile: bool) -> dict[str, str]:
-    """Map each folder to the first framework whose typical files the folder contains."""
-    found: dict[str, str] = {}
-    for folder in folders:
-        is_ruby = has_gemfile or folder.rules("database.yml", "settings/*.yml")
-        likely = (it for it in _RULES if it != "plain" and (it != "rails" or is_ruby))
-        names = (it for it in (_RULES.keys() & {named} if named else likely) if _RULES[it](folder))
-        # The rules of Rails cover its subfolders.
-        if found.get(posixpath.dirname(folder.path)) != "rails" and (name := next(names, "")):
-            found[folder.path] = name
-    return found
+def _summary(manifest: str, paths: list[str]) -> Iterator[str]:
+    found = survey(paths, read_manifest(manifest.encode()))
+    places = [it for it in found.places if it.role == "values" or found.layout != "spring"]
+    by_app = defaultdict(list)
+    for place in sorted(places, key=lambda each: each.profile):
+        for app in place.owners or ["Each application"]:
+            by_app[app].append(place.path + f" (profile {place.profile})" * bool(place.profile))
+    yield from (f"{app} gets {first_few(it, _SHOWN_MAX)}" for app, it in sorted(by_app.items()))
+    if unused := sorted({*filter(_has_values, paths)} - {each.path for each in places}):
+        yield f"No application gets the values of {first_few(unused, _SHOWN_MAX)}"
 
 
 def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
@@ -229,10 +221,7 @@ def _node_config(folder: _Folder) -> list[Rule]:
 
 
 def _plain(folder: _Folder) -> list[Rule]:
-    """Return rules that name applications after files.
-
-    `web-prod.yml` becomes a profile of `web`.
-    """
+    """Name applications after files. `web-prod.yml` becomes a profile of `web`."""
     stems = {re.sub(rf"[-._]{_PROFILE.pattern}$", "", stem_of(it)) for it in folder.names}
     return [
         msgspec.structs.replace(rule, app=stem)
@@ -241,7 +230,7 @@ def _plain(folder: _Folder) -> list[Rule]:
     ]
 
 
-#: The rules of each framework. If several frameworks fit a folder, the first is suggested.
+#: The rules of each framework.
 _RULES: Final[dict[str, Callable[[_Folder], list[Rule]]]] = {
     "dotnet": lambda it: it.rules(
         "appsettings.json", "appsettings.{profile}.json", dialect="dotnet"
@@ -258,35 +247,38 @@ _RULES: Final[dict[str, Callable[[_Folder], list[Rule]]]] = {
     "plain": _plain,
 }
 FRAMEWORKS: Final = ("spring", "nacos", "folders", *_RULES, "nginx")
+_CHOICE: Final = f"set -framework to one of {', '.join(FRAMEWORKS)}, or write {MANIFEST} by hand"
 
 
-def _for_plain(folders: list[_Folder]) -> list[str]:
-    """Choose the folders to release: config folders, else profile folders, else the root."""
-    paths = [each.path for each in folders]
-    chosen = [each for each in paths if posixpath.basename(each) in _CONFIG_FOLDERS]
-    chosen = chosen or [each for each in paths if _is_stage(posixpath.basename(each))]
-    return chosen or [each for each in paths if not each]
+def _rules_of(framework: str, folders: list[_Folder], files: Mapping[str, bytes]) -> list[Rule]:
+    """Return the rules for the whole directory. Each folder, or each chart, is an application."""
+    found = {each.path: rules for each in folders if (rules := _RULES[framework](each))}
+    charts = [each.path for each in folders if framework == "helm" and "Chart.yaml" in each.names]
+    apps = _application_names(charts or list(found), files)
+    placed = [_placed(it, path, app) for path, app in apps.items() for it in found.get(path, ())]
+    if len(charts) == 1:  # with several charts, the user must say whose the other files are
+        for path in sorted(found.keys() - apps.keys()):
+            profile = posixpath.basename(path)
+            placed += (_placed(each, path, apps[charts[0]], profile) for each in found[path])
+    return sorted(placed, key=_precedence)
 
 
-def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
+def _nginx(paths: list[str]) -> list[Rule]:
     """Write rules for a tree such as /etc/nginx, whose files include each other by path."""
-    paths = [it for it in paths if not (is_project_file(it) or _SKIPPED.search(it))]
+    paths = [
+        it for it in paths if not (is_hidden(it) or is_project_file(it) or _SKIPPED.search(it))
+    ]
     main = next((each for each in paths if "/" not in each and is_server_file(each)), None)
     if main is None:
-        return {}
+        return []
     servers = (posixpath.splitext(each)[1] for each in paths if is_server_file(each))
     suffixes = tuple(sorted(set(filter(None, servers))))
     patterns = [f"**/*{each}" for each in suffixes]
     patterns += (each for each in paths if "/" not in each and not each.endswith(suffixes))
-    return {"": [Rule(path=each, app=stem_of(main), format="whole") for each in patterns]}
+    return [Rule(path=each, app=stem_of(main), format="whole") for each in patterns]
 
 
-def _with_rules(
-    by_folder: dict[str, list[Rule]], paths: list[str], files: Mapping[str, bytes]
-) -> list[str]:
-    apps = _application_names(list(by_folder), files)
-    rules = [_placed(it, path, apps[path]) for path, each in by_folder.items() for it in each]
-    rules.sort(key=_precedence)
+def _with_rules(rules: list[Rule], paths: list[str]) -> list[str]:
     unreleased = (each for each in paths if _UNRELEASED.fullmatch(posixpath.basename(each)))
     suspects = [*unreleased, *(it for it in paths if format_of(it) and is_project_file(it))]
     matched = (it for each in rules for it in filter(compiled(each.path).fullmatch, suspects))
@@ -295,13 +287,12 @@ def _with_rules(
         fields = msgspec.structs.asdict(rule).items()
         lines.append("  - " + "\n    ".join(f"{key}: {_yaml(it)}" for key, it in fields if it))
     ignored = _listed("ignore", sorted(set(map(posixpath.basename, matched))))
-    scripts = scripts_beside(paths, (each.path for each in rules))
-    lines += (f"# Left out, because code is not run: {_yaml(each)}" for each in scripts)
     return lines + ignored if rules else []
 
 
-def _placed(rule: Rule, folder: str, app: str) -> Rule:
-    profile = "" if "{profile}" in rule.path else next(filter(_is_stage, folder.split("/")), "")
+def _placed(rule: Rule, folder: str, app: str, profile: str = "") -> Rule:
+    stages = filter(_is_stage, folder.split("/"))
+    profile = "" if "{profile}" in rule.path else next(stages, profile)
     path = posixpath.join(folder, rule.path)
     return msgspec.structs.replace(rule, path=path, app=rule.app or app, profile=profile)
 
@@ -333,53 +324,23 @@ def _precedence(rule: Rule) -> tuple[bool, bool, bool]:
     return "local" in posixpath.basename(rule.path), has_profile, bool(rule.profile)
 
 
-# Spring's layout, which Nacos has too
+def _spring(folders: list[_Folder], framework: str) -> list[str]:
+    """Propose Spring's layout, which Nacos has too.
 
-
-def _spring(paths: list[str], folders: list[_Folder], framework: str) -> list[str]:
-    """Propose a manifest for Spring's layout.
-
-    No `search_paths` are proposed if Spring's layout is recognized without them, because files in a
-    search path would override the files in the root.
+    A root with `application.yml` gets no `search_paths`, whose files would override the root's.
     """
     folders = [it for it in folders if any(name.endswith(spring.SUFFIXES) for name in it.names)]
-    served = [] if _layout(paths) == "spring" else [*filter(_is_served, folders)] or folders
-    parents = {posixpath.dirname(each.path) for each in served if each.path}
-    beside = [each for each in folders if posixpath.dirname(each.path) in parents]
-    served = [*served, *filter(_may_be_served, beside)]
+    top = (name for each in folders if not each.path for name in each.names)
+    searched = [] if any(re.fullmatch(_SIGNS["spring"], name) for name in top) else folders
     found = set()
-    for folder in (each for each in served if each.path):
+    # `resources` holds the files of a single program.
+    for folder in (it for it in searched if it.path and not it.path.endswith("/resources")):
         parts = ["{profile}" if _is_stage(each) else each for each in folder.path.split("/")]
         is_own = all(spring.is_in_own_folder(f"{parts[-1]}/{each}") for each in folder.names)
         found.add("/".join([*parts[:-1], "{app}"] if is_own else parts))
     search_paths = _listed("search_paths", sorted(found, key=lambda it: (it.count("{"), it)))
     encoding = ["encoding: utf-8"] if framework == "nacos" else []
     return ["layout: spring", *search_paths, *encoding] if folders else []
-
-
-def _is_served(folder: _Folder) -> bool:
-    """Whether a folder seems to hold the files of a Spring config server, such as `orders.yml`."""
-    names = [each for each in folder.names if each.endswith(spring.SUFFIXES)]
-    own = [each for each in names if not each.startswith((spring.COMMON, "bootstrap", "."))]
-    # `resources` holds the files of a single program.
-    if not own or folder.path.endswith("/resources"):
-        return False
-    texts = (folder.files.get(posixpath.join(folder.path, each), b"") for each in own)
-    return (
-        any(each.startswith(spring.COMMON) for each in names)
-        or folder.path.endswith("_GROUP")
-        or any(map(spring.SETTING.search, texts))
-    )
-
-
-def _may_be_served(folder: _Folder) -> bool:
-    """Whether a sibling of a folder with Spring config files probably holds such files too.
-
-    This is less strict than `_is_served`: a properties file, or a profile in a file name, suffices.
-    """
-    has_profile = any(_is_stage(stem_of(each).rpartition("-")[2]) for each in folder.names)
-    is_likely = has_profile or any(each.endswith(".properties") for each in folder.names)
-    return is_likely and not folder.path.endswith("/resources")
 
 
 def _listed(key: str, items: list[str]) -> list[str]:

@@ -156,6 +156,7 @@ class ManifestObject(ApiObject, frozen=True):
 
     manifest: str
     missing: list[str]
+    summary: list[str]
 
 
 # Plans

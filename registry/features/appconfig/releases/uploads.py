@@ -124,10 +124,12 @@ def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -
     return Parsed(found.tree, objects, found.meanings, found.warnings)
 
 
-def proposed_manifest(upload: Upload, framework: str) -> tuple[str, list[str]]:
-    """Propose a manifest, or list the unsent files whose content is needed to propose it."""
+def proposed_manifest(upload: Upload, framework: str) -> tuple[str, list[str], list[str]]:
+    """Return a manifest, the unsent files that are needed first, and the manifest's summary."""
     from registry.features.appconfig.files.proposing import is_telling, propose_manifest
 
     if missing := [path for path, digest in upload.digests.items() if digest and is_telling(path)]:
-        return "", missing
-    return propose_manifest(sorted({*upload.files, *upload.digests}), upload.files, framework), []
+        return "", missing, []
+    paths = sorted({*upload.files, *upload.digests})
+    manifest, summary = propose_manifest(paths, upload.files, framework)
+    return manifest, [], [_printable(line) for line in summary]

@@ -7,13 +7,13 @@ from registry.features.appconfig.files.proposing import is_telling, propose_mani
 from support.inputs.directories import empty, order, outline, read, values
 
 
-def manifest_for(files, framework=""):
+def proposal_for(files, framework=""):
     telling = {path: text.encode() for path, text in files.items() if is_telling(path)}
     return propose_manifest([*files], telling, framework)
 
 
 def proposed(files, framework=""):
-    return read(files, manifest_for(files, framework))
+    return read(files, proposal_for(files, framework)[0])
 
 
 TREES = {
@@ -31,6 +31,11 @@ TREES = {
         "ct.yaml c/a/Chart.yaml c/a/values.yaml c/a/examples/b/values.yaml",
         "a",
     ),
+    "helm, with values beside it": ("a/Chart.yaml a/values.yaml values-prod.yaml", "a:prod"),
+    "helm, with values elsewhere": (
+        "c/a/Chart.yaml c/a/values.yaml deploy/values.prod.yaml envs/eu/values.yaml",
+        "a:eu:prod",
+    ),
     "nginx": ("nginx.conf mime.types conf.d/a.conf sites/a.conf", "nginx"),
     "go": ("go.mod config/config-eu.yml docker/metrics/scrape-local.yml", "app:eu"),
     "go, by profile": ("go.mod config/dev.yml config/local.yml", "app:dev:local"),
@@ -43,6 +48,14 @@ TREES = {
         "app:eu",
     ),
 }
+#: The frameworks of the trees that have no typical file.
+NAMED = {
+    "folders of profiles": "plain",
+    "go": "viper",
+    "go, by profile": "viper",
+    "go-zero": "plain",
+    "rails": "rails",
+}
 
 
 @pytest.mark.parametrize("kind", TREES)
@@ -50,14 +63,44 @@ def test_a_foreign_tree_is_not_guessed_but_gets_a_manifest(kind):
     paths, expected = TREES[kind]
     with pytest.raises(InvalidInput, match=r"registry\.yaml"):
         read(empty(paths))
-    assert outline(proposed(empty(paths))) == expected
+    assert outline(proposed(empty(paths), NAMED.get(kind, ""))) == expected
 
 
 @pytest.mark.parametrize(
-    "paths", ["config/default.yaml web/eu.yaml", "a.yml a-dev.yml", "a/nginx.conf"]
+    ("paths", "framework"),
+    [
+        ("api/default.yaml web/eu.yaml", ""),
+        ("application.yml a/a.yml k8s/b.yml", ""),
+        ("a.yml a-dev.yml", "spring"),
+        ("a/nginx.conf", "folders"),
+    ],
 )
-def test_a_known_layout_keeps_its_meaning(paths):
-    assert proposed(empty(paths)).tree.places == read(empty(paths)).tree.places
+def test_a_known_layout_keeps_its_meaning(paths, framework):
+    assert proposed(empty(paths), framework).tree.places == read(empty(paths)).tree.places
+
+
+@pytest.mark.parametrize(
+    "paths",
+    [
+        "global.yml web/prod.json web/db/host",
+        "web/web.properties jobs/application.yml",
+        "git2consul.json web.properties",
+        "main.go cmd/run.go",
+    ],
+)
+def test_without_a_typical_file_the_user_must_name_the_framework(paths):
+    with pytest.raises(InvalidInput, match="of no framework: set -framework"):
+        proposed(empty(paths))
+
+
+def test_the_summary_has_the_reason_the_applications_and_the_unused_files():
+    files = empty("a/Chart.yaml a/values.yaml b/Chart.yaml b/values-eu.yaml values-prod.yaml")
+    assert proposal_for(files)[1] == [
+        "Took the directory for helm, because it has 'a/Chart.yaml'.",
+        "a gets a/values.yaml",
+        "b gets b/values-eu.yaml (profile eu)",
+        "No application gets the values of a/Chart.yaml, b/Chart.yaml, values-prod.yaml",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -76,13 +119,13 @@ def test_springs_files_in_folders_get_search_paths(paths, framework, expected):
 
 
 def test_a_named_framework_takes_only_its_own_files():
-    files = empty("api/appsettings.json chart/values.yaml")
-    assert manifest_for(files).startswith("# For dotnet and helm.")
-    assert outline(proposed(files)) == "api chart"
+    files = empty("api/appsettings.json chart/Chart.yaml chart/values.yaml")
+    with pytest.raises(InvalidInput, match=r"of dotnet .* and helm .*: set -framework"):
+        proposed(files)
     assert outline(proposed(files, "helm")) == "chart"
     with pytest.raises(InvalidInput, match="no files of rails found"):
         proposed(files, "rails")
-    with pytest.raises(InvalidInput, match="'ruby' is not a known framework: name one of spring"):
+    with pytest.raises(InvalidInput, match="'ruby' is not a known framework: set -framework"):
         proposed(files, "ruby")
 
 
@@ -90,7 +133,7 @@ def test_a_named_framework_takes_only_its_own_files():
 def test_the_settings_of_rails_are_one_application(framework):
     stems = ["settings", "settings/production", "environments/production"]
     paths = [f"config/{stem}{suffix}" for suffix in (".yml", ".local.yml") for stem in stems]
-    files = dict.fromkeys(["Gemfile", "config/settings/test.yml", *paths], "")
+    files = dict.fromkeys(["config/application.rb", "config/settings/test.yml", *paths], "")
     files |= {paths[0]: "db: {a: yes, b: [1]}", paths[1]: "db: {b: [2]}"}
     found = proposed(files, framework)
     assert outline(found) == "app:production:test"
@@ -138,24 +181,19 @@ def test_rails_has_shared_values_and_anchors():
     assert values(found, "database", "production") == {"a": True, "c": 1}
 
 
-def test_source_code_alone_gets_no_manifest():
-    with pytest.raises(InvalidInput, match="no configuration found"):
-        proposed(empty("main.go cmd/run.go"))
-
-
 def test_dynaconf_unquotes_the_values_of_ini_files_and_we_evaluate_nothing():
-    found = proposed({"settings.ini": "[default]\na = 1\nb = 'x'\nc = @format {this.a}"})
+    found = proposed(
+        {"settings.ini": "[default]\na = 1\nb = 'x'\nc = @format {this.a}"}, "dynaconf"
+    )
     assert values(found, "app") == {"a": "1", "b": "x", "c": "@format {this.a}"}
     assert found.warnings == ["settings.ini: @format is served as it is"]
 
 
 def test_a_script_of_node_config_is_named_as_left_out():
     files = empty("package.json index.js config/default.json config/production.js")
-    assert "is not run: config/production.js\n" in manifest_for(files)
     assert proposed(files).warnings[0].startswith("left out: config/production.js. ")
 
 
-def test_the_folders_beside_one_of_spring_are_searched_too():
-    files = empty("c/order-config/order-dev.properties c/k8s/deployment.yml other/a.properties")
-    files["c/gate-config/gate-dev.yml"] = "spring: {}"
-    assert manifest_for(files).endswith("search_paths:\n  - c/gate-config\n  - c/order-config\n")
+def test_each_folder_is_searched_but_the_resources_of_a_program():
+    files = empty("c/order/a-dev.properties c/gate/b.yml app/src/main/resources/application.yml")
+    assert proposal_for(files, "spring")[0].endswith("search_paths:\n  - c/gate\n  - c/order\n")
