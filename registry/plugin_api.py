@@ -262,6 +262,32 @@ class ReleaseResult(msgspec.Struct, frozen=True, kw_only=True):
     unclaimed: Sequence[str]  # applications that the directory no longer has; see `prune`
     changed_files: Sequence[str]
     warnings: Sequence[str]
+    head: int = 0  # the release that has exactly this directory, new or earlier; 0 if none has
+
+
+class BranchHead(msgspec.Struct, frozen=True, kw_only=True):
+    """The newest commit of a branch that a plugin follows, and what `apply` made of it."""
+
+    repository: str
+    commit: str
+    author: str = ""
+    result: ReleaseResult | None = None
+    refusal: str = ""  # without a `result`: why nothing of the commit was released
+    #: Up to 200 commits since the previous head that have the same files. They share its result.
+    alike: Sequence[str] = ()
+    skipped: Sequence[str] = ()  # up to 200 commits since the previous head with other files
+    siblings: Sequence[str] = ()  # the repositories in other folders of the same branch
+
+
+class ReleaseDetails(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a release of one application came from, and which instances had trouble with it."""
+
+    #: The commit whose files the release brings, or a rollback undoes; "" for a mere override.
+    commit: str = ""
+    commit_author: str = ""
+    undoes: int = 0  # for a rollback: the release that was served before it
+    #: The node and id of each instance that failed, left, or did not take the release.
+    failing: Sequence[tuple[str, str]] = ()
 
 
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -274,6 +300,10 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
     - an event in its rollout: approved, step, held, paused or resumed;
     - an event of the whole release: made or purged. If the release concerns several applications,
       `application` is then empty.
+
+    An entry of the kind "commit" says that the head of a followed branch is not served: it was
+    refused, stopped, or overtaken by files that were applied by hand. `name` has the commit and its
+    author, and `application` is set if it concerns only one.
     """
 
     id: str
@@ -672,6 +702,18 @@ class Releases(Protocol):
 
         It does not wait for rollouts or approvals. The timeline tells how they end.
         """
+        ...
+
+    async def record_head(self, head: BranchHead, *, followed: Sequence[str]) -> None:
+        """Record a commit for `registry release wait -commit`. It is safe to repeat.
+
+        It needs "write" on the key prefix `_commits/`. `followed` names all repositories that the
+        plugin follows; its commits of any others are forgotten.
+        """
+        ...
+
+    def details(self, application: str, release: int) -> Read[ReleaseDetails]:
+        """The details of a release, which are empty if it is not stored. It does not block."""
         ...
 
 

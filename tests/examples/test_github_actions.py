@@ -18,6 +18,7 @@ WORKFLOW = Path(__file__).parents[2] / "examples/github-actions/config.yml"
 def test_a_job_passes_unless_the_release_is_refused(tmp_path: Path) -> None:
     jobs = yaml.safe_load(WORKFLOW.read_text())["jobs"]
     (tmp_path / "config/web").mkdir(parents=True)
+    (tmp_path / "config/registry.yaml").write_text("rollout: {bake: 1s}")
     with guarded_thread(tmp_path, "server", "-server", "-bootstrap") as agent:
         variables = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",

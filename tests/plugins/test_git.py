@@ -79,12 +79,14 @@ def test_a_good_a_broken_and_a_fatal_commit_while_leaders_die(tmp_path: Path) ->
         wait_until(lambda: running() == [1, 1], log)
 
         good = host.push({"web/default.yaml": "pool: 2"})
-        wait_until(lambda: states().get(good) == ["promoted"], log, seconds=60)
+        assert "Success!" in client.run("release", "wait", f"-commit={good[:7]}")
+        assert states()[good] == ["promoted"]
         assert running() == [2, 2]
 
         broken = host.push({"web/default.yaml": "pool: 3\nhosts: @"})
         kill_the_leader()
-        wait_until(lambda: "web/default.yaml" in str(read("operator/findings")), log)
+        wait_until(lambda: "web/default.yaml" in str(read("release/commits")), log)
+        assert "git-releases" not in str(read("operator/findings"))
         for words in (["release", "status"], ["release", "status", "web"]):
             assert f"Commit {broken[:8]} of " in (printed := client.run(*words))
             assert "web/default.yaml: YAML is malformed" in printed
@@ -103,5 +105,8 @@ def test_a_good_a_broken_and_a_fatal_commit_while_leaders_die(tmp_path: Path) ->
         commits = [each["Commit"] for each in read("release/list")]
         assert commits == [fatal, broken, good, first]
         assert read("appconfig/web") == {"pool": 2}
-        assert broken[:8] not in str(read("operator/findings"))
+        for commit, state in ((good, "served"), (broken, "stopped"), (fatal, "taken-back")):
+            (result,) = read(f"release/commits?commit={commit}")
+            assert [each["State"] for each in result["Applications"]] == [state]
+        assert len(read("timeline?kind=commit")["Entries"]) == 1
         assert not any(PASSWORD in each.log_path.read_text() for each in cluster.agents)

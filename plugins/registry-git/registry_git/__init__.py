@@ -1,7 +1,7 @@
 """Releases each new commit of a git branch to the config server.
 
 Start with `following.py`, the leader's task. `git.py` fetches a commit, and `webhook.py` lets the
-git host announce a push. The plugin declares no permissions: each repository has its own token.
+git host announce a push. The plugin itself may release nothing: each repository has a token.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from registry.hooks import (
     SelfCheck,
     hookimpl,
 )
+from registry.plugin_api import Rule
 
 from . import webhook
 from .settings import Settings
@@ -39,6 +40,11 @@ async def _findings(context: PluginContext) -> list[Finding]:
 @hookimpl
 def registry_settings() -> type[Settings]:
     return Settings
+
+
+@hookimpl
+def registry_permissions() -> list[Rule]:
+    return [Rule("key", "write", prefix="_commits/")]
 
 
 @hookimpl

@@ -3,6 +3,9 @@
 The last applied commit is recorded in the plugin's store, so a new leader does not apply it again.
 If a leader dies before recording it, the next leader applies the same files again. That is
 harmless: the config server makes no release without a change, and repeats no rolled-back change.
+
+What is wrong with a commit is recorded with that commit, for its author. A finding is only for what
+an operator must repair, such as an unreachable git host.
 """
 
 from __future__ import annotations
@@ -14,10 +17,17 @@ from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
-from registry.errors import PermissionDenied, RegistryError, TokenNotFound, Unavailable
+from registry.errors import (
+    PermissionDenied,
+    RegistryError,
+    ServerTooOld,
+    TokenNotFound,
+    Unavailable,
+)
 from registry.hooks import Finding, PluginContext
-from registry.plugin_api import ReleaseResult
+from registry.plugin_api import BranchHead
 
 from . import git
 from .settings import Repository
@@ -26,11 +36,7 @@ from .settings import Repository
 PAUSE_S = 1.0
 #: The extra pause before a retry if the servers are unavailable, as after an election.
 RETRY_S = 3.0
-#: The most findings to report. An error in one shared file can block a thousand applications, and
-#: each finding is logged.
-FINDINGS_MAX = 10
 
-_CORRECT = "Push a correction. For -retry, -prune or -take-over, run `registry release apply`."
 _SET_TOKEN = (
     "Create a token that may write config/APP/ for each application of this repository, and set "
     "it as the repository's `token` in `plugins.settings.git` on every server."
@@ -48,7 +54,7 @@ class Applied(msgspec.Struct, frozen=True):
 
     commit: str = ""
     path: str = ""
-    has_stopped: bool = False  # whether some application did not get this commit
+    is_recorded: bool = False  # whether the config server has the commit's result
 
 
 class Follower:
@@ -58,6 +64,9 @@ class Follower:
         self._context, self._repository, self._clones = context, repository, clones
         self._name = repository.release_name
         self.is_due = asyncio.Event()
+        #: The commit and the reason, while the head is refused. It is tried at each look, because
+        #: the cause may lie outside the commit, as with a permission.
+        self._refused = ("", "")
         #: The problems that the last check of the branch has found.
         self.findings: list[Finding] = []
 
@@ -79,36 +88,73 @@ class Follower:
                     await self.is_due.wait()
 
     async def _look(self) -> list[Finding]:
-        """Release the newest commit if it is new. Returns warnings if applications lack it."""
+        """Release the newest commit if it is new. Returns warnings for the operator."""
         if reason := await self._token_error():
             return [_warning(f"Nothing is released from {self._name}: {reason}", _SET_TOKEN)]
-        releases = self._context.api.releases.as_client(self._repository.token)
         store = self._context.store
+        path = self._repository.path
         entry = await store.get(self._name)
         last = msgspec.json.decode(entry.value, type=Applied) if entry else Applied()
-        if last == Applied(await git.head_of(self._repository), self._repository.path):
+        if last == Applied(await git.head_of(self._repository), path, is_recorded=True):
             return []
-        wanted = await git.fetch(self._repository, self._clones)
-        is_new = (wanted.commit, self._repository.path) != (last.commit, last.path)
-        commit = f"Commit {wanted.commit[:8]} of {self._name}"
-        try:
-            # Apply a commit only once. After that, only do a dry run, to see whether the
-            # applications that it failed for have been released by hand.
-            result = await (releases.apply if is_new else releases.plan)(wanted)
-        except Unavailable:
-            raise
-        except PermissionDenied as error:
-            return [_warning(f"{commit} is refused: {_denial_text(error)}", _ALLOW)]
-        except RegistryError as error:
-            return [_warning(f"{commit} is refused: {error}", _CORRECT)]
-        if result.number:
-            self._context.logger.info("%s is release %d", commit, result.number)
-        findings = _stopped(commit, result) + ([] if is_new else _still_behind(commit, result))
-        applied = Applied(wanted.commit, self._repository.path, bool(findings))
+        head = await self._release(last)
+        if head.refusal and self._refused == (head.commit, head.refusal):
+            return []
+        is_recorded = await self._record(head)
+        self._refused = (head.commit, head.refusal) if is_recorded and head.refusal else ("", "")
+        # After a refusal, a force-push back to the last applied commit must be recorded again.
+        applied = Applied(last.commit, last.path)
+        if head.result:
+            applied = Applied(head.commit, path, is_recorded)
         if applied != last:
             index = entry.modify_index if entry else 0
             await store.put(self._name, msgspec.json.encode(applied), cas=index)
-        return findings
+        return []
+
+    async def _release(self, last: Applied) -> BranchHead:
+        """Fetch and apply the head, and return it with its result or its refusal."""
+        releases = self._context.api.releases.as_client(self._repository.token)
+        try:
+            head, wanted = await git.fetch(
+                self._repository, self._clones, self._refused[0] or last.commit
+            )
+        except git.BadCommit as error:
+            return error.head
+        is_new = (head.commit, self._repository.path) != (last.commit, last.path)
+        try:
+            # Applying a commit twice could undo what a person has released since.
+            return replace(head, result=await (releases.apply if is_new else releases.plan)(wanted))
+        except Unavailable:
+            raise
+        except PermissionDenied as error:
+            return replace(head, refusal=f"{_denial_text(error)}. {_ALLOW}")
+        except RegistryError as error:
+            return replace(head, refusal=str(error))
+
+    async def _record(self, head: BranchHead) -> bool:
+        """Log and record the result. Returns False while a server is too old to record it."""
+        logger = self._context.logger
+        commit = f"Commit {head.commit[:8]} of {self._name}"
+        if head.result is None:
+            logger.warning("%s is refused: %s", commit, _printable(head.refusal))
+        elif head.result.stopped:
+            first = head.result.stopped[0]
+            logger.warning("%s is stopped for %s: %s", commit, first.name, _printable(first.reason))
+        if head.result and head.result.number:
+            logger.info("%s is release %d", commit, head.result.number)
+        followed = {each.release_name: each for each in self._context.settings.repositories}
+        own = self._repository
+        siblings = [
+            name
+            for name, each in followed.items()
+            if (each.url, each.branch) == (own.url, own.branch) and name != self._name
+        ]
+        head = replace(head, refusal=_printable(head.refusal), siblings=siblings)
+        try:
+            await self._context.api.releases.record_head(head, followed=list(followed))
+        except ServerTooOld:
+            return False
+        return True
 
     async def _token_error(self) -> str | None:
         if not self._context.config["acl"]["enabled"]:
@@ -139,29 +185,13 @@ def _denial_text(error: PermissionDenied) -> str:
     return f"the repository's token lacks write permission on the key prefix {error.name}"
 
 
-def _stopped(commit: str, result: ReleaseResult) -> list[Finding]:
-    return [
-        _warning(f"{commit} is stopped for {each.name}: {each.reason}", _CORRECT)
-        for each in result.stopped[:FINDINGS_MAX]
-    ]
-
-
-def _still_behind(commit: str, plan: ReleaseResult) -> list[Finding]:
-    """Warn about applications that could now take this commit, but do not have it.
-
-    The commit is not applied again, because that could undo what a person has released since.
-    """
-    if not (plan.has_changes and plan.applications):
-        return []
-    names = ", ".join(each.name for each in plan.applications[:FINDINGS_MAX])
-    text = f"{commit} is not served to {names}"
-    return [_warning(text, "Push any commit, or run `registry release apply`.")]
+def _printable(text: str) -> str:
+    """Remove control characters, because file names and the git host's messages are untrusted."""
+    return "".join(each if each.isprintable() else " " for each in text)
 
 
 def _warning(text: str, remedy: str) -> Finding:
-    # File names and the git host's messages are untrusted, so remove control characters.
-    printable = "".join(each if each.isprintable() else " " for each in text)
-    return Finding(severity="warning", text=f"{printable.rstrip('.')}.", remedy=remedy)
+    return Finding(severity="warning", text=f"{_printable(text).rstrip('.')}.", remedy=remedy)
 
 
 class Followers:

@@ -23,9 +23,11 @@ from pathlib import Path
 from typing import IO
 from urllib.parse import urlsplit
 
+from msgspec.structs import replace
+
 from registry.cli.command import CommandError
 from registry.cli.release.file_tree import Location
-from registry.plugin_api import ReleaseFiles
+from registry.plugin_api import BranchHead, ReleaseFiles
 
 from .commit_tree import CommitTree
 from .settings import Repository
@@ -37,6 +39,8 @@ OUTPUT_BYTES_MAX = 12 << 20
 #: The limit for git's output of file contents: 64 MiB, and a header for each file.
 BLOBS_BYTES_MAX = 65 << 20
 TIMEOUT_S = 120.0
+#: How many commits before a new head are looked at, so that a pipeline can wait for them too.
+EARLIER_MAX = 100
 
 #: The longest message and author that a release stores.
 _MESSAGE_MAX, _AUTHOR_MAX = 1024, 256
@@ -65,6 +69,14 @@ class GitError(Exception):
     """A commit cannot be fetched or read. The text has no credentials."""
 
 
+class BadCommit(GitError):
+    """A commit was downloaded, but its files cannot be read."""
+
+    def __init__(self, head: BranchHead) -> None:
+        super().__init__(head.refusal)
+        self.head = head
+
+
 async def head_of(repository: Repository) -> str:
     """The id of the newest commit of the branch. Raises `GitError` and `OSError`."""
     ref = f"refs/heads/{repository.branch}"
@@ -76,8 +88,13 @@ async def head_of(repository: Repository) -> str:
     raise GitError(f"there is no branch {repository.branch}")
 
 
-async def fetch(repository: Repository, parent: Path) -> ReleaseFiles:
-    """Read the newest commit, by a clone below `parent`. Raises `GitError` and `OSError`."""
+async def fetch(
+    repository: Repository, parent: Path, previous: str = ""
+) -> tuple[BranchHead, ReleaseFiles]:
+    """Read the newest commit, by a clone below `parent`. Raises `GitError` and `OSError`.
+
+    `previous` is the id of the head that was fetched before.
+    """
     clone = Path(await asyncio.to_thread(tempfile.mkdtemp, dir=parent))
     try:
         options = ["--quiet", "--depth=1", "--no-tags", "--bare", "--template="]
@@ -89,19 +106,48 @@ async def fetch(repository: Repository, parent: Path) -> ReleaseFiles:
             repository, clone, "log", "-1", "--no-mailmap", "--format=%H%n%an <%ae>%n%s"
         )
         commit, author, subject = about.decode(errors="replace").split("\n", 2)
-        files, unreadable = await _read(repository, clone)
-    except CommandError as error:
-        raise GitError(str(error)) from error
+        head = BranchHead(
+            repository=repository.release_name, commit=commit, author=author[:_AUTHOR_MAX]
+        )
+        with suppress(GitError):  # a history that is too large must not hold up the release
+            head = await _with_earlier(repository, clone, head, previous)
+        try:
+            files, unreadable = await _read(repository, clone)
+        except (CommandError, GitError) as error:
+            raise BadCommit(replace(head, refusal=str(error))) from error
     finally:
         await asyncio.to_thread(shutil.rmtree, clone, ignore_errors=True)
-    return ReleaseFiles(
+    return head, ReleaseFiles(
         repository=repository.release_name,
         files=files,
         unreadable=unreadable,
         message=subject.strip()[:_MESSAGE_MAX],
         commit=commit,
-        commit_author=author[:_AUTHOR_MAX],
+        commit_author=head.author,
     )
+
+
+async def _with_earlier(
+    repository: Repository, clone: Path, head: BranchHead, previous: str
+) -> BranchHead:
+    """Add the commits between `previous` and the head. If there are none, nothing is downloaded."""
+    run = partial(_git, repository, clone)
+    headers = (await run("cat-file", "commit", "HEAD")).partition(b"\n\n")[0].splitlines()
+    parents = {each for each in headers if each.startswith(b"parent ")}
+    if head.commit == previous or parents <= {f"parent {previous}".encode()}:
+        return head
+    options = ["--quiet", "--no-tags", "--no-auto-gc", f"--deepen={EARLIER_MAX}"]
+    ref = f"refs/heads/{repository.branch}"
+    await run("fetch", *options, "--", repository.url, ref, bytes_max=COMMIT_BYTES_MAX)
+    span = [head.commit, f"^{previous}"] if previous else [head.commit]
+    listed = await run("rev-list", "--ignore-missing", f"--max-count={EARLIER_MAX + 1}", *span)
+    earlier = listed.decode().split()[1:]
+    request = "".join(
+        f"{it}:{'/'.join(repository.folder.parts)}\n" for it in (head.commit, *earlier)
+    )
+    own, *trees = (await run("cat-file", "--batch-check", stdin=request.encode())).splitlines()
+    alike = [commit for commit, tree in zip(earlier, trees, strict=True) if tree == own]
+    return replace(head, alike=alike, skipped=sorted(set(earlier).difference(alike)))
 
 
 async def _read(repository: Repository, clone: Path) -> tuple[dict[str, bytes], dict[str, str]]:

@@ -87,6 +87,32 @@ async def problem(agent: Guarded, words: str) -> str:
     return texts(found)
 
 
+async def news(agent: Guarded, words: str) -> str:
+    """Wait until the heads' results have these words, or with "" until all heads are served."""
+
+    def texts(found: Any) -> str:
+        return " ".join(
+            f"is {each['State']} for {each['Application'] or 'all'}: {each['Reason']}"
+            for head in found
+            for each in head["Applications"]
+            if each["State"] != "served"
+        )
+
+    await announce(agent)
+    return texts(
+        await agent.until(
+            "release/commits", lambda it: words in texts(it) if words else not texts(it)
+        )
+    )
+
+
+async def waited(agent: Guarded, commit: str, *flags: str, token: str = ROOT) -> int:
+    await announce(agent)
+    return await agent.run_command(
+        token, "release wait", f"-commit={commit}", "-timeout=1m", *flags
+    )
+
+
 async def complete_a_look(agent: Guarded, host: GitHost) -> None:
     """Wait until a look has ended. A look asks the host once, and again if it fetches a commit."""
     for _ in range(3):
@@ -116,7 +142,7 @@ def push_nested(host: GitHost, content: str, names: list[str], levels: int) -> N
 
 async def fetch(host: GitHost, **more: object) -> Any:
     (repository,) = msgspec.convert(host.settings(**more), Settings).repositories
-    return await git.fetch(repository, host.bare.parent)
+    return (await git.fetch(repository, host.bare.parent))[1]
 
 
 async def test_a_commit_is_the_same_release_as_apply_of_its_checkout(host: GitHost) -> None:
@@ -149,16 +175,16 @@ async def test_a_broken_commit_is_shown_until_it_is_corrected(
 ) -> None:
     async with agent_with_release(host) as agent:
         host.push({WEB: "pool: 2\nhosts: @"})
-        assert "line 2" in await problem(agent, "is stopped for web: web/default.yaml")
+        assert "line 2" in await news(agent, "is stopped for web: web/default.yaml")
         await complete_a_look(agent, host)
-        assert "is stopped for web" in str(await agent.ok("GET operator/findings"))
+        assert "git-releases" not in str(await agent.ok("GET operator/findings"))
         host.push({WEB: "pool: 2", "registry.yaml": "layout: folders\nignore: @"})
-        assert "line 2" in (text := await problem(agent, "registry.yaml"))
+        assert "line 2" in (text := await news(agent, "registry.yaml"))
         await agent.run_command(ROOT, "release status")
-        assert text in capsys.readouterr().out
+        assert text.partition(": ")[2] in capsys.readouterr().out
         assert await agent.ok("GET appconfig/web") == {"pool": 1}
         await released(agent, host.push({"registry.yaml": "layout: folders"}))
-        await problem(agent, "")
+        await news(agent, "")
         assert await agent.ok("GET appconfig/web") == {"pool": 2}
 
 
@@ -167,13 +193,13 @@ async def test_a_rolled_back_change_needs_a_retry_by_hand(host: GitHost) -> None
         await released(agent, host.push({WEB: "pool: 2"}))
         await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         host.push({"jobs/default.yaml": "workers: 1"})
-        await problem(agent, "is stopped for web: the files repeat changes that were rolled back")
+        await news(agent, "is taken-back for web: the files repeat changes that were rolled back")
         assert await agent.ok("GET appconfig/web") == {"pool": 1}
         assert await agent.ok("GET appconfig/jobs") == {"workers": 1}
         assert (
             await agent.run_command(ROOT, "release apply", str(host.clone), "-retry", "-m=x") == 0
         )
-        await problem(agent, "")
+        await news(agent, "")
 
 
 async def test_a_commit_that_an_override_makes_valid_is_shown_until_it_is_served(
@@ -181,19 +207,109 @@ async def test_a_commit_that_an_override_makes_valid_is_shown_until_it_is_served
 ) -> None:
     async with agent_with_release(host) as agent:
         host.push({WEB: "pool: 2", "web/schema.json": '{"required": ["size"]}'})
-        await problem(agent, "is stopped for web")
+        await news(agent, "is stopped for web")
         assert await agent.run_command(ROOT, "release set", "web", "size=5", "-m=x") == 0
-        await problem(agent, "is not served to web")
+        assert await waited(agent, host.git("rev-parse", "HEAD")) == 1
         await released(agent, host.push({}))
-        await problem(agent, "")
+        await news(agent, "")
         assert (await agent.ok("GET appconfig/web"))["pool"] == 2
 
 
-async def test_a_head_is_applied_once(host: GitHost) -> None:
+async def test_files_applied_by_hand_stay_until_the_next_commit(
+    host: GitHost, capsys: pytest.CaptureFixture[str]
+) -> None:
     async with agent_with_release(host, name="shop") as agent:
+        head = host.git("rev-parse", "HEAD")
+        await agent.run_command(ROOT, "release set", "web", "size=5", "-now")
+        assert await waited(agent, head) == 0
         await agent.ok("PUT release/apply", body={"Repository": "shop", "Files": {WEB: "pool: 9"}})
         await complete_a_look(agent, host)
-        assert await agent.ok("GET appconfig/web") == {"pool": 9}
+        assert (await agent.ok("GET appconfig/web"))["pool"] == 9
+        for app in ([], ["web"]):
+            await agent.run_command(ROOT, "release status", *app)
+            assert "release 3 has files that were applied by hand" in capsys.readouterr().out
+        assert await waited(agent, head) == 4
+        assert await waited(agent, host.push({})) == 0
+        (entry,) = (await agent.ok("GET timeline?kind=commit"))["Entries"]
+        assert (entry["Action"], head[:8] in entry["Name"]) == ("overtaken", True)
+        await agent.run_command(ROOT, "timeline")
+        assert "by Ada <ada@example.com> was overtaken: release 3" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+async def test_a_pipeline_waits_for_a_commit_that_is_unfetched_or_skipped(host: GitHost) -> None:
+    async with agent_with_release(host) as agent:
+        first = host.git("rev-parse", "HEAD")
+        skipped = host.push({WEB: "pool: 2"})
+        alike = host.push({WEB: "pool: 3"})
+        head = host.push({})
+        assert await agent.run_command(ROOT, "release wait", f"-commit={head}", "-timeout=0") == 6
+        commits = (head[:7].upper(), alike, skipped, first, "main", "")
+        assert [await waited(agent, each) for each in commits] == [0, 0, 4, 4, 1, 1]
+        await released(agent, host.force_push(skipped))
+        await agent.until("release/commits", lambda it: it[0]["Commit"] == skipped)
+        assert [await waited(agent, each) for each in (skipped, head)] == [0, 4]
+
+
+@pytest.mark.slow
+async def test_a_commit_succeeds_only_if_every_application_serves_it(host: GitHost) -> None:
+    async with agent_with_release(host) as agent:
+        bad = host.push({WEB: "pool: 2", "jobs/default.yaml": "a: 1"})
+        assert await waited(agent, bad) == 0
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+        assert await waited(agent, bad) == 3
+        empty = host.push({})
+        assert await waited(agent, empty) == 3
+        jobs = await agent.token(key="config/jobs/:read")
+        assert await waited(agent, empty, token=jobs) == 1
+        assert await waited(agent, empty, "-app=web", token=jobs) == 1
+        assert await waited(agent, empty, "-app=jobs", token=jobs) == 0
+        assert "web" not in str(await agent.ok("GET release/commits", jobs))
+        assert await agent.ok("GET release/commits", await agent.token(key="config/x/:read")) == []
+        assert await waited(agent, host.push({WEB: "pool: 1"})) == 0
+
+
+@pytest.mark.slow
+async def test_a_commit_of_a_spring_repository_counts_for_unknown_names(host: GitHost) -> None:
+    first = host.push({"application.yml": "a: 1", "web.yml": "b: 1"})
+    async with agent_for(host) as agent:
+        assert await waited(agent, first) == 0
+        assert await waited(agent, host.push({"application.yml": "a: 2"}), "-app=web") == 0
+        assert await waited(agent, first, "-app=other") == 4
+        assert await waited(agent, host.push({"new.yml": "a:\n\tb: 1"})) == 1
+
+
+@pytest.mark.slow
+async def test_a_commit_needs_each_followed_folder_of_its_branch(host: GitHost) -> None:
+    commit = host.push({f"a/{WEB}": "pool: 1", "b/jobs/default.yaml": "workers: 1"})
+    async with agent_for(host, token="") as agent:
+        follow(agent, host, a=ROOT, b="")
+        assert await waited(agent, commit, "-repository=127.0.0.1/shop/a") == 0
+        assert await waited(agent, commit, "-timeout=0") == 6
+        follow(agent, host, a=ROOT, b=ROOT)
+        assert await waited(agent, commit) == 0
+
+
+@pytest.mark.slow
+async def test_an_untried_release_is_waited_for_through_its_watch(
+    host: GitHost, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with agent_with_release(host) as agent:
+        check = {"TTL": "1h", "Status": "passing"}
+        await agent.ok("PUT agent/service/register", body={"Name": "web", "Check": check})
+        await agent.until("health/service/web?passing")
+        good = host.push({WEB: "pool: 2", "registry.yaml": "rollout: {bake: 1s, grace: 1s}"})
+        assert await waited(agent, good) == 5
+        assert await waited(agent, host.push({"jobs/default.yaml": "a: 1"})) == 0
+
+        bad = host.push({WEB: "pool: 3", "registry.yaml": "rollout: {bake: 1m, grace: 1s}"})
+        await news(agent, "is watched for web")
+        assert await waited(agent, bad, "-timeout=0") == 6
+        async with asyncio.TaskGroup() as group:
+            waiting = group.create_task(agent.run_command(ROOT, "release wait", "4"))
+            await until(lambda: "watching health" in capsys.readouterr().out)
+            await agent.ok("PUT agent/check/fail/service:web")
+        assert (await waiting, await waited(agent, bad)) == (3, 3)
 
 
 async def test_an_outage_and_a_force_push_lose_nothing_and_show_no_password(
@@ -257,13 +373,15 @@ async def test_a_commit_releases_only_what_its_token_allows(
         before = (await agent.send(f"GET appconfig/{app}")).text
 
         commit = host.push({f"blog/{app}/default.json": '{"trace": "http://x/${pin}"}'})
-        text = await problem(agent, "is refused: the repository's token lacks write permission")
+        text = await news(
+            agent, "is stopped for all: the repository's token lacks write permission"
+        )
         assert f"config/{app}/" in text
         assert (await agent.send(f"GET appconfig/{app}")).text == before
 
         await agent.change(blog, key=f"config/web/:write config/{app}/:write")
         await released(agent, commit)
-        await problem(agent, "")
+        await news(agent, "")
         shown = [await agent.ok(f"GET agent/{each}") for each in ("self", "plugins")]
         assert blog not in json.dumps(shown) + text
 
@@ -340,7 +458,7 @@ async def test_a_needed_file_that_cannot_be_read_stops_only_its_application(
 ) -> None:
     host.push({WEB: "pool: 1", "web/prod.yaml": content, "jobs/default.yaml": "a: 1"})
     async with agent_for(host) as agent:
-        await problem(agent, f"is stopped for web: {expected}")
+        await news(agent, f"is stopped for web: {expected}")
         for query in ("profile=prod", "file=prod.yaml"):
             assert expected in (await agent.send(f"GET appconfig/web?{query}")).text
         assert await agent.ok("GET appconfig/jobs") == {"a": 1}
@@ -362,7 +480,7 @@ async def test_a_dangling_link_is_a_broken_file(host: GitHost, values: str, link
     async with agent_for(host) as agent:
         await agent.until("release/list")
         host.push({**dict.fromkeys(paths, "a: 2"), link: Path("gone")})
-        await problem(agent, f"is stopped for web: {link} links to a file that does not exist")
+        await news(agent, f"is stopped for web: {link} links to a file that does not exist")
         assert await agent.ok("GET appconfig/jobs") == {"a": 2}
         (host.clone / paths[1]).write_text("a: 3")
         assert await agent.run_command(ROOT, "release apply", str(host.clone), "-m=x") != 0
@@ -380,10 +498,10 @@ async def test_a_lost_right_to_a_deleted_application_has_a_remedy(host: GitHost)
         await agent.change(token, key="config/web/:write")
         host.git("rm", "-r", "a/ledger")
         host.push({})
-        await problem(agent, "an application that the repository has released before")
-        assert "release apply -prune" in str(await agent.ok("GET operator/findings"))
+        await news(agent, "an application that the repository has released before")
+        assert "release apply -prune" in str(await agent.ok("GET release/commits"))
         await agent.run_command(ROOT, "release apply", str(host.clone / "a"), "-prune", "-m=x")
-        await problem(agent, "")
+        await news(agent, "")
         await released(agent, host.push({f"a/{WEB}": "pool: 2"}))
 
 

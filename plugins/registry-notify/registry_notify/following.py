@@ -1,7 +1,8 @@
 """Follows the timeline, and puts messages into the outbox.
 
-A timeline entry about a release becomes a message directly. Any other entry only triggers a fresh
-look at the health of the services. So no alarm is lost if the timeline merges or drops entries.
+A timeline entry about a release or a commit becomes a message directly. Any other entry only
+triggers a fresh look at the health of the services. So no alarm is lost if the timeline merges or
+drops entries.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ from registry.values.sizes.bounded_dict import BoundedDict
 
 from . import messages
 from .incidents import Incidents
-from .messages import RELEASE_EVENTS, SENT_KEY, STATE_KEY, State, sent_number
+from .messages import SENT_KEY, STATE_KEY, State, sent_number
 from .outages import find_outages, is_healthy
 
-KINDS = ("release", "check", "service", "node", "member", "maintenance", "drain")
+KINDS = ("release", "commit", "check", "service", "node", "member", "maintenance", "drain")
 PAGE = 1000
 PAUSE_S_MAX = 5.0
 
@@ -63,7 +64,7 @@ class Follower:
             page = await self._next_page(wait_s)
             await self._wait_for_room()
             began_s, last_number = time.monotonic(), self._state.last_number
-            self._read(page)
+            await self._read(page)
             wait_s = await self._review_incidents()
             work_s = time.monotonic() - began_s
             if self._state.last_number != last_number:
@@ -96,12 +97,14 @@ class Follower:
             if self._has_room:
                 return
 
-    def _read(self, page: TimelineEntries) -> None:
+    async def _read(self, page: TimelineEntries) -> None:
         for entry in page.entries:
             if not self._has_room:
                 return
-            if entry.kind == "release" and entry.action in RELEASE_EVENTS:
-                self._state.add(messages.about_release(self._context, entry))
+            if entry.kind == "commit":
+                self._state.add(messages.about_commit(self._context, entry))
+            elif message := await messages.about_release(self._context, entry):
+                self._state.add(message)
             self.note_start(entry)
             self._state.cursor = entry.id
         self._state.cursor = page.cursor

@@ -6,12 +6,14 @@ import re
 import time
 import uuid
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Literal
 
 import msgspec
 
+from registry.errors import PermissionDenied, ServerTooOld
 from registry.hooks import PluginContext
-from registry.plugin_api import Entry, TimelineEntry
+from registry.plugin_api import Entry, ReleaseDetails, TimelineEntry
 
 from .outages import Outage
 
@@ -22,7 +24,7 @@ STATE_KEY, SENT_KEY = "state", "sent"
 NAMES_SHOWN_MAX = 10
 TEXT_MAX = 1000
 
-Event = Literal["down", "back", "closed", "rolled-back", "waiting"]
+Event = Literal["down", "back", "closed", "rolled-back", "waiting", "stopped", "by-hand"]
 
 #: A release's action in the timeline -> the event to send, and its wording.
 RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
@@ -30,6 +32,7 @@ RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
     "failed": ("rolled-back", "failed and was rolled back"),
     "unconfirmed": ("rolled-back", "could not be confirmed and was rolled back"),
     "aborted": ("rolled-back", "was rolled back"),
+    "applied": ("rolled-back", "was rolled back"),  # only if the release undoes another
 }
 
 
@@ -84,13 +87,36 @@ def recovery(context: PluginContext, ended: Message, missing: Sequence[str]) -> 
     )
 
 
-def about_release(context: PluginContext, entry: TimelineEntry) -> Message:
+async def about_release(context: PluginContext, entry: TimelineEntry) -> Message | None:
+    """Return the message for a timeline entry, or None unless a release needs attention."""
+    if entry.kind != "release" or entry.action not in RELEASE_EVENTS:
+        return None
+    details = ReleaseDetails()
+    with suppress(ServerTooOld, PermissionDenied):  # a message without details is better than none
+        details = await context.api.releases.details(entry.application, entry.release)
+    number = details.undoes if entry.action == "applied" else entry.release
+    if not number:
+        return None
     event, words = RELEASE_EVENTS[entry.action]
-    text = f"release {entry.release} of {entry.application} {words}"
-    message = _message(context, event, f"{text}: {entry.reason}" if entry.reason else text)
+    text = f"release {number} of {entry.application}"
+    if details.commit and (entry.action == "applied" or not details.undoes):
+        author = details.commit_author and f" by {details.commit_author}"
+        text += f" (commit {details.commit[:8]}{author})"
+    text += f" {words}: {entry.reason}" if entry.reason else f" {words}"
+    if details.failing and entry.action in ("failed", "unconfirmed"):
+        instances = [f"{instance} on {node}" for node, instance in details.failing]
+        text += f". {_names_are(instances)} affected"
+    message = _message(context, event, text)
     return msgspec.structs.replace(
-        message, time_ms=entry.time_ms, application=entry.application, release=entry.release
+        message, time_ms=entry.time_ms, application=entry.application, release=number
     )
+
+
+def about_commit(context: PluginContext, entry: TimelineEntry) -> Message:
+    event: Event = "by-hand" if entry.action == "overtaken" else "stopped"
+    where = entry.application and f" for {entry.application}"
+    message = _message(context, event, f"{entry.name} was {entry.action}{where}: {entry.reason}")
+    return msgspec.structs.replace(message, time_ms=entry.time_ms, application=entry.application)
 
 
 def _message(context: PluginContext, event: Event, text: str) -> Message:

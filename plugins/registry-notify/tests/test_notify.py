@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import registry_git
 import registry_notify
 from registry_notify import following
 
@@ -20,7 +21,8 @@ from registry.errors import ConfigError
 from registry.plugins import supervisor
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
-from support.access.guarded import Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.platforms.git_host import git_host
 from support.timing.waiting import until
 
 SECRET, KEY = "a secret of the tests", "k3y-of-the-chat"
@@ -183,6 +185,42 @@ async def test_releases_that_wait_or_are_rolled_back(chat: Chat, agent: Guarded)
     _, _, waiting, rolled_back = await chat.texts_until_now(agent)
     assert waiting.startswith("release 2 of web waits for approval")
     assert rolled_back.startswith("release 2 of web was rolled back")
+
+
+@pytest.mark.slow
+async def test_the_author_reads_why_a_commit_is_not_served(chat: Chat, tmp_path: Path) -> None:
+    web = "web/default.yaml"
+    with git_host(tmp_path / "git") as host:
+        section = chat.section(wait_s=3600)
+        section["settings"]["git"] = host.settings(token=ROOT, name="shop")
+        host.push({web: "a: 1", "registry.yaml": "rollout: {grace: 1s}"})
+        plugins = {"notify": registry_notify, "git": registry_git}
+        async with guarded_agent(plugins, selection=section) as agent:
+            await agent.until("release/commits")
+            broken = host.push({web: "a:\n\tb: 2"})
+            await chat.texts(1)
+            assert await agent.run_command(ROOT, "status") == 0
+
+            regretted = host.push({web: "a: 2"})
+            await agent.until("appconfig/web", lambda it: it == {"a": 2})
+            await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+
+            await put(agent, "web", "n1", "passing")
+            fatal = host.push({web: "a: 3"})
+            await agent.until("release/commits", lambda it: it[0]["Commit"] == fatal)
+            await put(agent, "web", "n1", "critical")
+            await chat.texts(3)
+
+            await agent.ok("PUT release/apply", body={"Repository": "shop", "Files": {web: "a: 0"}})
+            texts = await chat.texts(4)
+    expected = [
+        f"commit {broken[:8]} of shop by Ada .* stopped for web: {web}: .*line 2",
+        f"release 3 of web .commit {regretted[:8]} by Ada .* was rolled back",
+        f"release 5 of web .commit {fatal[:8]} by Ada .* failed .* web on n1 is affected",
+        f"commit {fatal[:8]} .* release 6 has files that were applied by hand",
+    ]
+    for pattern, text in zip(expected, texts, strict=True):
+        assert re.match(pattern, text)
 
 
 async def test_a_receiver_that_is_down_gets_a_bounded_backlog(

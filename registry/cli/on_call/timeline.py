@@ -234,6 +234,8 @@ def describe(entry: TimelineEntryObject) -> str:
     """Describe a timeline entry and its author in one line. Unknown kinds of entries work too."""
     if entry.kind == "release":
         return _describe_release(entry)
+    if entry.kind == "commit":
+        return f"{entry.name} was {entry.action}: {' '.join(entry.reason.split())}"
     text = " ".join(filter(None, (_subject(entry), _action(entry))))
     if previous := entry.previous:
         text += f" (was {previous})"

@@ -14,12 +14,15 @@ from collections.abc import Callable, Collection, Iterable
 from datetime import UTC, datetime
 from typing import Any, Final
 
+import msgspec
+
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_of, state_text
 from registry.cli.output import replace_line
 from registry.cli.release.plans import GROUPS_MAX, names_text, print_gaps
-from registry.client import ApiError, key_path
+from registry.cli.responses import decode
+from registry.client import ApiError, Response, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
 
@@ -59,11 +62,11 @@ _PHASES: Final = {
     "confirming": "waiting for a final result of each check",
 }
 
-_WAIT_S: Final = 60
+WAIT_S: Final = 60
 #: The command gives up when the agent or the servers have been away for this long.
 _OUTAGE_S: Final = 300
 #: The most applications for which instances are listed.
-_DETAILED_MAX: Final = 3
+DETAILED_MAX: Final = 3
 _INSTANCES_MAX: Final = 5
 
 
@@ -93,6 +96,17 @@ def progress_text(rollout: Any) -> str:
     return text
 
 
+class _Watch(msgspec.Struct, frozen=True, rename="pascal"):
+    """The fields of a rollout that tell whether an untried release is still watched."""
+
+    state: str
+    phase: str
+
+    @property
+    def is_open(self) -> bool:
+        return self.state == "untried" and self.phase in _PHASES
+
+
 class Follower:
     """Follows the progress of one release. Its methods raise `CommandError`."""
 
@@ -103,8 +117,12 @@ class Follower:
         self._shown = ""
 
     def wait(self, states: Collection[str]) -> Any:
-        """Show the progress while an application is in one of these states. Returns the release."""
+        """Show the progress while an application is in one of these states. Returns the release.
+
+        "running" includes the watch of an untried release, which can still take it back.
+        """
         index = 0
+        watched = set[str]()
         try:
             while True:
                 release, index = self._read(f"/v1/release/state/{self._number}", index)
@@ -115,8 +133,14 @@ class Follower:
                 ]
                 awaited = [each["Application"] for each in own if state_of(each) in states]
                 if not awaited:
-                    return release
-                if len(awaited) == 1:
+                    untried = {it["Application"] for it in own if state_of(it) == "untried"}
+                    if "running" not in states or untried <= watched:
+                        return release
+                    for app in sorted(untried - watched):
+                        self._wait_for_watch(app)
+                    watched |= untried
+                    index = 0
+                elif len(awaited) == 1:
                     self._wait_for(awaited[0], lambda rollout: state_of(rollout) in states)
                     index = 0
                 else:
@@ -134,7 +158,7 @@ class Follower:
         rollout, index = self._read(path, release=self._number)
         logged = None
         while is_awaited(rollout):
-            text, wait_s = progress_text(rollout), _WAIT_S
+            text, wait_s = progress_text(rollout), WAIT_S
             if self._is_live and rollout["Until"]:
                 left = datetime.fromisoformat(rollout["Until"]) - datetime.now(UTC)
                 text, wait_s = f"{text}, {screen.span(round(left.total_seconds()))} left", 1
@@ -145,6 +169,17 @@ class Follower:
                 self._show(text)
                 logged = news
             rollout, index = self._read(path, index, wait_s, release=self._number)
+
+    def _wait_for_watch(self, app: str) -> None:
+        """Wait for the watch of this release, and of later untried releases that share its fate."""
+        path = key_path("/v1/release/rollout", app)
+        for number in (self._number, None):
+            rollout, index = self._read(path, release=number)
+            if not decode(rollout, _Watch).is_open:
+                return
+            self._show(f"{app} has release {self._number} untried: watching health")
+            while decode(rollout, _Watch).is_open:
+                rollout, index = self._read(path, index, release=number)
 
     def _show(self, text: str) -> None:
         if self._is_live:
@@ -182,13 +217,13 @@ class Follower:
             if len(by_reason) > GROUPS_MAX:
                 print(f"  and more: see `registry release wait {self._number} -format=json`")
         if state in ("failed", "unconfirmed") or (state == "promoted" and len(apps) == 1):
-            for app in apps[:_DETAILED_MAX]:
-                self._print_evidence(app)
+            for app in apps[:DETAILED_MAX]:
+                self.print_evidence(app)
         if state in _NEXT_STEPS:
             app = apps[0] if len(apps) == 1 else "APP"
             screen.say(_NEXT_STEPS[state].format(number=self._number, app=app))
 
-    def _print_evidence(self, app: str) -> None:
+    def print_evidence(self, app: str) -> None:
         rollout, _ = self._read(key_path("/v1/release/rollout", app), release=self._number)
         shown = rollout["Instances"][:_INSTANCES_MAX]
         for each in shown:
@@ -199,32 +234,55 @@ class Follower:
             print_gaps([rollout])
 
     def _read(
-        self, path: str, index: int = 0, wait_s: int = _WAIT_S, **parameters: Any
+        self, path: str, index: int = 0, wait_s: int = WAIT_S, **parameters: Any
     ) -> tuple[Any, int]:
         """Make a blocking read, and return (JSON, index).
 
         Retries through an election or restart.
         """
-        if index:
-            parameters |= {"index": index, "wait": f"{wait_s}s"}
-        number, failures, failed_s = self._number, 0, 0.0
+        number = self._number
         with fails_as(f"Error reading the release (`registry release wait {number}` tries again)"):
-            while True:
-                try:
-                    response = self._call.client.get(path, parameters, timeout=2 * _WAIT_S)
-                    return response.json(), response.index
-                except RegistryError as error:
-                    if isinstance(error, ApiError) and error.status == 404:
-                        text = "is not stored, or the token may not read it"
-                        see = "see `registry release list`"
-                        raise CommandError(f"Release {number} {text}: {see}") from None
-                    failures, failed_s = failures + 1, failed_s or time.monotonic()
-                    # Without any answer so far, a wrong address is more likely than an outage.
-                    has_answered = bool(index or self._shown)
-                    is_outage = error.is_transient if isinstance(error, ApiError) else has_answered
-                    if not is_outage or time.monotonic() > failed_s + _OUTAGE_S:
-                        raise
-                    time.sleep(retry_pause_s(failures, random.Random()))
+            try:
+                response = read_through_outage(
+                    self._call, path, parameters, index, wait_s, has_answered=bool(self._shown)
+                )
+            except ApiError as error:
+                if error.status != 404:
+                    raise
+                text = "is not stored, or the token may not read it: see `registry release list`"
+                raise CommandError(f"Release {number} {text}") from None
+            return response.json(), response.index
+
+
+def read_through_outage(
+    call: Invocation,
+    path: str,
+    parameters: dict[str, Any],
+    index: int,
+    wait_s: int,
+    *,
+    has_answered: bool = False,
+) -> Response:
+    """Read, blocking if `index` is set. Retries through an election or restart.
+
+    Raises `RegistryError`, at once if the agent is unreachable and has never answered: a wrong
+    address is then more likely than an outage.
+    """
+    if index:
+        parameters = parameters | {"index": index, "wait": f"{wait_s}s"}
+    failures = 0
+    failed_s = 0.0
+    while True:
+        try:
+            return call.client.get(path, parameters, timeout=2 * WAIT_S)
+        except RegistryError as error:
+            failures += 1
+            failed_s = failed_s or time.monotonic()
+            is_known = bool(index) or has_answered
+            is_outage = error.is_transient if isinstance(error, ApiError) else is_known
+            if not is_outage or time.monotonic() > failed_s + _OUTAGE_S:
+                raise
+            time.sleep(retry_pause_s(failures, random.Random()))
 
 
 def summary_text(standings: list[Any]) -> str:

@@ -13,6 +13,7 @@ from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_text
 from registry.cli.on_call.timeline import author_text
 from registry.cli.output import print_json
+from registry.cli.release.commits import print_heads
 from registry.cli.release.directory import write_directory
 from registry.cli.release.outcomes import progress_text, summary_text
 from registry.cli.release.plans import names_text, print_difference, value_text, warn
@@ -52,6 +53,8 @@ def _row(release: Any) -> list[str]:
     result = summary_text(release["Applications"]) or "no rollout"
     result += ", purged" * release["Purged"]
     author = author_text(decode(release["Author"] or {}, AuthorObject))
+    if committer := release["CommitAuthor"].partition(" <")[0]:
+        author = f"{committer}, through {author}" if author else committer
     return [str(release["Number"]), time, result, author, screen.excerpt(release["Message"])]
 
 
@@ -217,6 +220,7 @@ def _print_overview(call: Invocation) -> None:
     if rest := len(apps) - len(shown):
         counted = screen.counted(rest, "application")
         print(f"\nUp to date and not shown: {counted}. -format=json lists them.")
+    print_heads(call)
     _print_findings(call)
 
 
@@ -257,6 +261,7 @@ def _print_application(call: Invocation, app: str) -> None:
         text = f"It is behind its repository: `registry release plan` shows what {app} lacks."
         screen.say(text, screen.YELLOW)
         _print_findings(call)
+    print_heads(call, app, found.get("Repository", ""))
     if found["Instances"]:
         heading = (
             screen.BOLD,

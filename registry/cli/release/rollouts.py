@@ -4,9 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.command import (
+    FORMAT,
+    CommandError,
+    Invocation,
+    UsageError,
+    command,
+    duration,
+    fails_as,
+)
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
+from registry.cli.release.commits import wait_for_commit
 from registry.cli.release.outcomes import Follower, statuses_of
 from registry.cli.release.plans import names_text
 from registry.client import ApiError, key_path
@@ -48,12 +57,46 @@ def put(call: Invocation, failure: str, path: str, *parameters: Any, **options: 
             raise
 
 
-@command("release wait [options] NUMBER", FORMAT, flags_anywhere=True)
-def wait(call: Invocation) -> int:
-    """Waits until each rollout of a release has ended, also through an approval or a pause.
+_OF_COMMIT = (
+    Flag("app", "With -commit: only this application counts.", repeat=True, metavar="name"),
+    Flag("repository", "With -commit: only this repository counts.", default="", metavar="name"),
+    Flag(
+        "timeout",
+        "With -commit: give up after this time. By default only the fetch is limited, to 10m.",
+        duration,
+        None,
+        metavar="duration",
+    ),
+)
 
-    The exit status is that of `release apply`.
+
+@command(
+    "release wait [options] [NUMBER]",
+    Flag(
+        "commit",
+        "Wait for this git commit, also if it is not fetched yet.",
+        default="",
+        metavar="id",
+    ),
+    *_OF_COMMIT,
+    FORMAT,
+    flags_anywhere=True,
+)
+def wait(call: Invocation) -> int:
+    """Waits for the result of a git commit or a release, also through an approval or a pause.
+
+    For a commit, the exit status is 0 only if every application serves its files. It is 1 if the
+    commit is refused or stopped, 3 if it is taken back, 4 if other files have overtaken it, 5 if it
+    is served untried, and 6 if the time is up. For a release, it is that of `release apply`.
+
+    $ registry release wait -commit=$(git rev-parse HEAD)
+    $ registry release wait 42
     """
+    if "commit" in call.flags.given:
+        call.validate_argument_count(0)
+        return wait_for_commit(call)
+    if any(each.name in call.flags.given for each in _OF_COMMIT):
+        raise UsageError("-app, -repository and -timeout need -commit")
     follower = Follower(call, release_number(call.only_argument("NUMBER")))
     release = follower.wait(("waiting", "running", "paused"))
     status = min(statuses_of(release["Applications"]), default=0)

@@ -22,12 +22,20 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.appconfig.releases import applications, applying, queries, retention
+    from registry.features.appconfig.releases import (
+        applications,
+        applying,
+        branches,
+        commit_results,
+        queries,
+        retention,
+    )
     from registry.features.appconfig.rollouts import commands, confirmations, evidence
     from registry.features.appconfig.rollouts import queries as rollout_queries
     from registry.features.appconfig.rollouts import storage as rollout_storage
     from registry.features.appconfig.serving import instances, query, recording, status
     from registry.features.appconfig.store import (
+        commits,
         current,
         objects,
         releases,
@@ -37,9 +45,9 @@ def registry_state() -> list[ModuleType]:
     )
 
     return [
-        *(objects, repositories, current, releases, secrets, reports),
+        *(objects, repositories, current, releases, secrets, reports, commits),
         *(rollout_storage, evidence, commands, confirmations, rollout_queries),
-        *(applying, retention, queries, applications),
+        *(applying, retention, queries, applications, branches, commit_results),
         *(instances, query, recording, status),
     ]
 

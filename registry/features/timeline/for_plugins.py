@@ -66,6 +66,7 @@ class AgentTimeline(msgspec.Struct, frozen=True):
         if entry.node:
             reaches("node", entry.node)
         is_release = entry.kind == "release"
+        has_application = is_release or entry.kind == "commit"
         return TimelineEntry(
             id=_id(entry),
             time_ms=entry.time_ms,
@@ -82,7 +83,7 @@ class AgentTimeline(msgspec.Struct, frozen=True):
             author=entry.author.description if entry.author else "",
             count=entry.count or 1,
             release=int(entry.name.removeprefix("release ")) if is_release else 0,
-            application=key.removeprefix("config/").rstrip("/") if is_release else "",
+            application=key.removeprefix("config/").rstrip("/") if has_application else "",
         )
 
 

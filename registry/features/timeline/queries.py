@@ -41,7 +41,7 @@ LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
 #: The maximum page size. The server enforces it even if an agent asks for more.
 LIMIT_MAX: Final = 1000
 
-KEY_KINDS: Final = ("key", "lock", "release")
+KEY_KINDS: Final = ("key", "lock", "release", "commit")
 #: Entries of these kinds may be about a whole zone, instead of a node or service.
 STEERING_KINDS: Final = ("drain", "weight")
 #: If an entry of these kinds is about a node, it is also shown for each service on that node.

@@ -175,6 +175,7 @@ OWNERS: Final[dict[str, Callable[[Row], set[Owner]]]] = {
         ("config", name) for each in ("applications", "claims") for name in row.record.get(each, ())
     },
     "config-repositories": _repository,
+    "config-commits": lambda _: {("key", "_commits/")},
 }
 
 #: The tables that all writers share: indexes, counts, queues, and the record of what has happened.

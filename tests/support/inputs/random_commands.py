@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases.branches import RecordCommit
 from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.rollouts import commands as rollouts
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
@@ -26,6 +27,7 @@ from registry.features.appconfig.rollouts.records import (
     Instance,
     State,
 )
+from registry.features.appconfig.store.commits import Commit
 from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override
 from registry.features.kv.versions.recording import (
@@ -327,6 +329,15 @@ class RandomCommands:
         )
         return command
 
+    def record_commit(self) -> Command:
+        commit = Commit(
+            repository=self._one("default", "web"),
+            id=self._one("aaaa", "bbbb"),
+            head=self._one(1, self._releases),
+            refusal=self._one("", "", "broken"),
+        )
+        return RecordCommit(commit=commit)
+
     def purge_release(self) -> Command:
         return PurgeRelease(number=self._one(1, 2, 3))
 
@@ -461,6 +472,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.advance_rollout: 4,
     RandomCommands.steer_rollout: 2,
     RandomCommands.purge_release: 1,
+    RandomCommands.record_commit: 1,
     RandomCommands.reencrypt: 1,
     RandomCommands.report_running: 4,
     RandomCommands.lock: 4,

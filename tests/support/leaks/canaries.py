@@ -92,7 +92,13 @@ PASSWORD = {
     "Value": "<password>",
     "Secret": True,
 }
-RELEASE = {"Files": FILES, "Repository": "<app>", "Message": "<message>", "Now": True}
+RELEASE = {
+    "Files": FILES,
+    "Repository": "<app>",
+    "Message": "<message>",
+    "Now": True,
+    "Commit": "c0ffee",
+}
 _FIRST = {**RELEASE, "Files": {**FILES, "<app>/default.yaml": "a: 0", "<app>/notes.txt": ""}}
 _TRIAL = {
     "Set": [{**OVERRIDE, "Name": "c", "Value": "<setting>"}],

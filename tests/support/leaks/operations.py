@@ -304,6 +304,7 @@ _RELEASES = [
         )
     ),
     *_gets(_LISTER, "release/applications release/applications?app=<app>", shows="<message>"),
+    *_gets(_FOLDER, "release/commits?commit=c0ffee", shows="<app>"),
     *_gets(_FOLDER, "release/repositories", shows="<message>"),
     AccessRow("PUT /v1/release/purge/<trial>", _OWNER, refused=(403, 404)),
     AccessRow("PUT /v1/release/plan", _FOLDER, canaries.RELEASE),

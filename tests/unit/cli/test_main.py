@@ -220,7 +220,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release show": ("app format", SERVER_FLAGS),
     "release status": ("format", SERVER_FLAGS),
     "release unset": (f"format m profile detach {TERMS}", SERVER_FLAGS),
-    "release wait": ("format", SERVER_FLAGS),
+    "release wait": ("app commit format repository timeout", SERVER_FLAGS),
     "reload": ("", CLIENT_FLAGS),
     "rotate ca": ("deploy dir keep-old only-datacenter wait", set()),
     "rotate gossip": ("deploy dir key-file only-datacenter wait", CLIENT_FLAGS),

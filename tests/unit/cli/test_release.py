@@ -474,7 +474,7 @@ def test_a_release_that_nobody_tries_is_no_success(registry: RunCommand) -> None
     registry("services", "register", "-name=lines")
     (root / "lines/n.conf").write_bytes(b"evil\r\x1b[2K\0\xe9\n")
     assert "lines: served untried" in registry("release", "plan", "config").out
-    done = registry("release", "apply", "config", "-m=x")
+    done = registry("release", "apply", "config", "-m=x", "-detach")
     registry("services", "deregister", "-id=lines")
     assert (done.status, "untried" in done.out, "Success" in done.out) == (5, True, False)
     shown = registry("release", "diff", str(number_of(done))).out

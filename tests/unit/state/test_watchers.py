@@ -26,6 +26,7 @@ from registry.features.appconfig.releases.applications import (
     ListApplications,
     ListRepositories,
 )
+from registry.features.appconfig.releases.commit_results import GetReleaseOrigin, ListCommits
 from registry.features.appconfig.releases.queries import GetRelease, GetSummary, ListReleases
 from registry.features.appconfig.rollouts.confirmations import AskedChecks
 from registry.features.appconfig.rollouts.queries import GetRollout
@@ -146,6 +147,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     AskedChecks: asked(AskedChecks, node=NODES),
     GetRollout: asked(GetRollout, app=("web",), number=(0, 1, 2)),
     GetSummary: asked(GetSummary, number=(1, 2, 3)),
+    ListCommits: asked(ListCommits, commit=("", "aaaa")),
     ListRepositories: asked(ListRepositories),
     ListApplications: asked(ListApplications, app=("", "web")),
     ListReleases: asked(ListReleases, app=("", "web")),
@@ -252,7 +254,7 @@ NEVER_BLOCKING = {
     NodeZones,
     ServiceStates,
     LockWaits,
-    *(CheckReports, GetRelease, ReadSecrets),
+    *(CheckReports, GetReleaseOrigin, GetRelease, ReadSecrets),
     *(versions.ListVersions, versions.FindVersion),
     versions.CompareVersions,
 }

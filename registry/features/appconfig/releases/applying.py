@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.features.appconfig.releases.branches import note_files
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
 from registry.features.appconfig.rollouts.lifecycle import begin_rollout, end_activity, end_rollout
@@ -17,6 +18,7 @@ from registry.features.appconfig.rollouts.storage import (
     put_rollout,
     unfinished_rollout,
 )
+from registry.features.appconfig.store.commits import forget_commits
 from registry.features.appconfig.store.current import (
     CURRENT,
     Current,
@@ -121,6 +123,12 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
         put_release(tx, release)
         note_release(tx, release, "made", release.message)
         _move_names(tx, prepared, release.number)
+        if prepared.repository and not prepared.repository.claims:
+            forget_commits(tx, prepared.name)
+        elif prepared.tree or any(
+            not (it.files_number or it.is_removal) for it in prepared.rollouts
+        ):
+            note_files(tx, release)
         for app, number in prepared.repeated:
             if (withdrawn := get_rollout(tx, app, number)) is not None:
                 put_rollout(tx, replace(withdrawn, changes=()))

@@ -149,6 +149,7 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         errors = tree.selectable("").errors or [each.error for each in tree.files if each.error]
         raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
     draft.tree = None if tree == draft.old_tree else tree
+    plan.same_head = 0 if draft.tree else old.head
     plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
     known = ownership.known_names(draft.old_tree, tree, reader)
     named = set(named_in(tree))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, TypeVar
@@ -20,6 +21,7 @@ from registry.features.appconfig.releases.applications import (
     RepositoryObject,
 )
 from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.releases.commit_results import ListCommits
 from registry.features.appconfig.releases.comparing import (
     CHANGES_BYTES_MAX,
     REPORTED_MAX,
@@ -76,6 +78,7 @@ from registry.http.responses.errors import accepted, to_error
 from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import Query, Refused
+from registry.values.commits import COMMIT_PATTERN, CommitObject
 
 Row = TypeVar("Row")
 T = TypeVar("T")
@@ -353,6 +356,30 @@ async def repositories(request: ApiRequest) -> ReadResponse[list[RepositoryObjec
     """List the repositories, each with the claimed applications that the token may read."""
     request.declare([])
     return await _listed(request, ListRepositories(), lambda each: each.claims, lambda each: each)
+
+
+_COMMIT: Final = Parameter("commit", "The id of a git commit, or at least its first 4 digits.")
+_REPOSITORY: Final = Parameter("repository", "Only this repository.")
+
+
+@routes.get("/v1/release/commits", *READ, _COMMIT, _REPOSITORY, INVALID)
+async def commits(request: ApiRequest) -> ReadResponse[list[CommitObject]]:
+    """Tell whether each application serves the files of a git commit.
+
+    The list has an entry for each repository with that commit, so it is empty until the commit is
+    fetched. Without `commit`, it has the head of each followed branch. A token sees an application
+    if it may read all of `config/APP/`.
+    """
+    query = ListCommits(commit=_COMMIT.of(request).lower(), repository=_REPOSITORY.of(request))
+    if query.commit and not re.fullmatch(COMMIT_PATTERN, query.commit):
+        raise INVALID.error("Invalid commit: give 4 to 64 hexadecimal digits")
+    request.declare([])
+    return await _listed(
+        request,
+        query,
+        lambda each: [it.application or "*" for it in each.applications],
+        lambda each: each,
+    )
 
 
 @routes.get("/v1/release/overrides/", APPLICATION, *READ, INVALID)

@@ -8,7 +8,7 @@ asks for a plan, and checks the permissions for the applications in that plan.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -20,8 +20,14 @@ from registry.agent.api.actor import Actor
 from registry.errors import CommandRefused, InvalidInput
 from registry.features.appconfig.files.content import MANIFEST
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease
+from registry.features.appconfig.releases.branches import RECORDER_PREFIX, RecordCommit, shortened
+from registry.features.appconfig.releases.commit_results import GetReleaseOrigin, ReleaseOrigin
+from registry.features.appconfig.releases.drafting import validate_repository
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.uploads import Upload, pack
+from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.rollouts.queries import may_read_instance
+from registry.features.appconfig.store.commits import Commit, Stop
 from registry.features.appconfig.store.rights import (
     ROOT,
     claim_prefix,
@@ -30,7 +36,10 @@ from registry.features.appconfig.store.rights import (
     validate_writer,
 )
 from registry.plugin_api import (
+    BranchHead,
+    Read,
     ReleasedApplication,
+    ReleaseDetails,
     ReleaseFiles,
     ReleaseResult,
     StoppedApplication,
@@ -40,6 +49,10 @@ from registry.state.base import WriteOrigin
 
 #: How often `apply` plans again because another release or a rollout has come in between.
 _RETRIES_MAX: Final = 3
+#: The limits of a recorded commit: characters of a text, different reasons, and earlier commits.
+_TEXT_MAX: Final = 1000
+_STOPS_MAX: Final = 20
+_EARLIER_MAX: Final = 200
 
 
 class AgentReleases(msgspec.Struct, frozen=True):
@@ -64,6 +77,34 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 if str(error) != MOVED.reason:
                     raise
         return await self._apply(wanted)
+
+    async def record_head(self, head: BranchHead, *, followed: Sequence[str]) -> None:
+        actor = self._actor
+        validate_repository(head.repository)
+        actor.reaches("path", "/v1/release/")
+        actor.require("key", RECORDER_PREFIX, "write-tree")
+        commit = _commit(head, actor.origin.identity if actor.origin else "")
+        await actor.write(RecordCommit(commit=commit, followed=tuple(followed)))
+
+    def details(self, application: str, release: int) -> Read[ReleaseDetails]:
+        actor = self._actor
+
+        def validate() -> None:
+            actor.reaches("path", "/v1/release/")
+            actor.reaches("prefix", claim_prefix(application).decode())
+            with actor.explaining_denials():
+                validate_reader(actor.declared(), claim_prefix(application))
+
+        def convert(found: ReleaseOrigin) -> ReleaseDetails:
+            shown = (each for each in found.failing if may_read_instance(actor.declared(), each))
+            return ReleaseDetails(
+                commit=found.commit,
+                commit_author=found.commit_author,
+                undoes=found.undoes,
+                failing=tuple((each.node, each.id) for each in shown),
+            )
+
+        return actor.read(GetReleaseOrigin(app=application, number=release), validate, convert)
 
     async def _apply(self, wanted: ReleaseFiles) -> ReleaseResult:
         proposal, plan = await self._planned(wanted)
@@ -127,7 +168,29 @@ class AgentReleases(msgspec.Struct, frozen=True):
             unclaimed=tuple(app for app in plan.unclaimed if may_read_folder(declared, app)),
             changed_files=tuple(each.path for each in plan.files if each.action),
             warnings=tuple(plan.warnings),
+            head=plan.same_head or number,
         )
+
+
+def _commit(head: BranchHead, plugin: str) -> Commit:
+    stopped = head.result.stopped if head.result else ()
+    stops = [
+        Stop(tuple(each.name for each in apps), shortened(reason, _TEXT_MAX))
+        for reason, apps in grouped(stopped, lambda each: each.reason).items()
+    ]
+    return Commit(
+        repository=head.repository,
+        id=head.commit,
+        author=head.author[:_TEXT_MAX],
+        head=head.result.head if head.result else 0,
+        refusal=shortened(head.refusal, _TEXT_MAX),
+        stops=tuple(stops[:_STOPS_MAX]),
+        repeating=tuple(each.name for each in stopped if each.kind == "withdrawn"),
+        alike=tuple(head.alike[:_EARLIER_MAX]),
+        skipped=tuple(head.skipped[:_EARLIER_MAX]),
+        siblings=tuple(head.siblings),
+        plugin=plugin,
+    )
 
 
 async def _packed(

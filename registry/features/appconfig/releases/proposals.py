@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal
 
 import msgspec
 
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.records import Gap, State
 from registry.http.schemas.objects import ApiObject
+from registry.values.fields.levels import Since
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -150,3 +151,5 @@ class Plan(msgspec.Struct, kw_only=True):
     overrides: list[Drift] = []
     changes: list[Change] = []
     has_more: bool = False  # whether changes are left out: too many, or hidden from the token
+    #: The repository's last full release, if it has the same directory as the proposal.
+    same_head: Annotated[int, Since(2)] = 0

@@ -50,7 +50,7 @@ BOOKKEEPING: Final = _names(
     kv-tombstones kv-trees kv-expiry kv-locks session-nodes session-checks session-renewals
     query-names query-templates query-sessions plugin-usage drains.expiries lease-changes
     config-objects config-uses config-releases config-reports config-reporters config-rollouts
-    config-rollout-results config-trials config-repositories config-claims
+    config-rollout-results config-trials config-repositories config-claims config-commits
     versions-status versions-heads versions-values versions-live versions-queue versions-trees
     availability.healthy availability.removals
     times times-last timeline-lanes timeline-folds timeline-rates"""

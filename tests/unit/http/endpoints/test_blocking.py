@@ -90,6 +90,7 @@ URLS: dict[str, tuple[str, ...]] = {
     "/v1/release/state/{number}": ("/v1/release/state/1", "/v1/release/state/2"),
     "/v1/release/repositories": ("/v1/release/repositories",),
     "/v1/release/applications": ("/v1/release/applications",),
+    "/v1/release/commits": ("/v1/release/commits",),
     "/v1/release/list": ("/v1/release/list",),
     "/v1/release/overrides/{app}": ("/v1/release/overrides/web",),
     "/v1/release/status/{app}": ("/v1/release/status/web",),

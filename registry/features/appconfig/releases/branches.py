@@ -1,0 +1,95 @@
+"""Records the heads of followed branches, and tells the timeline when a head is not served."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.features.appconfig.store.commits import (
+    Commit,
+    forget_commits,
+    last_commit,
+    last_commits,
+    put_commit,
+)
+from registry.features.appconfig.store.releases import Release
+from registry.features.appconfig.store.rights import ROOT, folder_of
+from registry.state.base import Command, Event, Transaction
+from registry.storage.store import Reader
+
+#: Recording a commit needs write on all keys with this prefix. The keys need not exist.
+RECORDER_PREFIX: Final = "_commits/"
+#: How many heads of a branch are kept.
+COMMITS_KEPT: Final = 100
+#: The most timeline entries for one commit, since each becomes a message in a chat.
+_ENTRIES_MAX: Final = 10
+#: The timeline cuts longer reasons.
+_REASON_MAX: Final = 256
+
+
+class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True):
+    """Store the new head of a branch. A repetition, as by a new leader, changes nothing."""
+
+    commit: Commit
+    followed: tuple[str, ...] = ()  # the plugin's other repositories are forgotten
+
+    level = 2
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("key", RECORDER_PREFIX, "write-tree")
+
+    def apply(self, tx: Transaction) -> None:
+        new = self.commit
+        for each in last_commits(tx):
+            if each.plugin == new.plugin and each.repository not in (
+                new.repository,
+                *self.followed,
+            ):
+                forget_commits(tx, each.repository)
+        last = last_commit(tx, new.repository)
+        if last and (last.id, last.head, last.refusal) == (new.id, new.head, new.refusal):
+            return
+        if last and last.id == new.id:  # the cause of a refusal has changed, or is gone
+            new = replace(new, alike=last.alike, skipped=last.skipped)
+        put_commit(tx, replace(new, index=tx.index))
+        forget_commits(tx, new.repository, kept=COMMITS_KEPT)
+        if new.refusal:
+            _note(tx, new, "refused", new.refusal, ())
+        for stop in new.stops[:_ENTRIES_MAX]:
+            _note(tx, new, "stopped", stop.reason, stop.applications)
+
+
+def is_by_plugin(release: Release) -> bool:
+    return release.author is not None and release.author.description.startswith("plugin:")
+
+
+def note_files(tx: Transaction, release: Release) -> None:
+    """Tell the timeline if this release of files makes a repository leave its branch's head."""
+    last = last_commit(tx, release.repository)
+    if last is None or is_by_plugin(release):
+        return
+    is_set_aside = release.commit != last.id
+    if is_set_aside and not last.is_set_aside:
+        reason = (
+            f"release {release.number} has files that were applied by hand, and they stay until "
+            f"the next commit ({release.message or 'no message'})"
+        )
+        _note(tx, last, "overtaken", reason, release.applications)
+    put_commit(tx, replace(last, is_set_aside=is_set_aside))
+
+
+def shortened(text: str, length_max: int) -> str:
+    """Cut out the middle of a long error, which begins with the file and ends with the line."""
+    half = (length_max - 1) // 2
+    return text if len(text) <= length_max else f"{text[:half]}…{text[-half:]}"
+
+
+def _note(tx: Transaction, commit: Commit, action: str, reason: str, apps: tuple[str, ...]) -> None:
+    name = (
+        f"commit {commit.id[:8]} of {commit.repository} by {commit.author or 'an unknown author'}"
+    )
+    prefix = folder_of(apps[0]) if len(apps) == 1 else ROOT
+    reason = shortened(reason, _REASON_MAX)
+    tx.events.append(Event("commit", action, name, reason=reason, prefix=prefix))

@@ -1,0 +1,288 @@
+"""Works out whether the applications of a repository serve the files of a commit.
+
+It compares files, not release numbers. So the answer is also right for a commit that made no
+release, and for files that the rollout of an override or of a later commit has brought.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from functools import partial
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.features.appconfig.files.content import Content
+from registry.features.appconfig.files.tree import ANY, Tree
+from registry.features.appconfig.releases.branches import is_by_plugin
+from registry.features.appconfig.releases.claims import named_in
+from registry.features.appconfig.rollouts import storage
+from registry.features.appconfig.rollouts.queries import may_read_instance
+from registry.features.appconfig.rollouts.records import Instance, Rollout, State
+from registry.features.appconfig.store import commits, releases
+from registry.features.appconfig.store.commits import COMMITS, Commit, last_commit, last_commits
+from registry.features.appconfig.store.current import CURRENT, Current, current_of, revision_of
+from registry.features.appconfig.store.objects import get_revision, get_tree
+from registry.features.appconfig.store.releases import RELEASES, get_release, part_of
+from registry.features.appconfig.store.repositories import get_repository, held_claims
+from registry.features.appconfig.store.rights import (
+    folder_of,
+    may_read_claims,
+    may_read_folder,
+    validate_reader,
+)
+from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.base import Listing, Query
+from registry.storage.store import Reader
+from registry.values.commits import CommitObject, CommitStandingObject, CommitState
+
+
+class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_only=True):
+    """The result of a commit in each repository that has it; by default of each branch's head."""
+
+    commit: str = ""  # the id or its beginning, in lower case
+    repository: str = ""
+
+    level = 2
+    waits_for = (commits.TOPIC, releases.TOPIC, storage.TOPIC)
+    uses_subject_index = True
+    is_slow = True
+    rest_factor = 5
+    filtered_by = ("key",)
+    authorize = any_token
+    visible = unfiltered
+
+    def rows_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> Generator[CommitObject, None, int]:
+        heads = [each for each in last_commits(reader) if self.repository in ("", each.repository)]
+        shown = [_result(permissions, reader, *each) for each in self._of_branches(reader, heads)]
+        # Anybody who releases by hand can name any commit, so a branch is asked first.
+        if self.commit and not any(_may_see(permissions, reader, it.repository) for it in heads):
+            shown += (_result(permissions, reader, it.id, it) for it in self._by_hand(reader))
+        yield from filter(None, shown)
+        return 0
+
+    def _of_branches(self, reader: Reader, heads: list[Commit]) -> list[tuple[str, Commit]]:
+        """Return each matching id with the head that covers it, for each repository."""
+        if not self.commit:
+            return [(each.id, each) for each in heads]
+        found: dict[tuple[str, str], Commit] = {}
+        for head in heads:
+            rows = list(COMMITS.scan(reader, head.repository))
+            covered = [(it, row) for row in rows for it in row.skipped]
+            covered += ((it, row) for row in rows for it in (*row.alike, row.id))
+            found |= {
+                (row.repository, it): row for it, row in covered if it.startswith(self.commit)
+            }
+        for (_, commit_id), row in list(found.items()):
+            for name in () if self.repository else row.siblings:
+                found.setdefault((name, commit_id), Commit(repository=name, id=""))
+        return [(commit_id, row) for (_, commit_id), row in found.items()]
+
+    def _by_hand(self, reader: Reader) -> list[Commit]:
+        """Return the matching commits that `release apply` has released from a clean clone."""
+        found = {
+            (it.repository, it.commit): Commit(
+                repository=it.repository, id=it.commit, author=it.commit_author, head=it.number
+            )
+            for it in RELEASES.scan(reader)
+            if it.tree and it.commit.startswith(self.commit) and not it.commit.endswith("-dirty")
+            if self.repository in ("", it.repository) and not is_by_plugin(it)
+        }
+        return list(found.values())
+
+
+def _claims_of(reader: Reader, repository: str) -> list[str]:
+    return held_claims(reader, get_repository(reader, repository)) or [ANY]
+
+
+def _may_see(permissions: Permissions, reader: Reader, repository: str) -> bool:
+    """Whether the token may read a claim or a known application of the repository."""
+    if any(may_read_claims(permissions, [each]) for each in _claims_of(reader, repository)):
+        return True
+    apps = (each.app for each in CURRENT.scan(reader) if each.repository == repository)
+    return any(may_read_folder(permissions, app) for app in apps)
+
+
+def _result(
+    permissions: Permissions, reader: Reader, commit_id: str, row: Commit
+) -> CommitObject | None:
+    if not _may_see(permissions, reader, row.repository):
+        return None
+    reads_all = may_read_claims(permissions, _claims_of(reader, row.repository))
+    of_repository = partial(CommitStandingObject, "")
+    if not row.id:
+        standings = [of_repository(CommitState.UNSEEN)]
+    elif commit_id in row.skipped:
+        reason = f"the later commit {row.id[:8]} has other files, and was fetched in its place"
+        standings = [of_repository(CommitState.OVERTAKEN, reason)]
+    elif row.refusal:
+        standings = [of_repository(CommitState.STOPPED, row.refusal if reads_all else "")]
+    else:
+        standings = list(_standings(reader, row))
+    shown = [
+        each
+        for each in standings
+        if not each.application or may_read_claims(permissions, [each.application])
+    ]
+    author = row.author if commit_id == row.id else ""
+    return CommitObject(row.repository, commit_id, author, shown, len(shown) < len(standings))
+
+
+def _tree_of(reader: Reader, commit: Commit) -> Tree:
+    """Return the commit's directory, which is empty if it is no longer stored."""
+    repository = get_repository(reader, commit.repository)
+    holder = repository if repository.head == commit.head else get_release(reader, commit.head)
+    return get_tree(reader, holder.tree if holder else "")
+
+
+def _standings(reader: Reader, commit: Commit) -> Iterator[CommitStandingObject]:
+    repository = get_repository(reader, commit.repository)
+    claims = held_claims(reader, repository)
+    tree = _tree_of(reader, commit)
+    if not (tree.files and claims):
+        yield CommitStandingObject("", CommitState.OVERTAKEN, "other files have replaced it")
+        return
+    stops = {app: each.reason for each in commit.stops for app in each.applications}
+    repeating = set(commit.repeating)
+    known = (each.app for each in CURRENT.scan(reader) if each.repository == repository.name)
+    for app in sorted({*known, *named_in(tree), *stops}):
+        current = current_of(reader, app)
+        wanted = tree.content_of(app)
+        is_own = current.repository in ("", repository.name) and tree.is_claimed(app)
+        # A name without a row has no rollout that could be approved, so nothing is served to it.
+        if not is_own or (wanted.approval and not current.has_row and app not in stops):
+            continue
+        standing = _standing(reader, commit, current, wanted)
+        if standing is None and (app in stops or wanted.errors):
+            state = CommitState.TAKEN_BACK if app in repeating else CommitState.STOPPED
+            standing = CommitStandingObject(app, state, stops.get(app) or wanted.errors[0])
+        standing = standing or _why_not_served(reader, commit, current, wanted)
+        if current.has_row or standing.state is not CommitState.SERVED:
+            yield standing
+    # Names that no file mentions read the shared files of the repository's newest release.
+    for claim in (each for each in claims if each.endswith(ANY)):
+        if tree.selectable("") == get_tree(reader, repository.tree).selectable(""):
+            yield CommitStandingObject(claim, CommitState.SERVED, "", repository.head)
+        else:
+            yield _overtaken(reader, claim, repository.head)
+
+
+def _files(reader: Reader, holder: Rollout | Current) -> Content:
+    return get_revision(reader, holder.revision).content
+
+
+def _standing(
+    reader: Reader, commit: Commit, current: Current, wanted: Content
+) -> CommitStandingObject | None:
+    """Return the standing if the application has these files or is about to get them, else None."""
+    app = current.app
+    if wanted.errors:
+        return None
+    is_current = revision_of(reader, current).content == wanted
+    pending = storage.unfinished_rollout(reader, app)
+    # The revert of a running rollout has the current files, but may have to wait for its turn.
+    is_leaving = (
+        pending and pending.files_number < commit.head and _files(reader, pending) != wanted
+    )
+    if is_current and not is_leaving:
+        return _served(reader, commit, current, wanted)
+    for each in reversed(storage.rollouts_of(reader, app)):
+        if each.state.is_unfinished and _files(reader, each) == wanted:
+            state = CommitState.PAUSED if each.is_paused else CommitState.RUNNING
+            state = CommitState.WAITING if each.state is State.WAITING else state
+            return CommitStandingObject(app, state, "", each.number)
+    return _served(reader, commit, current, wanted) if is_current else None
+
+
+def _served(
+    reader: Reader, commit: Commit, current: Current, wanted: Content
+) -> CommitStandingObject:
+    """Return the standing of files that the application's current release has."""
+    app = current.app
+    pending = storage.unfinished_rollout(reader, app)
+    if pending and current.is_open and _files(reader, pending) != wanted:
+        return _overtaken(reader, app, pending.files_number)
+    activity = storage.activity_of(reader, app)
+    if activity.fallback and _files(reader, activity.fallback) != wanted:
+        return CommitStandingObject(app, CommitState.WATCHED, "", activity.number)
+    published = (each for each in storage.rollouts_of(reader, app) if each.state.is_published)
+    first = next((each for each in published if each.files_number == current.files_number), None)
+    # An application that the commit does not change cannot make it untried.
+    if first and first.state is State.UNTRIED and first.number >= commit.head:
+        return CommitStandingObject(app, CommitState.UNTRIED, first.reason, first.number)
+    return CommitStandingObject(app, CommitState.SERVED, "", current.number)
+
+
+def _why_not_served(
+    reader: Reader, commit: Commit, current: Current, wanted: Content
+) -> CommitStandingObject:
+    app = current.app
+    rollouts = storage.rollouts_of(reader, app)
+    last = next((each for each in reversed(rollouts) if _files(reader, each) == wanted), None)
+    own = [each for each in rollouts if last and each.files_number == last.files_number]
+    has_stayed = any(each.state.is_published and not each.is_withdrawn for each in own)
+    if last and not has_stayed and last.state is not State.REPLACED:
+        reason = "it was served, and later rolled back" if last.state.is_published else last.reason
+        return CommitStandingObject(app, CommitState.TAKEN_BACK, reason, last.number)
+    newest = max([current.files_number, *(each.files_number for each in rollouts)])
+    if newest > commit.head:
+        is_served = current.files_number > commit.head
+        return _overtaken(reader, app, current.files_number if is_served else newest)
+    state = CommitState.TAKEN_BACK if any(it.rollback_of for it in rollouts[-1:]) else None
+    reason = "it has older files: `registry release plan` shows why"
+    return CommitStandingObject(app, state or CommitState.STOPPED, reason)
+
+
+def _overtaken(reader: Reader, app: str, number: int) -> CommitStandingObject:
+    release = get_release(reader, number)
+    files = "other files"
+    if release and not is_by_plugin(release) and last_commit(reader, release.repository):
+        files = "files that were applied by hand, and they stay until the next commit"
+    elif release and release.commit:
+        files = f"the files of commit {release.commit[:8]}"
+    return CommitStandingObject(app, CommitState.OVERTAKEN, f"release {number} has {files}", number)
+
+
+class ReleaseOrigin(msgspec.Struct, frozen=True):
+    """See `registry.plugin_api.ReleaseDetails`."""
+
+    commit: str = ""
+    commit_author: str = ""
+    undoes: int = 0
+    failing: tuple[Instance, ...] = ()
+
+
+class GetReleaseOrigin(
+    Query[ReleaseOrigin], tag="config-release-origin", frozen=True, kw_only=True
+):
+    """The commit whose files a release brings to an application. It does not block."""
+
+    app: str
+    number: int
+
+    level = 2
+    filtered_by = ("node", "service")
+    visible = unfiltered
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_reader(permissions, folder_of(self.app))
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, ReleaseOrigin]:
+        if (rollout := storage.get_rollout(reader, self.app, self.number)) is None:
+            return 0, ReleaseOrigin()
+        former = storage.get_rollout(reader, self.app, rollout.former)
+        old_files = former.files_number if former else rollout.former
+        # An override brings a commit's files only if it has joined that commit's rollout.
+        changes_files = rollout.files_number != old_files
+        release = get_release(reader, old_files if rollout.rollback_of else rollout.files_number)
+        evidence = storage.RESULTS.get(reader, self.app, part_of(self.number))
+        trials = evidence.trials if evidence else ()
+        failing = [each.instance for each in trials if not each.runs_release or each.failures]
+        return 0, ReleaseOrigin(
+            commit=release.commit if release and changes_files else "",
+            commit_author=release.commit_author if release and changes_files else "",
+            undoes=rollout.former if rollout.rollback_of else 0,
+            failing=tuple(each for each in failing if may_read_instance(permissions, each)),
+        )
