@@ -1,8 +1,9 @@
 """The responses of the registry's own endpoints: agents encode these types, commands decode them.
 
-A module imports little, because commands load it at each start. A response that no command reads
-stays beside its endpoint.
+A response that no command reads stays beside its endpoint. The modules here import little, because
+commands load them at each start. For the same reason, a response is a `TypedDict` and not an
+`ApiObject` if its command does not otherwise need msgspec.
 
-A command may be older or newer than its agent. So a field that is added after a release needs a
-default, and a choice of words that may grow is `Extensible`.
+A command may be newer than its agent, so a field that an `ApiObject` gains after a release needs a
+default.
 """

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Mapping
 from contextlib import suppress
 
+from registry.api_objects.acl import DecisionObject, DenialObject
 from registry.cli.output import warn
+from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError
+from registry.errors import RemoteProtocolError
 from registry.values.text.quote import quote
 
 
@@ -25,19 +27,19 @@ def explain_error(error: BaseException | None) -> None:
     if isinstance(error, AgentUnreachable) and error.reason.endswith("connection refused"):
         warn("Is the agent running? To use another address, set -http-addr or REGISTRY_HTTP_ADDR.")
     if isinstance(error, ApiError) and error.denial:
-        with suppress(ValueError, LookupError, TypeError):  # ignore a malformed denial header
-            denial = json.loads(error.denial)
+        with suppress(ValueError, RemoteProtocolError):  # ignore a malformed denial header
+            denial = decode(json.loads(error.denial), DenialObject)
             token = f"The token {denial['AccessorID']}".rstrip()
             warn(f"{token} lacks {need_text(denial)}: {rule_text(denial)}")
 
 
-def need_text(decision: Mapping[str, str]) -> str:
+def need_text(decision: DecisionObject | DenialObject) -> str:
     """Return a text such as `key:write on "app/port"`."""
     name = f" on {quote(decision['Name'])}" if decision["Name"] else ""
     return f"{decision['Resource']}:{decision['Access']}{name}"
 
 
-def rule_text(decision: Mapping[str, str]) -> str:
+def rule_text(decision: DecisionObject | DenialObject) -> str:
     """Describe the ACL rule that allowed or denied an access, or say why none is shown."""
     if decision["Rule"]:
         return f"policy {quote(decision['Policy'])} has {decision['Rule']}"

@@ -7,10 +7,11 @@ for a restart, or is ignored. `reloaded_config` returns the keys that apply afte
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 
+from registry.api_objects.agent import ChangeOutcome, ItemChange, ItemKind, ReloadObject
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.features import with_features_off
 from registry.config.finalize import OWN_ADDRESSES
@@ -20,10 +21,6 @@ from registry.config.merging import flattened, key_name, with_field_of
 from registry.config.values import AgentConfig
 from registry.redaction import redact_urls
 from registry.values.text.durations import format_duration
-
-ItemKind = Literal["service", "check", "watch", "key", "file", "plugin"]
-ItemChange = Literal["added", "changed", "removed"]
-ChangeOutcome = Literal["applied", "needs restart", "ignored"]
 
 RELOADABLE = tuple(key.attribute for key in KEYS.values() if key.reloads)
 _SECRET = tuple(key.attribute for key in KEYS.values() if key.is_secret)
@@ -61,7 +58,7 @@ class ReloadReport(msgspec.Struct, frozen=True):
         """Return one log line per item, or one that says that nothing has changed."""
         return [item.text() for item in self.items] or ["nothing has changed"]
 
-    def plain(self) -> dict[str, Any]:
+    def plain(self) -> ReloadObject:
         """Return the report in the API's spelling, for HTTP and the command line."""
         return {
             "Items": msgspec.to_builtins(list(self.items)),

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from registry.api_objects.acl import ExplanationObject, RuleObject, SuggestionObject
 from registry.cli.acl.objects import TOKEN, Fields, read_text
 from registry.cli.acl.printing import labelled
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.denials import need_text, rule_text
 from registry.cli.output import print_json, table, warn
+from registry.cli.responses import decode
 from registry.client import key_path
 from registry.values.text.goflags import Flag
 from registry.values.text.quote import quote
@@ -35,7 +37,8 @@ def explain(call: Invocation) -> int:
     with fails_as("Error explaining the token"):
         if "accessor" in call.flags.given:
             question["AccessorID"] = TOKEN.full_id(call, call["accessor"])
-        answer = call.client.request("POST", "/v1/acl/explain", json_body=question).json()
+        response = call.client.request("POST", "/v1/acl/explain", json_body=question)
+        answer = decode(response.json(), ExplanationObject)
     if call.wants_json:
         print_json(answer)
     else:
@@ -49,7 +52,7 @@ def _request(argument: str) -> Fields:
     return dict(zip(("Resource", "Access", "Name"), argument.split(":", 2), strict=False))
 
 
-def _explanation(answer: Fields) -> str:
+def _explanation(answer: ExplanationObject) -> str:
     head = {
         "AccessorID": answer["AccessorID"] or None,
         "Default policy": answer["DefaultPolicy"],
@@ -62,7 +65,7 @@ def _explanation(answer: Fields) -> str:
     return "\n".join([*labelled(head, 16), "", table(rows)])
 
 
-def _rule_row(rule: Fields) -> list[str]:
+def _rule_row(rule: RuleObject) -> list[str]:
     resource = rule["Resource"] + ("_prefix" if rule["Prefix"] else "")
     return [resource, quote(rule["Name"]), rule["Access"], rule["Policy"]]
 
@@ -81,7 +84,8 @@ def suggest(call: Invocation) -> int:
         raise CommandError("Must specify the -accessor parameter")
     with fails_as("Error suggesting a policy"):
         accessor = TOKEN.full_id(call, call["accessor"])
-        answer = call.client.get(key_path("/v1/acl/suggest", accessor)).json()
+        response = call.client.get(key_path("/v1/acl/suggest", accessor))
+        answer = decode(response.json(), SuggestionObject)
     for server in answer["Servers"]:
         if server["Error"]:
             warn(f"Rules may be missing: server {server['Node']}: {server['Error']}")

@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 from registry import version_in_build
+from registry.api_objects.agent import ReloadObject
 from registry.cli.command import (
     FORMAT,
     PARTITION_FLAG,
@@ -19,6 +20,7 @@ from registry.cli.command import (
 )
 from registry.cli.output import STATUS_NAMES, print_json, table, warn
 from registry.cli.processes import ended_by_signals
+from registry.cli.responses import decode
 from registry.client import key_path
 from registry.errors import RegistryError
 from registry.values.text.goflags import Flag, switch
@@ -174,14 +176,17 @@ def force_leave(call: Invocation) -> None:
 def reload(call: Invocation) -> None:
     """Makes the agent read its configuration again, and lists what changed."""
     with fails_as("Error reloading"):
-        answer = call.client.put("/v1/agent/reload").json() or {}
+        answer = call.client.put("/v1/agent/reload").json()
+        report = decode(answer, ReloadObject) if answer else None
     print("Configuration reload triggered")
-    for item in answer.get("Items", []):
+    if report is None:  # nothing has changed, or the agent is Consul
+        return
+    for item in report["Items"]:
         detail = f" ({item['Detail']})" if item["Detail"] else ""
         print(f"  {item['Kind']} {item['Name']}: {item['Change']}, {item['Outcome']}{detail}")
-    for warning in answer.get("Warnings", []):
+    for warning in report.get("Warnings", []):
         warn(f"Warning! {warning}")
-    if pending := answer.get("PendingRestart"):
+    if pending := report["PendingRestart"]:
         warn(f"Warning! A restart is pending for: {', '.join(pending)}")
 
 

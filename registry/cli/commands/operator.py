@@ -8,8 +8,10 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from registry.api_objects.operator import LogStatusObject, MigrationObject, VerdictObject
 from registry.cli.command import FORMAT, CommandError, Invocation, command, duration, fails_as
 from registry.cli.output import print_json, table
+from registry.cli.responses import decode
 from registry.client import ApiError, Response
 from registry.errors import NotServing, RegistryError
 from registry.values.text.goflags import Flag, boolean, switch, unsigned
@@ -44,7 +46,7 @@ def list_peers(call: Invocation) -> None:
         print(_peer_table(servers, detailed=call["detailed"]))
     sys.stdout.flush()
     with suppress(RegistryError):  # Consul's agents lack the endpoint
-        log = call.client.get(LOG_PATH).json()
+        log = decode(call.client.get(LOG_PATH).json(), LogStatusObject)
         _describe_engine(log)
         has_leader = any(server["Leader"] for server in found["Servers"])
         is_known = has_leader and log["Engine"] != "raft"
@@ -76,7 +78,7 @@ def _peer_table(servers: Iterable[Any], *, detailed: bool) -> str:
     return table(rows)
 
 
-def _describe_engine(log: Any) -> None:
+def _describe_engine(log: LogStatusObject) -> None:
     """Print the state of an external log engine on stderr, if it fails or stderr is a terminal.
 
     So while the engine works, scripts get the same output as with Raft.
@@ -94,7 +96,7 @@ def _describe_engine(log: Any) -> None:
         )
 
 
-def _describe_conditions(log: Any, servers: Iterable[Any]) -> None:
+def _describe_conditions(log: LogStatusObject, servers: Iterable[Any]) -> None:
     """Print each server's problem with the log engine, and each distinct warning, on stderr."""
     warnings = list(log.get("Warnings", ()))
     for server in servers:
@@ -159,12 +161,12 @@ def migrate(call: Invocation) -> int:
     with fails_as("Error migrating"):
         # Read the old engine first. If the leader changes, the move request may be repeated, and
         # its answer would then name the wrong old engine.
-        former = call.client.get(LOG_PATH).json()
+        former = decode(call.client.get(LOG_PATH).json(), LogStatusObject)
         if former["Engine"] != to:
             print(
                 f"Checking all servers, then moving from {former['Engine']} to {to}...", flush=True
             )
-        done = call.client.put("/v1/operator/migrate", {"to": to}).json()
+        done = decode(call.client.put("/v1/operator/migrate", {"to": to}).json(), MigrationObject)
     name = f', under the name "{done["Name"]}"' if done["Name"] else ""
     print(f"The log is {'already' if former['Engine'] == to else 'now'} on {to}{name}.")
     if behind := ", ".join(done["ServersBehind"]):
@@ -218,7 +220,8 @@ def ok_to_stop(call: Invocation) -> int:
     """
     node = call.only_argument("NODE")
     with fails_as("Error querying the cluster"):
-        found = call.client.request("GET", STOP_PATH, {"node": node}, accept=(200, 409)).json()
+        answer = call.client.request("GET", STOP_PATH, {"node": node}, accept=(200, 409))
+        found = decode(answer.json(), VerdictObject)
     if call.wants_json:
         print_json(found)
     else:

@@ -10,8 +10,9 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import takewhile
-from typing import Any, NoReturn
+from typing import NoReturn
 
+from registry.api_objects.agent import PluginObject, PluginTaskObject
 from registry.cli.command import (
     FORMAT,
     PROGRAM,
@@ -22,6 +23,7 @@ from registry.cli.command import (
     usage_line,
 )
 from registry.cli.output import print_json, table
+from registry.cli.responses import decode
 from registry.errors import closest_name
 from registry.hooks import CliCommand
 from registry.plugins import Plugins
@@ -42,15 +44,20 @@ _DISABLED = "disabled: it is in plugins.disable, or missing from plugins.enable"
 @command("plugins list [options]", FORMAT, http="client", flags_anywhere=True)
 def plugins_list(call: Invocation) -> None:
     """Lists the agent's plugins, built-in ones included, with their hooks and errors."""
-    with fails_as("Error listing plugins"):
-        found = call.client.get("/v1/agent/plugins", {"disabled": True}).json()
+    found = _read_plugins(call)
     if call.wants_json:
         print_json(found)
         return
     print(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns))
 
 
-def listing(plugins: Sequence[dict[str, Any]], width: int) -> str:
+def _read_plugins(call: Invocation) -> list[PluginObject]:
+    with fails_as("Error listing plugins"):
+        answer = call.client.get("/v1/agent/plugins", {"disabled": True})
+        return decode(answer.json(), list[PluginObject])
+
+
+def listing(plugins: Sequence[PluginObject], width: int) -> str:
     """Format the plugins as a table.
 
     Hooks are wrapped so that lines have at most `width` characters, if the other columns leave
@@ -74,8 +81,7 @@ def listing(plugins: Sequence[dict[str, Any]], width: int) -> str:
 def info(call: Invocation) -> None:
     """Shows one plugin of the agent: its source, its hooks and its errors."""
     name = call.only_argument("NAME")
-    with fails_as("Error listing plugins"):
-        found = call.client.get("/v1/agent/plugins", {"disabled": True}).json()
+    found = _read_plugins(call)
     for plugin in found:
         if plugin["Name"] == name:
             (print_json if call.wants_json else _describe)(plugin)
@@ -83,7 +89,7 @@ def info(call: Invocation) -> None:
     raise CommandError(f"The agent has no plugin {name} (see {PROGRAM} plugins list)")
 
 
-def _describe(plugin: dict[str, Any]) -> None:
+def _describe(plugin: PluginObject) -> None:
     late = {hook: f"{hook}, after a restart" for hook in plugin.get("NeedsRestart", ())}
     rows = [
         ["Name", plugin["Name"]],
@@ -100,15 +106,15 @@ def _describe(plugin: dict[str, Any]) -> None:
     print(table(rows))
 
 
-def _task(task: dict[str, Any]) -> str:
+def _task(task: PluginTaskObject) -> str:
     failures = f", failures: {task['Failures']}, last: {task['LastError']}"
     return f"{task['Name']}: {task['State']}{failures if task['Failures'] else ''}"
 
 
-def _settings(plugin: dict[str, Any]) -> list[list[str]]:
+def _settings(plugin: PluginObject) -> list[list[str]]:
     if not plugin["Configured"]:
         return [["Settings", f"none: it waits for plugins.settings.{plugin['Name']}"]]
-    settings: dict[str, Any] = plugin["Settings"] or {}
+    settings = plugin["Settings"] or {}
     return [["Setting", f"{name} = {json.dumps(value)}"] for name, value in settings.items()]
 
 
@@ -123,7 +129,7 @@ def check(call: Invocation) -> int:
 
     plugins = load_all(call.arguments)
     try_out(plugins)
-    loaded = plugins.report()
+    loaded = decode(plugins.report(), list[PluginObject])
     if call.wants_json:
         print_json(loaded)
     else:

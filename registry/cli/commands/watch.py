@@ -13,6 +13,7 @@ import time
 from contextlib import suppress
 from typing import Any
 
+from registry.api_objects.agent import WatchObject
 from registry.cli.command import (
     FORMAT,
     QUERY_FAILED,
@@ -25,6 +26,7 @@ from registry.cli.command import (
 from registry.cli.denials import explain_error
 from registry.cli.output import print_json, say_now, table, warn
 from registry.cli.processes import ended_by_signals, exit_text
+from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
 from registry.programs.program import Program, user_shell
@@ -99,7 +101,7 @@ def watches(call: Invocation) -> None:
     """
     call.validate_argument_count(0)
     with fails_as("Error listing watches"):
-        found = call.client.get("/v1/agent/watches").json()
+        found = decode(call.client.get("/v1/agent/watches").json(), list[WatchObject])
     if call.wants_json:
         print_json(found)
     elif found:
@@ -108,7 +110,7 @@ def watches(call: Invocation) -> None:
         print("No watches found.")
 
 
-def _row(entry: dict[str, Any]) -> list[str]:
+def _row(entry: WatchObject) -> list[str]:
     result = entry["Result"]
     if entry["Error"] and result != "running":
         result += f": {entry['Error']}"

@@ -16,7 +16,8 @@ _REASONS = {
 
 
 def cells(absent: AbsentNode) -> list[str]:
-    return [absent.node, _REASONS[absent.reason].format(absent.seconds_left)]
+    text = _REASONS.get(absent.reason)  # a newer agent may have more reasons
+    return [absent.node, text.format(absent.seconds_left) if text else absent.reason]
 
 
 def read_absences(reader: Reader) -> list[AbsentNode]:

@@ -27,7 +27,8 @@ def cells(record: BlockedRecord) -> list[str]:
     if record.kind == "node" or not record.service:
         renew = "run `registry acl set-agent-token agent` there"
     needed = "service:write" if record.service else "node:write"
-    text = _CAUSES[record.cause].format(renew=renew, needed=needed, error=record.error)
+    template = _CAUSES.get(record.cause, "{error}")  # a newer agent may have more causes
+    text = template.format(renew=renew, needed=needed, error=record.error)
     return [record.node, f"{record.kind} {record.id}", text]
 
 

@@ -24,9 +24,9 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.agent.watches.handlers import handler_labels
 from registry.agent.watches.status import WatchList
+from registry.api_objects.agent import PluginObject, ReloadObject, WatchObject
 from registry.config.definitions import WatchDefinition
 from registry.config.log_levels import level_of
-from registry.config.reload_plan import ReloadItem, ReloadReport
 from registry.errors import (
     ConfigError,
     EngineUnavailable,
@@ -67,7 +67,6 @@ from registry.http.requests.bodies import json_body
 from registry.http.requests.params import FILTER
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.debug_config import debug_config, render_config
-from registry.http.schemas.objects import ApiObject, derived_from
 from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
 from registry.values.text.quote import listed
@@ -126,44 +125,6 @@ class VersionObject(TypedDict):
     BuildDate: str
     HumanVersion: str
     FIPS: str
-
-
-@derived_from(ReloadItem)
-class ReloadItemObject(ApiObject, frozen=True):
-    pass
-
-
-@derived_from(ReloadReport)
-class ReloadObject(ApiObject, frozen=True):
-    items: list[ReloadItemObject]
-
-
-class PluginTaskObject(TypedDict):
-    """A supervised task. Its `State` is "running", or "restarting" in the pause after a failure."""
-
-    Name: str
-    State: str
-    Failures: int
-    LastError: str
-
-
-class PluginObject(TypedDict):
-    Name: str
-    Version: str
-    Source: str
-    Hooks: list[str]
-    Permissions: list[str]
-    NeedsRestart: list[str]
-    Errors: list[str]
-    ErrorCount: int
-    Calls: int
-    TimeMs: float
-    Outstanding: int
-    LeftAlone: dict[str, float]
-    Tasks: list[PluginTaskObject]
-    Configured: bool
-    Settings: dict[str, Any] | None
-    Disabled: bool
 
 
 class HostObject(TypedDict):
@@ -401,16 +362,6 @@ async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
 # Watches
 
 
-class WatchObject(ApiObject, frozen=True):
-    watch: str
-    handler: str
-    runs: int
-    last_run: str | None
-    result: str
-    error: str
-    read_error: str
-
-
 @routes.get(
     "/v1/agent/watches", SuccessResponse(list[WatchObject], headers=ACL_HEADERS), AGENT_READ
 )
@@ -428,11 +379,14 @@ async def watches(request: ApiRequest) -> ApiResponse:
     ]
     handlers = handler_labels([watch for watch, _ in visible])
     found = [
-        WatchObject.of(
-            status,
-            watch=watch.label,
-            handler=handler,
-            last_run=time_text(status.last_run_ms) if status.runs else None,
+        WatchObject(
+            Watch=watch.label,
+            Handler=handler,
+            Runs=status.runs,
+            LastRun=time_text(status.last_run_ms) if status.runs else None,
+            Result=status.result,
+            Error=status.error,
+            ReadError=status.read_error,
         )
         for (watch, status), handler in zip(visible, handlers, strict=True)
     ]

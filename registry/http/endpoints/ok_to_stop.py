@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import TypedDict
 
 from registry.agent.self_checks.asking import read_findings
 from registry.agent.self_checks.trial_start import Trial, ask_for_trial
+from registry.api_objects.operator import VerdictObject
 from registry.calls.cluster import AutopilotCall, AutopilotReport
 from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
@@ -33,12 +33,6 @@ _UNKNOWN = ErrorResponse(404, 'Unknown node "…": `registry members` lists the 
 _UNKNOWN_THERE = ErrorResponse(
     404, 'No server is named "…": for a client agent, ask in its datacenter'
 )
-
-
-class VerdictObject(TypedDict):
-    OK: bool
-    Reasons: list[str]
-    Warnings: list[str]
 
 
 @routes.get(
@@ -81,7 +75,9 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     if trial.objection:
         verdict = Verdict(False, (trial.objection, *verdict.reasons), verdict.warnings)
     verdict = _with_findings(verdict, findings, members, node)
-    body = {"OK": verdict.ok, "Reasons": verdict.reasons, "Warnings": verdict.warnings}
+    body = VerdictObject(
+        OK=verdict.ok, Reasons=list(verdict.reasons), Warnings=list(verdict.warnings)
+    )
     return json_response(body, status=200 if verdict.ok else 409)
 
 

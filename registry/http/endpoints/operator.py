@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypedDict, get_args
 
+from registry.api_objects.operator import LogStatusObject, MigrationObject
 from registry.calls.cluster import FactsCall, RemoveCall, TransferCall
 from registry.calls.log_engines import MigrateCall
 from registry.errors import NotFound, PermissionDenied, Rejected
@@ -13,7 +14,7 @@ from registry.http.reads import ask, read_response
 from registry.http.requests.params import DATACENTER, READ, uint_parameter
 from registry.http.requests.targets import denial_first
 from registry.http.responses.errors import accepted
-from registry.http.schemas.log_status import LogStatusObject
+from registry.http.schemas.log_status import log_object
 from registry.state.catalog.queries import CountUsage, Usage
 from registry.state.freeze import CHANGED, Freeze, GetFreeze, SetFreeze, Stage
 
@@ -69,15 +70,6 @@ class RaftConfigurationObject(TypedDict):
 
 class TransferObject(TypedDict):
     Success: bool
-
-
-class MigrationObject(TypedDict):
-    Engine: str
-    Name: str
-    Changed: bool
-    FormerEngine: str
-    FormerName: str
-    ServersBehind: list[str]
 
 
 class FreezeObject(TypedDict):
@@ -145,11 +137,11 @@ async def log_status(request: ApiRequest) -> LogStatusObject:
     # A server that is not serving can verify only the recovery token.
     is_recovery = request.agent.tokens.is_recovery(request.token) and not DATACENTER.is_in(request)
     if is_recovery and (own := request.agent.own_log_status()):
-        return LogStatusObject.of(own)
+        return log_object(own)
     facts = await request.agent.backend.ask(FactsCall())
     if facts.log.serving:  # if not serving, `FactsCall` has returned only public facts
         (await request.agent.permissions()).validate("operator", "", "read")
-    return LogStatusObject.of(facts.log)
+    return log_object(facts.log)
 
 
 @routes.put(

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from registry import errors
+from registry.api_objects.acl import DenialObject
 from registry.config.definition_rules import DefinitionRefused
 from registry.http.api import ApiResponse, HttpError, text_response
 from registry.state.base import Refused
@@ -72,7 +73,7 @@ def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
     """Return the header that explains an error, if a missing permission has caused it."""
     if not isinstance(error, errors.PermissionDenied) or error.decision is None:
         return []
-    fields = {
+    fields: DenialObject = {
         "Resource": error.resource,
         "Name": _shortened(error.name),
         "Access": error.access,

@@ -7,14 +7,25 @@ from typing import TypedDict
 
 from msgspec import UNSET, UnsetType
 
+from registry.api_objects.operator import LogStatusObject
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
 
 
-@derived_from(LogStatus)
-class LogStatusObject(ApiObject, frozen=True):
-    pass
+def log_object(status: LogStatus) -> LogStatusObject:
+    return LogStatusObject(
+        Engine=status.engine,
+        Available=status.available,
+        Name=status.name,
+        Epoch=status.epoch,
+        Problem=status.problem,
+        Failures=status.failures,
+        Serving=status.serving,
+        Host=status.host,
+        Warnings=list(status.warnings),
+        Waiting=status.waiting,
+    )
 
 
 @derived_from(EngineCondition)
@@ -33,4 +44,4 @@ class WithLogStatus(TypedDict, total=False):
 
 def log_field(status: LogStatus) -> WithLogStatus:
     """Return the field `Log`. With Raft it is omitted, so that the response matches Consul's."""
-    return {"Log": LogStatusObject.of(status)} if status.is_on_engine else {}
+    return {"Log": log_object(status)} if status.is_on_engine else {}

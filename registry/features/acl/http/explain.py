@@ -8,10 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
-import msgspec
-
 from registry.acl.permissions import ACCESSES, Permission, Permissions
 from registry.acl.rules import UNNAMED, parse_rules
+from registry.api_objects.acl import (
+    DecisionObject,
+    ExplanationObject,
+    RecorderObject,
+    RuleObject,
+    SuggestionObject,
+)
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NOT_FOUND, AclRoutes, object_body
 from registry.features.acl.state.explaining import GetCallerPermissions, GetGrant
@@ -42,44 +47,6 @@ _parser: Final = ThreadPoolExecutor(1, thread_name_prefix="rules")
 
 _INVALID: Final = ErrorResponse(400, "Cannot explain: …")
 _ACCESSOR: Final = argument("accessor", "The accessor of the token.", "Missing token accessor")
-
-
-class RuleObject(msgspec.Struct, rename="pascal"):
-    resource: str
-    name: str
-    prefix: bool
-    access: str
-    policy: str
-
-
-class DecisionObject(msgspec.Struct, rename="pascal"):
-    resource: str
-    name: str
-    access: str
-    allowed: bool
-    rule: str
-    policy: str
-
-
-class ExplanationObject(msgspec.Struct, rename="pascal"):
-    accessor_id: str = msgspec.field(name="AccessorID")
-    default_policy: str
-    mode: str
-    rules: list[RuleObject]
-    decisions: list[DecisionObject]
-
-
-class RecorderObject(msgspec.Struct, rename="pascal"):
-    node: str
-    since: str | None
-    error: str
-
-
-class SuggestionObject(msgspec.Struct, rename="pascal"):
-    accessor_id: str = msgspec.field(name="AccessorID")
-    rules: str
-    complete: bool
-    servers: list[RecorderObject]
 
 
 def _permission(resource: str = "", name: str = "", access: str = "") -> Permission:
@@ -155,12 +122,22 @@ def _explanation(
 ) -> ExplanationObject:
     decisions = map(permissions.explain, throttle.through(asked))
     return ExplanationObject(
-        permissions.accessor,
-        permissions.default_policy,
-        mode,
-        [RuleObject(*rule) for rule in sorted(permissions.rules)],
-        [
-            DecisionObject(*each.permission, each.allowed, each.rule, each.policy)
+        AccessorID=permissions.accessor,
+        DefaultPolicy=permissions.default_policy,
+        Mode=mode,
+        Rules=[
+            RuleObject(Resource=resource, Name=name, Prefix=is_prefix, Access=access, Policy=policy)
+            for resource, name, is_prefix, access, policy in sorted(permissions.rules)
+        ],
+        Decisions=[
+            DecisionObject(
+                Resource=each.permission.resource,
+                Name=each.permission.name,
+                Access=each.permission.access,
+                Allowed=each.allowed,
+                Rule=each.rule,
+                Policy=each.policy,
+            )
             for each in decisions
         ],
     )
@@ -182,13 +159,18 @@ async def suggest(request: ApiRequest) -> SuggestionObject:
         await _grant(request, accessor)
     lines = await in_background(lambda throttle: suggest_rules(used))
     servers = list(map(_recorder, records))
-    is_complete = not any(server.error for server in servers)
-    return SuggestionObject(accessor, "".join(f"{line}\n" for line in lines), is_complete, servers)
+    is_complete = not any(server["Error"] for server in servers)
+    return SuggestionObject(
+        AccessorID=accessor,
+        Rules="".join(f"{line}\n" for line in lines),
+        Complete=is_complete,
+        Servers=servers,
+    )
 
 
 def _recorder(record: ServerUsage) -> RecorderObject:
     if (usage := record.usage) is None:
-        return RecorderObject(record.node, None, record.error)
+        return RecorderObject(Node=record.node, Since=None, Error=record.error)
     too_much = "the token used too many names, or one that fits in no rule; write prefix rules"
     error = "" if usage.is_complete else too_much
-    return RecorderObject(record.node, time_text(usage.since_ms), error)
+    return RecorderObject(Node=record.node, Since=time_text(usage.since_ms), Error=error)
