@@ -42,9 +42,12 @@ class FilteringPermissions(Permissions):
 
     def __init__(self, permissions: Permissions) -> None:
         # Share the compiled rules.
-        self.rules, self._tables = permissions.rules, permissions._tables
-        self.accessor, self.default_policy = permissions.accessor, permissions.default_policy
-        self._permissions, self.has_hidden = permissions, False
+        self.rules = permissions.rules
+        self._tables = permissions._tables
+        self.accessor = permissions.accessor
+        self.default_policy = permissions.default_policy
+        self._permissions = permissions
+        self.has_hidden = False
 
     @property
     def observes(self) -> bool:

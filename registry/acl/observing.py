@@ -23,7 +23,8 @@ class ObservingPermissions(RecordingPermissions):
         on_denial: Callable[[Decision], None],
     ) -> None:
         super().__init__(plain, on_use)
-        self._enforced, self._on_denial = RecordingPermissions(plain, on_use), on_denial
+        self._enforced = RecordingPermissions(plain, on_use)
+        self._on_denial = on_denial
 
     @property
     def observes(self) -> bool:

@@ -43,10 +43,12 @@ class AclRule(NamedTuple):
         """The rule in HCL, on one line."""
         if self.resource in UNNAMED:
             return f'{self.resource} = "{self.access}"'
-        word, attribute = self.resource, "policy"
+        word = self.resource
+        attribute = "policy"
         for owner, (name, resource) in ATTRIBUTES.items():
             if resource == self.resource:
-                word, attribute = owner, name
+                word = owner
+                attribute = name
         word += "_prefix" if self.prefix else ""
         return f'{word} {quote_hcl(self.name)} {{ {attribute} = "{self.access}" }}'
 

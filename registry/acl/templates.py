@@ -81,7 +81,8 @@ def is_identity_name(name: str) -> bool:
 
 def template_error(policy: TemplatedPolicy) -> str | None:
     """The reason why the templated policy cannot be rendered, or None."""
-    template, subject = TEMPLATES.get(policy.template_name), quote(policy.template_name)
+    template = TEMPLATES.get(policy.template_name)
+    subject = quote(policy.template_name)
     if template is None:
         return (
             f"no such ACL templated policy with Name {subject}: use one of {', '.join(TEMPLATES)}"

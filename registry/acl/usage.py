@@ -68,7 +68,8 @@ class RecordingPermissions(Permissions):
     def __init__(self, plain: Permissions, on_use: Callable[[Permission], None]) -> None:
         for name in Permissions.__slots__:  # shares the compiled rules
             setattr(self, name, getattr(plain, name))
-        self._plain, self._on_use = plain, on_use
+        self._plain = plain
+        self._on_use = on_use
 
     def record(self, used: Iterable[Permission]) -> None:
         for resource, name, access in used:

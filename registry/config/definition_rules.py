@@ -120,7 +120,8 @@ def _validate_sizes(definition: ServiceDefinition | CheckDefinition) -> None:
 def check_error(check: CheckDefinition) -> str:
     """Return an error text if the check's interval, TTL or options do not fit its type, else ""."""
     needs = schedules(check)
-    runs, is_alias = "interval" in needs, "none" in needs
+    runs = "interval" in needs
+    is_alias = "none" in needs
     if check.interval_ns > 0 and check.ttl_ns > 0:
         return "Interval and TTL cannot both be specified"
     if runs and check.interval_ns <= 0:
@@ -194,7 +195,8 @@ def with_minimums(
     ):
         if 0 < (given := getattr(check, f"{key}_ns")) < least:
             check = msgspec.structs.replace(check, **{f"{key}_ns": least})
-            before, after = format_duration(given), format_duration(least)
+            before = format_duration(given)
+            after = format_duration(least)
             warnings.append(f"{name}: {key} {before} is raised to the minimum of {after}")
     return check, warnings
 

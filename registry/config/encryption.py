@@ -110,7 +110,8 @@ def override_warning(name: str, value: object, config: AgentConfig) -> str | Non
 
 def tls_errors(config: AgentConfig) -> _Errors:
     """Yield the key and the error for each TLS setting that needs another, missing setting."""
-    rpc, https = config.tls.internal_rpc, config.tls.https
+    rpc = config.tls.internal_rpc
+    https = config.tls.https
     for key, settings, is_set in (
         ("tls.internal_rpc.verify_incoming", rpc, rpc.verify_incoming),
         ("tls.internal_rpc.verify_server_hostname", rpc, rpc.verify_server_hostname),
@@ -126,7 +127,9 @@ def tls_errors(config: AgentConfig) -> _Errors:
 
 def auto_encrypt_errors(config: AgentConfig) -> _Errors:
     """Yield each key of `auto_encrypt` that cannot work, with the error."""
-    auto, rpc, key = config.auto_encrypt, config.tls.internal_rpc, "auto_encrypt.tls"
+    auto = config.auto_encrypt
+    rpc = config.tls.internal_rpc
+    key = "auto_encrypt.tls"
     if auto.tls and config.server:
         yield key, f"{key} can only be used on a client"
     if auto.tls and not rpc.has_authority:
@@ -185,7 +188,8 @@ def encryption_warnings(config: AgentConfig) -> Iterator[str]:
 
 def _server_certificate_warnings(config: AgentConfig) -> Iterator[str]:
     """Warn of a server's missing or wrong certificate. A single server works without one."""
-    rpc, remedy = config.tls.internal_rpc, "see `registry tls cert create -server`"
+    rpc = config.tls.internal_rpc
+    remedy = "see `registry tls cert create -server`"
     if rpc.verify_outgoing and not rpc.cert_file:
         yield f"this server has no cert_file, so agents with verify_outgoing refuse it; {remedy}"
     elif rpc.verify_server_hostname and not has_server_name(config):
@@ -196,7 +200,9 @@ def _server_certificate_warnings(config: AgentConfig) -> Iterator[str]:
 
 
 def _server_port_warnings(config: AgentConfig) -> Iterator[str]:
-    acl, rpc, needs_key = config.acl, config.tls.internal_rpc, requires_gossip_key(config)
+    acl = config.acl
+    rpc = config.tls.internal_rpc
+    needs_key = requires_gossip_key(config)
     if not requires_certificates(config):
         is_overridden = config.tls.defaults.verify_incoming
         key = (

@@ -63,7 +63,8 @@ def finalize(
 
     Raises `InvalidKey`, or `ConfigErrors` if several rules are broken.
     """
-    values, warnings = with_tls_defaults(values), list[str | Finding]()
+    values = with_tls_defaults(values)
+    warnings = list[str | Finding]()
     base = AgentConfig(dev_mode=True, consul=DEV_TIMING) if dev else AgentConfig()
     config = _with_derived_defaults(overlaid(base, values), values, host.name)
     for path in _ZERO_IS_DEFAULT:

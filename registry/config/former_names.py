@@ -20,7 +20,8 @@ def with_new_names(values: Mapping[str, Any]) -> dict[str, Any]:
 
     If a source sets both names, the new name wins. Between sources, the later source wins.
     """
-    result, written = dict(values), flattened(values)
+    result = dict(values)
+    written = flattened(values)
     for old, new in OLD_NAMES.items():
         if old in written:
             if written[old] and old in _IMPLIED:

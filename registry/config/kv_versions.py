@@ -19,7 +19,9 @@ _PREFIX_BYTES_MAX: Final = 256
 def kv_versions_errors(config: AgentConfig) -> Iterator[tuple[str, str]]:
     """Yield the key and the text of each error."""
     given = config.kv_versions
-    versions, age_ns, size = given.versions_max, given.age_max_ns, given.bytes_max
+    versions = given.versions_max
+    age_ns = given.age_max_ns
+    size = given.bytes_max
     are_short = all(len(each.encode()) <= _PREFIX_BYTES_MAX for each in given.prefixes)
     has_slash = any(each.startswith("/") for each in given.prefixes)
     for name, is_valid, allowed in (

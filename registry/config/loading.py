@@ -159,7 +159,9 @@ def examine_sources(
     values: dict[str, Any] = {}
     for source in sources:
         values = merged(values, with_new_names(source.decoded.values))
-    config, warnings, is_finalized = overlaid(AgentConfig(), values), list[str | Finding](), False
+    config = overlaid(AgentConfig(), values)
+    warnings = list[str | Finding]()
+    is_finalized = False
     if any(isinstance(error, Unreadable) for error in errors.found):
         # The unreadable file might set required keys or allow scripts. To avoid misleading errors,
         # skip the validation of the merged settings, and assume that scripts are allowed.
@@ -406,8 +408,10 @@ class _Definitions:
         validate_service(service)
         if self._transforms:
             service = transformed_now(self._transforms, service, "file", self._check_types)
-        service_id, place = service.id or service.name, source.locate(where)
-        subject, name = f"service {service_id}", f"check of service {service.name!r}"
+        service_id = service.id or service.name
+        place = source.locate(where)
+        subject = f"service {service_id}"
+        name = f"check of service {service.name!r}"
         checks = tuple(self._finalize_check(source, check, name, place) for check in service.checks)
         self._warn(service_warnings(service), subject, place)
         self._note("service", service_id, place)
@@ -418,7 +422,8 @@ class _Definitions:
         # In a file, a check without a name is named after its id.
         check = replace(check, name=check.name or check.id)
         validate_check(check)
-        check_id, place = check.id or check.name, source.locate(where)
+        check_id = check.id or check.name
+        place = source.locate(where)
         check = self._finalize_check(source, check, f"check {check_id!r}", place)
         self._checks[check_id, check.service_id] = check
         self._note("check", check_id, place, check.service_id)

@@ -127,7 +127,8 @@ def _parses(parse: Callable[..., object], text: str, **options: bool) -> bool:
 
 
 def _data_dir(config: AgentConfig) -> _Errors:
-    key, path = "data_dir", config.data_dir
+    key = "data_dir"
+    path = config.data_dir
     if not path and not config.dev_mode:
         yield key, f"{key} cannot be empty; set it, or give the agent -data-dir"
     try:
@@ -174,7 +175,8 @@ def _secrets_file(config: AgentConfig) -> _Errors:
 
 
 def _bootstrap(config: AgentConfig) -> _Errors:
-    key, expect = "bootstrap_expect", config.bootstrap_expect
+    key = "bootstrap_expect"
+    expect = config.bootstrap_expect
     yield from _at_least(key, 0, config)
     if expect and config.dev_mode:
         yield key, "'bootstrap_expect' not allowed in dev mode"
@@ -214,7 +216,8 @@ def _listeners_unique(config: AgentConfig) -> _Errors:
         listeners += [("serf_wan", config.serf_wan), ("server", config.bind_addr)]
     taken: dict[tuple[str, int], str] = {}
     for name, address in listeners:
-        key, port = f"ports.{name}", getattr(config.ports, name)
+        key = f"ports.{name}"
+        port = getattr(config.ports, name)
         # Ignore the port for a Unix socket, which its path alone identifies.
         listener = (address, 0 if address.startswith("unix://") else port)
         if port > 0 and listener in taken:
@@ -227,7 +230,8 @@ def _ui(config: AgentConfig) -> _Errors:
     if config.ui_config.enabled and config.ui_config.dir and not config.dev_mode:
         both = "ui_config.enabled (-ui) and ui_config.dir (-ui-dir)"
         yield "ui_config.dir", f"{both} cannot be set together; the first serves the built-in files"
-    key, path = "ui_config.content_path", config.ui_config.content_path
+    key = "ui_config.content_path"
+    path = config.ui_config.content_path
     if re.fullmatch(r"[A-Za-z0-9/_-]*", path) is None:
         yield key, f'{key} can only contain letters, digits, -, _ and /. received: "{path}"'
     if re.search(r"/v\d+/", ui_path(config)):
@@ -237,7 +241,8 @@ def _ui(config: AgentConfig) -> _Errors:
 
 
 def _reported_version(config: AgentConfig) -> _Errors:
-    key, version = "reported_version", config.reported_version
+    key = "reported_version"
+    version = config.reported_version
     if re.fullmatch(r"[1-9][0-9]{0,2}(\.[0-9]{1,3}){2}", version) is None:
         yield key, f'{key} must be three numbers from 1.0.0 up, such as "1.20.1", not "{version}"'
 
@@ -249,7 +254,8 @@ def _at_least(key: str, least: int, config: AgentConfig) -> _Errors:
 
 
 def _raft_multiplier(config: AgentConfig) -> _Errors:
-    key, multiplier = "performance.raft_multiplier", config.performance.raft_multiplier
+    key = "performance.raft_multiplier"
+    multiplier = config.performance.raft_multiplier
     if not 1 <= multiplier <= RAFT_MULTIPLIER_MAX:
         yield key, f"{key} cannot be {multiplier}. Must be between 1 and {RAFT_MULTIPLIER_MAX}"
 
@@ -273,7 +279,8 @@ def _times(config: AgentConfig) -> _Errors:
 
 
 def _choices(config: AgentConfig) -> _Errors:
-    policies, strategy = ("allow", "deny"), config.dns_config.recursor_strategy
+    policies = ("allow", "deny")
+    strategy = config.dns_config.recursor_strategy
     facility = config.syslog_facility.upper() if config.enable_syslog else ""
     for key, value, choices in (
         ("acl.default_policy", config.acl.default_policy, policies),

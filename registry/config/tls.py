@@ -115,7 +115,8 @@ def uses_issued(config: AgentConfig, listener: Listener) -> bool:
 def _context(
     context: ssl.SSLContext, config: AgentConfig, listener: Listener, authority: str | None = None
 ) -> ssl.SSLContext:
-    path, settings = f"tls.{listener}", getattr(config.tls, listener)
+    path = f"tls.{listener}"
+    settings = getattr(config.tls, listener)
     is_newest = settings.tls_min_version in _TLS_1_3
     context.minimum_version = ssl.TLSVersion.TLSv1_3 if is_newest else ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION

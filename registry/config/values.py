@@ -28,7 +28,8 @@ from registry.values.sizes.value_room import ValueRoom
 from registry.values.text.durations import HOUR, MILLISECOND, MINUTE, SECOND
 
 # Markers for the `Annotated` fields below. `key_table.Key` explains each.
-RELOADS, SECRET = ("reloads", True), ("is_secret", True)
+RELOADS = ("reloads", True)
+SECRET = ("is_secret", True)
 NO_KEY = ("use", "none")
 
 

@@ -111,7 +111,8 @@ def _place(path: Path) -> Path:
 
 def _steps(path: Path) -> Iterator[Path]:
     """Yield each symlink met in resolving `path`, then the real path or its first missing part."""
-    current, links = Path(), 0
+    current = Path()
+    links = 0
     remaining = list(reversed(path.absolute().parts))
     while remaining:
         part = remaining.pop()

@@ -15,7 +15,8 @@ import msgspec
 from registry.values.text.durations import MILLISECOND, format_duration, parse_duration
 from registry.values.wire.format import FORMAT
 
-SERVER_ROLE, CLIENT_ROLE = "consul", "node"
+SERVER_ROLE = "consul"
+CLIENT_ROLE = "node"
 
 _BUILD = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}")
 

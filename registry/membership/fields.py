@@ -92,7 +92,9 @@ class ValueReader:
 
         After `Incomplete`, feed more data and repeat the call. It resumes where it stopped.
         """
-        ends, skip, tell = self._ends, self._unpacker.skip, self._unpacker.tell
+        ends = self._ends
+        skip = self._unpacker.skip
+        tell = self._unpacker.tell
 
         def skip_rest() -> None:
             for _ in range(count - len(ends)):

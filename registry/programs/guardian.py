@@ -37,7 +37,8 @@ KILL_AGAIN_S = 0.05
 #: Give up on children that survive SIGKILL this long: they have another user or hang in the kernel.
 GIVE_UP_S = 5.0
 
-_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
 _prctl: Any = ctypes.CDLL(None).prctl if sys.platform == "linux" else None
 
 

@@ -56,9 +56,13 @@ class Program:
             raise OSError(errno.ENOSYS, "running programs is not supported on Windows")
         #: Whether the deadline has stopped the program.
         self.has_expired = False
-        self._grace_s, self._on_start, self._on_end = grace_s, on_start, on_end
-        self._status, self._errno = -int(signal.SIGKILL), 0
-        self._ended, self._gone = threading.Event(), threading.Event()
+        self._grace_s = grace_s
+        self._on_start = on_start
+        self._on_end = on_end
+        self._status = -int(signal.SIGKILL)
+        self._errno = 0
+        self._ended = threading.Event()
+        self._gone = threading.Event()
         self._job = {
             "words": list(words),
             "environment": dict(os.environ if environment is None else environment),
@@ -263,7 +267,8 @@ _running: set[Program] = set()
 @atexit.register
 def _stop_all() -> None:
     """Stop all programs before this process exits. After a crash, the guardians do that."""
-    programs, began = list(_running), now()
+    programs = list(_running)
+    began = now()
     for program in programs:
         program.stop()
     with suppress(KeyboardInterrupt):

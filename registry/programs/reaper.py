@@ -170,11 +170,13 @@ class Reaper:
     """Runs scripts for the agent at the other end of `channel`."""
 
     def __init__(self, channel: int, files_max: int) -> None:
-        self._channel, self._files_max = channel, files_max
+        self._channel = channel
+        self._files_max = files_max
         self._environment = dict(os.environb)
         self._buffer = memoryview(bytearray(READ_BYTES))
         self._poll = select.poll()
-        self._received, self._unsent = bytearray(), bytearray()
+        self._received = bytearray()
+        self._unsent = bytearray()
         self._scripts: dict[int, Script] = {}  # by run number
         self._by_pid: dict[int, Script] = {}  # kept until the script is reaped
         self._by_pipe: dict[int, Script] = {}

@@ -450,7 +450,8 @@ class RaftCore:
         """Whether `ready()` would return any work."""
         if self._leader is not None:
             self._leader.send_appends()
-        replica, log = self._replica, self._log
+        replica = self._replica
+        log = self._log
         return bool(
             replica.at_once
             or replica.after
@@ -468,7 +469,8 @@ class RaftCore:
         once; they must complete in order (R-3)."""
         if self._leader is not None:
             self._leader.send_appends()
-        replica, log = self._replica, self._log
+        replica = self._replica
+        log = self._log
         self._token += 1
         hard_state = None
         if replica.hard_state != self._handed_hard_state:
@@ -524,7 +526,8 @@ class RaftCore:
 
     def _change_role(self, role: RaftRole, leader_id: str, reason: str) -> None:
         changed = (role, leader_id) != (self.role, self._leader_id)
-        self.role, self._leader_id = role, leader_id
+        self.role = role
+        self._leader_id = leader_id
         if changed:
             self._role_changes.append(RoleChange(role, self.term, leader_id, reason))
 

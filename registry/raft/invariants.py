@@ -17,6 +17,7 @@ class InvariantViolated(RegistryError):
     """
 
     def __init__(self, what: str, /, **facts: object) -> None:
-        self.what, self.facts = what, facts
+        self.what = what
+        self.facts = facts
         dump = " ".join(f"{name}={value}" for name, value in facts.items())
         super().__init__(f"raft must stop: {what} ({dump})")

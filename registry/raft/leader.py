@@ -105,7 +105,9 @@ class Leader:
         self._check_accepting()
         if kind is EntryKind.CONFIGURATION:
             raise LocalProtocolError("configurations are proposed by propose_configuration")
-        config, log, term = self._replica.config, self._replica.log, self._replica.term
+        config = self._replica.config
+        log = self._replica.log
+        term = self._replica.term
         largest = max(map(len, data), default=0)
         if largest > config.max_entry_bytes:
             raise TooLarge(
@@ -151,7 +153,8 @@ class Leader:
         for. Raises `ChangeRejected`, or `ChangePending` if a later retry may succeed (R-41).
         """
         self._check_accepting()
-        replica, log = self._replica, self._replica.log
+        replica = self._replica
+        log = self._replica.log
         index = log.last_index + 1
         if isinstance(change, Seal):
             position = LogPosition(replica.term, index)
@@ -211,7 +214,8 @@ class Leader:
 
     def _configure(self) -> None:
         """Apply the current configuration: the peers, the voters and the window sizes."""
-        replica, config = self._replica, self._replica.config
+        replica = self._replica
+        config = self._replica.config
         members = {server.id: server.role for server in replica.configuration.servers}
         members.pop(replica.id, None)
         for server_id, role in members.items():
@@ -226,7 +230,8 @@ class Leader:
                     since_round=self.rounds.current + 1,
                 )
                 self.peers[server_id] = progress
-            messages, size = config.max_inflight_messages, config.max_inflight_bytes
+            messages = config.max_inflight_messages
+            size = config.max_inflight_bytes
             if role is VotingRole.LEARNER:
                 messages = max(messages // _LEARNER_SHARE, min(messages, _LEARNER_MESSAGES_MIN))
                 size = max(1, size // _LEARNER_SHARE)
@@ -248,7 +253,8 @@ class Leader:
 
     def advance_commit(self) -> None:
         """Commit up to the last entry that is durable on a quorum, if it is of our term (R-31)."""
-        replica, log = self._replica, self._replica.log
+        replica = self._replica
+        log = self._replica.log
         index = self._reached_by_quorum([p.match for p in self._voting], log.durable_index)
         if index <= log.commit_index:
             return
@@ -341,7 +347,8 @@ class Leader:
         )
 
     def _confirm_rounds(self) -> None:
-        rounds, replica = self.rounds, self._replica
+        rounds = self.rounds
+        replica = self._replica
         reached = self._reached_by_quorum([p.acked_round for p in self._voting], rounds.current)
         if reached <= rounds.confirmed:
             return
@@ -352,7 +359,8 @@ class Leader:
     # -- time --------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        replica, now = self._replica, self._replica.now
+        replica = self._replica
+        now = self._replica.now
         if now - self._heartbeat_at >= replica.config.heartbeat_ticks:
             self._begin_round()
         else:
@@ -391,7 +399,8 @@ class Leader:
                 self._send_heartbeat(peer, progress)
 
     def _drop_removed_peers(self) -> None:
-        now, removed_at = self._replica.now, self._replica.configuration.index
+        now = self._replica.now
+        removed_at = self._replica.configuration.index
         gone = [
             peer
             for peer, p in self.peers.items()
@@ -441,7 +450,8 @@ class Leader:
 
     def _send_append(self, peer: str, progress: Progress) -> bool:
         """Send the next entries to `peer`, or an empty append. False if the peer must wait."""
-        replica, log = self._replica, self._replica.log
+        replica = self._replica
+        log = self._replica.log
         prev_index = progress.next - 1
         assert prev_index <= log.last_index, "a leader never drops its own entries (I-2)"
         prev_term = log.term(prev_index)
@@ -476,7 +486,8 @@ class Leader:
         Cached, because several peers usually need the same entries."""
         found = self._slices.get(low)
         if found is None:
-            config, log = self._replica.config, self._replica.log
+            config = self._replica.config
+            log = self._replica.log
             high = min(log.last_index + 1, low + config.max_entries_per_append)
             entries = tuple(log.entries(low, high, config.max_append_bytes)) if low < high else ()
             size = sum([len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in entries])

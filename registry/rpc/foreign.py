@@ -82,7 +82,9 @@ class ForeignCallers:
         security: RpcSecurity,
         log_refusal: Callable[[str, str], None],
     ) -> None:
-        self.settings, self.security, self.log_refusal = settings, security, log_refusal
+        self.settings = settings
+        self.security = security
+        self.log_refusal = log_refusal
         self.sessions: dict[ForeignSession, asyncio.Task[None]] = {}
         #: Established foreign connections per address, counted apart from our own RPC connections.
         self.established = Counter[str]()
@@ -106,9 +108,12 @@ class ForeignSession:
         received: bytes,
         tasks: asyncio.TaskGroup,
     ) -> None:
-        self._callers, self._protocol, self._accepted = callers, protocol, accepted
+        self._callers = callers
+        self._protocol = protocol
+        self._accepted = accepted
         self.loop = asyncio.get_running_loop()
-        self.settings, self.security = callers.settings, callers.security
+        self.settings = callers.settings
+        self.security = callers.security
         self.host, port = accepted.peer
         #: Identifies this caller when resources are shared fairly. It includes the port, because
         #: several agents may have one IP address.
@@ -196,7 +201,8 @@ class ForeignConnection:
     """A connection as the plugin sees it. Implements `registry.hooks.ServerConnection`."""
 
     def __init__(self, session: ForeignSession, sock: socket.socket, received: bytes) -> None:
-        self._session, self._socket = session, sock
+        self._session = session
+        self._socket = sock
         self.address = session.host
         self.request_bytes_max = session.settings.limits.request_bytes_max
         self.tls: TlsLayer | None = None
@@ -222,7 +228,8 @@ class ForeignConnection:
         """Await `serve`, and close the socket. Returns why the caller was refused, or ""."""
         if not self._ownership.acquire(blocking=False):
             return ""
-        self._loop, refusal = asyncio.get_running_loop(), ""
+        self._loop = asyncio.get_running_loop()
+        refusal = ""
         try:
             async with (
                 asyncio.timeout(self._session.settings.handshake_timeout_s) as self._limit,

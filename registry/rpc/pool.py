@@ -174,7 +174,8 @@ class Pool:
     def revive(self, address: str) -> None:
         """Allow dialling at once: the peer is known to be up (it called us, gossip reports it)."""
         if (peer := self._peers.get(address)) is not None:
-            peer.failures, peer.retry_at = 0, 0.0
+            peer.failures = 0
+            peer.retry_at = 0.0
             peer.revived.set()
 
     async def ready(self, address: str) -> None:
@@ -231,7 +232,8 @@ class Pool:
         """
         peer.connection = None
         if ended.heard_at - ended.opened_at >= SHORT_LIFE_S:
-            peer.failures, peer.retry_at = 0, 0.0
+            peer.failures = 0
+            peer.retry_at = 0.0
         else:
             self._back_off(peer)
 
@@ -261,7 +263,8 @@ class Pool:
             logger.debug("peer is unreachable: peer=%s error=%s pause=%.3f", address, error, pause)
             waiting.set_exception(error)
         else:
-            peer.missing_hellos, peer.handshake_error = 0, ""
+            peer.missing_hellos = 0
+            peer.handshake_error = ""
             self._connections.add(peer.connection)
             self._connected.set()
             waiting.set_result(peer.connection)

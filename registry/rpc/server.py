@@ -312,7 +312,8 @@ class RpcServer:
 
     def welcome(self, session: _Session, caller: Caller) -> None:
         """Register an accepted caller. A verified server's connections get their own budget."""
-        server_id, sessions = caller.hello.server_id, {session: caller}
+        server_id = caller.hello.server_id
+        sessions = {session: caller}
         if caller.is_identified:
             if self._reserves.get(server_id, ("",))[0] != caller.address:
                 self._reserves[server_id] = caller.address, CallBudget(CALLS_SCALE)
@@ -345,7 +346,8 @@ class _Session(asyncio.Protocol):
     """One accepted connection."""
 
     def __init__(self, server: RpcServer, accepted: Accepted) -> None:
-        self._server, self._accepted = server, accepted
+        self._server = server
+        self._accepted = accepted
         self._loop = asyncio.get_running_loop()
         self._stream = Stream(Side.ACCEPTOR, server.hello, server.settings.limits)
         self._caller: Caller | None = None
@@ -466,7 +468,8 @@ class _Session(asyncio.Protocol):
 
     def check(self) -> None:
         """End the connection if the peer is silent, or takes too long to send one request."""
-        settings, now = self._server.settings, self._loop.time()
+        settings = self._server.settings
+        now = self._loop.time()
         if now - self._heard_at > settings.silence_max_s:
             logger.info("peer stopped responding: peer=%s", self.host)
             self.end()
@@ -599,12 +602,14 @@ class _Session(asyncio.Protocol):
             self._start(request, Urgency.VITAL, "")
             return
         urgency, kind = self._server.classify(request.method, request.body)
-        lane, flow = self._lanes[urgency], (self._path, kind)
+        lane = self._lanes[urgency]
+        flow = (self._path, kind)
         if lane.refuses(flow):
             self._shed(request.id)
             return
         self._admitted[request.id] = lane, flow
-        start, shed = partial(self._start, request, urgency, kind), partial(self._shed, request.id)
+        start = partial(self._start, request, urgency, kind)
+        shed = partial(self._shed, request.id)
         if ticket := lane.enter(flow, start, shed):
             memory = Claim(self._server.waiting, self._path, shed)
             self._waiting[request.id] = ticket, memory
@@ -668,7 +673,8 @@ class _Session(asyncio.Protocol):
             # Catch everything: a bug must fail only this request.
             logger.exception("request failed: peer=%s method=%s", self.host, request.method)
             self._server.count("rpc.request_error")
-            node, name = self._server.hello.node, type(error).__name__
+            node = self._server.hello.node
+            name = type(error).__name__
             bug = RegistryError(f"internal error: {name}; the log of {node} has details")
             self._stream.fail(request.id, fault_of(bug))
         else:

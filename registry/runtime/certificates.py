@@ -94,7 +94,8 @@ def renewed_certificate(
     former: str, authority: str, authority_key: str, public: str, lifetime: timedelta
 ) -> str:
     """Like `new_certificate`, with the names and uses of the certificate `former`."""
-    old, kinds = _certificate(former), (x509.ExtendedKeyUsage, x509.SubjectAlternativeName)
+    old = _certificate(former)
+    kinds = (x509.ExtendedKeyUsage, x509.SubjectAlternativeName)
     rights = [each.value for each in old.extensions if isinstance(each.value, kinds)]
     return _issued(authority, authority_key, public, old.subject, lifetime, rights)
 
@@ -107,7 +108,8 @@ def _issued(
     lifetime: timedelta,
     rights: Iterable[x509.ExtensionType],
 ) -> str:
-    issuer, signer = _certificate(authority), _private_key(authority_key)
+    issuer = _certificate(authority)
+    signer = _private_key(authority_key)
     if issuer.public_key() != signer.public_key():
         raise Rejected("the key does not belong to the certificate of the authority")
     builder = _builder(subject, issuer.subject, _public_key(public), lifetime, is_authority=False)
@@ -158,7 +160,8 @@ def by_fingerprint(text: str) -> dict[str, str]:
 
 def lifetime_of(certificate: x509.Certificate) -> tuple[int, int]:
     """Return when the certificate becomes valid and when it expires, in seconds since 1970."""
-    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    start = certificate.not_valid_before_utc
+    end = certificate.not_valid_after_utc
     return int(start.timestamp()), int(end.timestamp())
 
 
@@ -189,7 +192,8 @@ def _builder(
     *,
     is_authority: bool,
 ) -> x509.CertificateBuilder:
-    now, serial = datetime.now(UTC), x509.random_serial_number()
+    now = datetime.now(UTC)
+    serial = x509.random_serial_number()
     usage = x509.KeyUsage(
         digital_signature=True,
         content_commitment=False,

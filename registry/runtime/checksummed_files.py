@@ -53,7 +53,8 @@ def read_checksummed(
 
     Raises `Corrupt`, `OSError`, and the errors of `parse`.
     """
-    content, accepted = _content(path), _accepted(path)
+    content = _content(path)
+    accepted = _accepted(path)
     if content is None:
         if accepted and not reset:
             raise checksum_error(path, remedy)

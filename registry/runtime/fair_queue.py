@@ -130,7 +130,8 @@ class FairQueue:
             while branch is not None:
                 first = next(iter(branch))
                 if self._prefers_newest and isinstance(first, Ticket):
-                    first, self._prefers_newest = next(reversed(branch)), False
+                    first = next(reversed(branch))
+                    self._prefers_newest = False
                 branch.move_to_end(first)
                 branch = branch[first]
             if not (first.has_left and first.has_left()):
@@ -196,7 +197,8 @@ class FairQueue:
         allowed = EXCESS_MAX if loses_clients else BURST_MAX
         begins = self._growing_rounds == GROWING_ROUNDS and self._excess > allowed
         if begins or self.is_overloaded:
-            self._overload_ends_s, self._has_lost_client = now_s + CALM_S, True
+            self._overload_ends_s = now_s + CALM_S
+            self._has_lost_client = True
 
     def _refuse(self, ticket: Ticket) -> None:
         if self._log_limiter.admits():
@@ -215,7 +217,8 @@ class FairQueue:
         cut = ticket.flow[0]
         for name in (*ticket.flow, ticket):
             if len(branch) > 1:
-                fork, cut = branch, name
+                fork = branch
+                cut = name
             branch = branch[name]
         del fork[cut]
 
@@ -226,8 +229,10 @@ class Turn:
     def __init__(
         self, queue: FairQueue, flow: Flow, on_start: Callable[[], object] = lambda: None
     ) -> None:
-        self.has_started, self.waited_s = False, 0.0
-        self._on_start, self._decided = on_start, asyncio.Event()
+        self.has_started = False
+        self.waited_s = 0.0
+        self._on_start = on_start
+        self._decided = asyncio.Event()
         self._ticket = queue.add(flow, self._start, self._decided.set)
 
     def _start(self) -> None:

@@ -103,7 +103,8 @@ class Accepted:
     """One connection. Its protocol must call `release` when the connection is lost."""
 
     def __init__(self, port: Port, peer: object, close: Callable[[], object]) -> None:
-        self._port, self._close = port, close
+        self._port = port
+        self._close = close
         #: The client's address and port; ("", 0) on a unix socket.
         self.peer: tuple[str, int] = peer[:2] if isinstance(peer, tuple) else ("", 0)
         self.caller = caller_at(self.peer[0])
@@ -158,7 +159,8 @@ class Accepted:
         self, sock: socket.socket, make: Callable[[Accepted], asyncio.BaseProtocol], **tls: Any
     ) -> None:
         """Give the socket to a new protocol, after the handshake if `tls` asks for one."""
-        loop, close_socket = self._port.shared.loop, self._close
+        loop = self._port.shared.loop
+        close_socket = self._close
         try:
             transport, _ = await loop.connect_accepted_socket(partial(make, self), sock, **tls)
         except BaseException as error:
@@ -268,7 +270,9 @@ class Listener(Port):
         super().__init__(
             name, connections_max=connections_max, opening_per_address_max=opening_per_address_max
         )
-        self._socket, self._make, self._screen = sock, make, screen
+        self._socket = sock
+        self._make = make
+        self._screen = screen
         self._may_start_tls = may_start_tls
         self._lanes = running_lanes()
         self._lane = self._lanes[Urgency.USUAL]
@@ -361,7 +365,8 @@ class Listener(Port):
         def has_left() -> bool:
             return _has_input_ended(sock) and self._needs_handshake(sock)
 
-        lane, flow = self._lanes.handshakes, (caller_at(address),)
+        lane = self._lanes.handshakes
+        flow = (caller_at(address),)
         # At the address's limit, close the new connection. Displacing the oldest instead would
         # abort the handshakes that have just begun.
         if lane.refuses(flow) or (lane.has_open(flow) and self._is_full(address)) or has_left():

@@ -23,8 +23,10 @@ class LogLimiter:
         clock: Callable[[], float] = time.monotonic,
         report: Callable[[int], None] | None = None,
     ) -> None:
-        self._lines_max, self._period_s = lines_max, period_s
-        self._clock, self._report = clock, report
+        self._lines_max = lines_max
+        self._period_s = period_s
+        self._clock = clock
+        self._report = report
         self._ends_s = -math.inf
         self._count = 0
         self._keys: set[Hashable] = set()
@@ -57,5 +59,7 @@ class LogLimiter:
         if self._report is not None and self._timer is not None:
             self._timer.cancel()
             self._report(self._count - self._lines_max)
-        self._ends_s, self._count, self._timer = -math.inf, 0, None
+        self._ends_s = -math.inf
+        self._count = 0
+        self._timer = None
         self._keys.clear()

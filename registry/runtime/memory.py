@@ -34,9 +34,11 @@ def cgroup_limits(root: str) -> Iterator[int]:
     for line in _read(f"{root}proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:
-            mount, names = "", ["memory.max", "memory.high"]
+            mount = ""
+            names = ["memory.max", "memory.high"]
         elif "memory" in controllers.split(","):
-            mount, names = controllers, ["memory.limit_in_bytes"]
+            mount = controllers
+            names = ["memory.limit_in_bytes"]
         else:
             continue
         # Read the limits of all parent cgroups too. This also covers containers, where `path` may

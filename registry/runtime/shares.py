@@ -117,7 +117,9 @@ class _Holder:
     __slots__ = ("by_size", "held", "members", "name", "parent")
 
     def __init__(self, parent: _Holder | None, name: str = "") -> None:
-        self.parent, self.name, self.held = parent, name, 0
+        self.parent = parent
+        self.name = name
+        self.held = 0
         self.members: dict[str, _Holder] = {}
         #: The children, grouped by the bit length of their amount, oldest first. This finds the
         #: largest child, within a factor of two, without sorting.
@@ -155,8 +157,12 @@ class Claim(_Holder):
         From that call on, the claim holds nothing.
         """
         self.is_displaced = False
-        self.parent, self.name, self.held = None, "", 0
-        self._budget, self.caller, self.on_displaced = budget, caller, on_displaced
+        self.parent = None
+        self.name = ""
+        self.held = 0
+        self._budget = budget
+        self.caller = caller
+        self.on_displaced = on_displaced
 
     def resize(self, amount: int) -> None:
         """Change the amount. Over budget, this evicts claims, possibly including this claim."""
@@ -179,7 +185,8 @@ class Budget:
 
     def __init__(self, total: int, things: str) -> None:
         """`things` names the resource in logs and errors, as in "too many connections"."""
-        self.total, self.things = total, things
+        self.total = total
+        self.things = things
         self._all = _Holder(None)
         self._log_limiter = LogLimiter()
 
@@ -310,7 +317,9 @@ class Slots:
 
     def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX, small_size: int = 0) -> None:
         """A call up to `small_size` never waits if its caller has no other call running."""
-        self._free, self.share, self._small_size = total, total // 4, small_size
+        self._free = total
+        self.share = total // 4
+        self._small_size = small_size
         self.working: dict[CallerPath, int] = {}
         self.queue = FairQueue(wait_s_max)
 
@@ -390,7 +399,8 @@ class Slots:
     def _give_turns(self) -> None:
         """Start waiting calls round-robin while slots are free. The last may exceed the total."""
         # Skipping callers is cheap: only a few can be at their limit at the same time.
-        callers, passed = self.queue.callers, 0
+        callers = self.queue.callers
+        passed = 0
         while self._free > 0 and passed < len(callers):
             if self._is_within_share(caller := next(iter(callers))):
                 self.queue.start_next()
@@ -438,7 +448,8 @@ class CallBudget:
             return work()
         if urgency is Urgency.BLOCKING:
             return self.blocking.run(caller, 1 + (size >> 10), work)
-        slots, wait = self.slots[urgency], partial(self._wait, caller, size + CALL_BYTES)
+        slots = self.slots[urgency]
+        wait = partial(self._wait, caller, size + CALL_BYTES)
         size += weight * CALL_BYTES
         # A large KV value may exceed the whole budget. Cap it at half, so that two can run at once.
         return slots.run(caller, kind, min(size, 2 * slots.share), work, wait)

@@ -340,7 +340,8 @@ class StateMachine:
             command = SCHEMA.command_decoder.decode(entry.data)
             if self.freeze.is_on and type(command) is not freeze.SetFreeze:
                 return freeze.FROZEN
-            tx.now_ms, tx.origin = command.now_ms, command.origin
+            tx.now_ms = command.now_ms
+            tx.origin = command.origin
             result = command.apply(tx)
             if type(result) is not Refused:
                 listeners = SCHEMA.listeners if tx.catalog_changes else SCHEMA.general_listeners

@@ -21,7 +21,9 @@ _LASTING_FILE = "SYNCED"
 
 _AT_FDCWD = -100
 _STATX_BTIME = 0x800
-_STATX_BYTES, _MASK_AT, _BTIME_AT = 256, 0, 0x50
+_STATX_BYTES = 256
+_MASK_AT = 0
+_BTIME_AT = 0x50
 
 
 def born_at(directory: Path) -> int:

@@ -15,7 +15,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
-META, RAFT, STATE, AGENT = b"m", b"r", b"s", b"a"
+META = b"m"
+RAFT = b"r"
+STATE = b"s"
+AGENT = b"a"
 
 #: Ends every part but the last; never occurs inside a part.
 SEPARATOR = b"\x00\x00"

@@ -236,7 +236,8 @@ class MemoryStore(_View):
         if not staged.pages:
             return
         view = self._open()
-        start, stop = staged.pages[0].keys[0], staged.pages[-1].keys[-1] + b"\x00"
+        start = staged.pages[0].keys[0]
+        stop = staged.pages[-1].keys[-1] + b"\x00"
         # Save the few keys in this range that `before` did not delete, to put them back below.
         left = list(self.scan(start, stop))
         view.delete_range(start, stop)

@@ -101,7 +101,8 @@ MIB = 1024 * 1024
 _BLOCK_CACHE_BYTES = 64 * MIB
 # Size of a memtable, and thus of a log file, before it is written out as a table. Three memtables
 # limit both the memory for writes and the log that a restart must replay to 48 MiB.
-_WRITE_BUFFER_BYTES, _WRITE_BUFFERS = 16 * MIB, 3
+_WRITE_BUFFER_BYTES = 16 * MIB
+_WRITE_BUFFERS = 3
 _WAL_BYTES_MAX = 64 * MIB
 _OPEN_FILES_MAX = 256
 # Each read after a range deletion checks all range deletions in the memtable. After this many, the
@@ -117,7 +118,9 @@ _GAPS_MAX = 16
 # A snapshot's scan reads in batches: the pairs in the first batch, and the maximum pairs and bytes
 # in later ones. Each batch costs a seek (4 µs), and each unused pair 0.4 µs. The first batch is
 # small, because many callers need only a few pairs.
-_FIRST_RUN_PAIRS, _RUN_PAIRS_MAX, _RUN_BYTES_MAX = 8, 128, MIB
+_FIRST_RUN_PAIRS = 8
+_RUN_PAIRS_MAX = 128
+_RUN_BYTES_MAX = MIB
 
 # After this number of pairs, a scan without a limit changes to a faster iterator. The change costs
 # two more seeks.
@@ -745,7 +748,8 @@ class RocksStore:
     def write(self, batch: Batch) -> None:
         self._validate_writable()
         writes = WriteBatch(raw_mode=True)
-        put, delete = writes.put, writes.delete
+        put = writes.put
+        delete = writes.delete
         marks = 0
         deletes_state = False
         for kind, key, value in batch.operations:
@@ -801,7 +805,8 @@ class RocksStore:
                     _finish_table(writer, paths[-1])
                 path = self.directory / f"{_STAGED_FILES}{next(self._staged_numbers)}"
                 paths.append(path)
-                writer, size = SstFileWriter(options=options), 0
+                writer = SstFileWriter(options=options)
+                size = 0
                 writer.open(str(path))
             writer[key] = value
             size += len(key) + len(value)

@@ -23,7 +23,9 @@ class Batch:
 
     __slots__ = ("operations",)
 
-    PUT, DELETE, DELETE_RANGE = 0, 1, 2
+    PUT = 0
+    DELETE = 1
+    DELETE_RANGE = 2
 
     def __init__(self) -> None:
         self.operations: list[tuple[int, bytes, bytes]] = []

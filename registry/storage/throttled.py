@@ -17,7 +17,8 @@ class ThrottledReader:
     __slots__ = ("_snapshot", "throttle")
 
     def __init__(self, snapshot: Snapshot, throttle: Throttle) -> None:
-        self._snapshot, self.throttle = snapshot, throttle
+        self._snapshot = snapshot
+        self.throttle = throttle
 
     def get(self, key: bytes) -> bytes | None:
         self.throttle.step()

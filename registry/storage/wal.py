@@ -32,7 +32,9 @@ import msgspec
 from registry.errors import DamagedStore
 from registry.storage.keys import decode_u64, encode_u64
 
-BLOCK_BYTES, HEADER_BYTES, BATCH_HEADER_BYTES = 32 * 1024, 7, 12
+BLOCK_BYTES = 32 * 1024
+HEADER_BYTES = 7
+BATCH_HEADER_BYTES = 12
 NOTHING, FULL, FIRST, MIDDLE, LAST = range(5)
 RECYCLABLE = (5, 6, 7, 8, 11, 131)
 
@@ -105,7 +107,8 @@ class SyncedFile:
 
     @staticmethod
     def parse(raw: bytes) -> int | None:
-        number, check = raw[:8], raw[8:]
+        number = raw[:8]
+        check = raw[8:]
         return decode_u64(number) if check == zlib.crc32(number).to_bytes(4, "big") else None
 
     @classmethod
@@ -138,7 +141,8 @@ def follow_logs(logs: Sequence[Path], in_tables: int) -> Tear | int:
     reached = in_tables
     previous: Tear | None = None  # where the previous log ended
     for position, path in enumerate(logs):
-        content, later = read_log(path.read_bytes()), tuple(logs[position + 1 :])
+        content = read_log(path.read_bytes())
+        later = tuple(logs[position + 1 :])
         if content.first is not None and content.first > reached + 1:
             return previous or Tear(path, 0, reached, later)
         if content.next is not None:
@@ -153,7 +157,8 @@ def has_recyclable_record(path: Path) -> bool:
     """Whether a log or manifest has a record type that could make RocksDB loop forever."""
     raw = path.read_bytes()
     for block in range(0, len(raw), BLOCK_BYTES):
-        offset, end = block, min(block + BLOCK_BYTES, len(raw))
+        offset = block
+        end = min(block + BLOCK_BYTES, len(raw))
         while offset + HEADER_BYTES <= end:
             length, kind = _length_and_type(raw, offset + 4)
             if kind in RECYCLABLE:
@@ -192,7 +197,8 @@ def read_log(raw: bytes) -> LogContent:
         if offset + HEADER_BYTES > size:
             break
         length, kind = _length_and_type(raw, offset + 4)
-        begin, offset = offset + HEADER_BYTES, offset + HEADER_BYTES + length
+        begin = offset + HEADER_BYTES
+        offset = offset + HEADER_BYTES + length
         if length > left - HEADER_BYTES or offset > size:
             break
         if kind == NOTHING or kind in RECYCLABLE:

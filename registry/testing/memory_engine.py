@@ -16,7 +16,9 @@ class LogInMemory:
     def __init__(self) -> None:
         self.entries: list[bytes] = []
         self.trimmed = 0  # the position before the first of `entries`
-        self.holder, self.epoch, self.expires_s = "", 0, 0.0
+        self.holder = ""
+        self.epoch = 0
+        self.expires_s = 0.0
         self.items: dict[str, Item] = {}
         self.puts = 0
         self.description = EngineDescription(host="memory")
@@ -31,7 +33,8 @@ class LogInMemory:
         if holder != self.holder:
             if not ttl_s or now_s < self.expires_s:
                 return 0
-            self.holder, self.epoch = holder, self.epoch + 1
+            self.holder = holder
+            self.epoch = self.epoch + 1
         self.expires_s = now_s + ttl_s
         return self.epoch if ttl_s else 0
 

@@ -13,7 +13,9 @@ from registry.values.fields.bounds import Unsigned
 from registry.values.sizes.limits import CHECK_NAME
 from registry.values.text.quote import quote
 
-PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
+PASSING = "passing"
+WARNING = "warning"
+CRITICAL = "critical"
 
 #: The check that shows whether the node is alive in the gossip pool.
 SERF_CHECK_ID = "serfHealth"

@@ -98,7 +98,8 @@ def _upstream_error(upstream: Settings) -> str | None:
 def _exposed_path_errors(paths: Iterable[Settings]) -> Iterable[str]:
     seen: Counter[tuple[str, Any]] = Counter()
     for each in paths:
-        path, port = each.get("Path", ""), each.get("ListenerPort", 0)
+        path = each.get("Path", "")
+        port = each.get("ListenerPort", 0)
         seen.update((("path", path), ("port", port)))
         rules = (
             (not path, "expose.paths: empty path exposed"),

@@ -7,7 +7,8 @@ import msgspec
 from registry.values.fields.bounds import Unsigned
 from registry.values.text.durations import HOUR
 
-RELEASE, DELETE = "release", "delete"
+RELEASE = "release"
+DELETE = "delete"
 
 TTL_NS_MAX = 24 * HOUR
 

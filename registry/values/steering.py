@@ -104,7 +104,8 @@ def adjusted(service: Service, by: Adjustment | None) -> Service:
     service = as_registered(service)
     if by is None:
         return service
-    meta, weights = service.meta, service.weights
+    meta = service.meta
+    weights = service.weights
     if by.weight is not None:
         meta = (meta or {}) | {_WEIGHT_KEY: str(by.weight)}
         weights = Weights(by.weight, min(by.weight, (weights or Weights()).warning))

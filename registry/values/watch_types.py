@@ -98,7 +98,8 @@ def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     """The path and the query parameters for a valid watch."""
     path, required, _ = WATCH_TYPES[kind]
     if kind == "checks":
-        service, state = given.get("service"), given.get("state", "any")
+        service = given.get("service")
+        state = given.get("state", "any")
         path = key_path(path, "checks", service) if service else key_path(path, "state", state)
     elif required:
         name = given[required]  # Consul's client drops one slash before a key

@@ -64,7 +64,8 @@ class EtcdClient:
     async def leave(self, member: EtcdMember) -> None:
         """Make the next call connect again, to another member if possible."""
         if member is self._member:
-            self._member, self._failed_endpoint = None, member.endpoint
+            self._member = None
+            self._failed_endpoint = member.endpoint
             await member.close()
 
     async def aclose(self) -> None:
@@ -73,7 +74,8 @@ class EtcdClient:
 
     async def _connect(self) -> EtcdMember:
         """Return the member that answers first, so that a dead one delays nothing."""
-        settings, credentials = self._settings, None
+        settings = self._settings
+        credentials = None
         if settings.uses_tls:
             credentials = await asyncio.to_thread(read_credentials, settings)
         members = [EtcdMember(each, settings, credentials) for each in settings.endpoints]

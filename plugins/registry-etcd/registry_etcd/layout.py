@@ -33,7 +33,8 @@ class StoredBatch(NamedTuple):
 
 
 def decode_batch(pair: wire.Pair) -> StoredBatch:
-    last, entries = int(pair.key.rpartition(b"/")[2]), _ENTRIES.decode(pair.value)
+    last = int(pair.key.rpartition(b"/")[2])
+    entries = _ENTRIES.decode(pair.value)
     return StoredBatch(last - len(entries) + 1, last, entries, len(pair.value))
 
 
@@ -50,9 +51,12 @@ def entries_from(first: int, batches: Sequence[StoredBatch]) -> list[bytes]:
 class LogKeys:
     def __init__(self, prefix: str, name: str) -> None:
         base = f"{prefix}{name}/".encode()
-        self.claim, self.epoch = base + b"claim", base + b"epoch"
-        self.end, self.trimmed = base + b"end", base + b"trimmed"
-        self._batches, self._items = base + b"batches", base + b"items/"
+        self.claim = base + b"claim"
+        self.epoch = base + b"epoch"
+        self.end = base + b"end"
+        self.trimmed = base + b"trimmed"
+        self._batches = base + b"batches"
+        self._items = base + b"items/"
 
     def item(self, key: str) -> bytes:
         return self._items + key.encode()

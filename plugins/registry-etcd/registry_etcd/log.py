@@ -47,7 +47,8 @@ class EtcdLog:
         keys = self._keys
         for _ in range(_CLAIM_ATTEMPTS):
             old, revision = await self._read_claim()
-            epoch, writes = old.epoch, []
+            epoch = old.epoch
+            writes = []
             if old.holder != holder:
                 if not ttl_s or self._age_s(old, revision) < old.ttl_s:
                     return 0
@@ -67,14 +68,16 @@ class EtcdLog:
 
     def _age_s(self, claim: _Claim, revision: int) -> float:
         if self._seen != (claim, revision):
-            self._seen, self._seen_at_s = (claim, revision), time.monotonic()
+            self._seen = (claim, revision)
+            self._seen_at_s = time.monotonic()
         return time.monotonic() - self._seen_at_s
 
     async def append(self, epoch: int, first: int, entries: Sequence[bytes]) -> None:
         if (tail := self._tail) is not None and not tail.waiters:
             self._tail = None
             await tail.close()  # we are the leader now, and need not watch our own appends
-        keys, last = self._keys, first + len(entries) - 1
+        keys = self._keys
+        last = first + len(entries) - 1
         if first == 1:
             is_next = wire.has_revision(keys.end, 0)
         else:
@@ -115,7 +118,8 @@ class EtcdLog:
     async def put(
         self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
     ) -> int:
-        item, conditions = self._keys.item(key), []
+        item = self._keys.item(key)
+        conditions = []
         if version is not None:
             conditions.append(wire.has_revision(item, version))
         if epoch is not None:

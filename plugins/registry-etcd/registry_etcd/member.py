@@ -95,7 +95,8 @@ def read_quota_bytes(endpoint: str, settings: Settings) -> int:
 
 def read_credentials(settings: Settings) -> grpc.ChannelCredentials:
     """Read the TLS files; blocks. They are first checked with `ssl`, for better error messages."""
-    context, names = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), f"ca_file {settings.ca_file}"
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    names = f"ca_file {settings.ca_file}"
     try:
         if settings.ca_file:
             context.load_verify_locations(settings.ca_file)
@@ -115,7 +116,8 @@ class EtcdMember:
     def __init__(
         self, endpoint: str, settings: Settings, credentials: grpc.ChannelCredentials | None
     ) -> None:
-        self.endpoint, self._settings = endpoint, settings
+        self.endpoint = endpoint
+        self._settings = settings
         target = f"dns:///{urlsplit(endpoint).netloc}"
         if credentials is None:
             self._channel = grpc.aio.insecure_channel(target, _OPTIONS)
@@ -124,7 +126,8 @@ class EtcdMember:
         self._token: str | None = None  # "" if etcd's authentication is off
         self._logging_in = asyncio.Lock()
         self._login: grpc.aio.UnaryUnaryCall | None = None  # kept until its result has been read
-        self._refusal, self._next_login_s = "", 0.0
+        self._refusal = ""
+        self._next_login_s = 0.0
         self._watchers: set[asyncio.Task[object]] = set()
         self._calls = 0
         self._is_closed = False

@@ -43,7 +43,8 @@ class Space:
     """Checks the size of etcd and compacts it, in one background task."""
 
     def __init__(self, client: EtcdClient, settings: Settings) -> None:
-        self._client, self._settings = client, settings
+        self._client = client
+        self._settings = settings
         self._key = settings.prefix.encode() + b"compaction"
         # The cached quota, and the connection over which it was read.
         self._quota: tuple[object, int] = (None, _DEFAULT_QUOTA_BYTES)
@@ -64,7 +65,8 @@ class Space:
         except EtcdRefused as error:
             return (f"the size of etcd is unknown ({error}); {_SEE_README}",)
         if status.used_bytes > quota_bytes * _WARNING_SHARE:
-            used, quota = round(status.used_bytes / (1 << 20)), round(quota_bytes / (1 << 20))
+            used = round(status.used_bytes / (1 << 20))
+            quota = round(quota_bytes / (1 << 20))
             return (f"etcd uses {used} MiB of its quota of {quota} MiB; {_SEE_README}",)
         if self._refusal:
             return (f"etcd refuses to compact its history ({self._refusal}); {_SEE_README}",)
@@ -86,7 +88,8 @@ class Space:
         """Record etcd's size and revision if needed. Returns the revision to compact to, or 0."""
         [found] = await self._client.read(wire.get(self._key))
         status, quota_bytes = await self._measure()
-        new, due = _Mark(status.revision, status.used_bytes), 0
+        new = _Mark(status.revision, status.used_bytes)
+        due = 0
         if found:
             old = msgspec.json.decode(found[0].value, type=_Mark)
             growth_bytes = status.used_bytes - old.used_bytes

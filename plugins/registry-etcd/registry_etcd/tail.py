@@ -23,7 +23,8 @@ class LogTail:
     """Watches the end of a log in one task, until `close` or the end of the watch."""
 
     def __init__(self, client: EtcdClient, keys: LogKeys) -> None:
-        self._client, self._keys = client, keys
+        self._client = client
+        self._keys = keys
         self.waiters = 0
         self._end = 0
         self._batches: deque[StoredBatch] = deque()
@@ -73,14 +74,17 @@ class LogTail:
             self._error = error
 
     async def _watch(self) -> None:
-        client, keys = self._client, self._keys
+        client = self._client
+        keys = self._keys
         await client.read_number(keys.end)  # a dummy read, to log in again if the token has expired
-        member, has_started = await client.member(), False
+        member = await client.member()
+        has_started = False
         try:
             async with aclosing(member.watch(keys.watch_batches())) as replies:
                 async for pairs in replies:
                     if not has_started:
-                        self._end, has_started = await client.read_number(keys.end), True
+                        self._end = await client.read_number(keys.end)
+                        has_started = True
                     for pair in pairs:
                         self._keep(decode_batch(pair))
                     self._changed.set()

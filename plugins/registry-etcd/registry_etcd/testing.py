@@ -28,7 +28,8 @@ class LocalEtcd:
     """
 
     def __init__(self, directory: Path, members: int = 1, *, arguments: Sequence[str] = ()) -> None:
-        self._directory, self._arguments = Path(directory), arguments
+        self._directory = Path(directory)
+        self._arguments = arguments
         scheme = "https" if any(each.startswith("--cert-file") for each in arguments) else "http"
         self._endpoints = [f"{scheme}://127.0.0.1:{port}" for port in free_ports(members)]
         self._peers = [f"http://127.0.0.1:{port}" for port in free_ports(members)]

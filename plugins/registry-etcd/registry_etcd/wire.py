@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 _VARINT, _BYTES = 0, 2  # etcd's messages have no other wire types
-_COMPARE_REVISION, _COMPARE_VALUE = 2, 3
+_COMPARE_REVISION = 2
+_COMPARE_VALUE = 3
 _NO_DELETIONS = 1
 
 
@@ -70,7 +71,8 @@ def _read_varint(message: bytes, at: int) -> tuple[int, int]:
     number = shift = 0
     while (byte := message[at]) & 0x80:
         number |= (byte & 0x7F) << shift
-        at, shift = at + 1, shift + 7
+        at = at + 1
+        shift = shift + 7
     return number | byte << shift, at + 1
 
 

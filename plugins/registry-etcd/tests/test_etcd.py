@@ -99,7 +99,8 @@ class TestEtcdLog(LogEngineContract):
 async def test_a_slow_follower_reads_mixed_batches_in_order(
     etcd: LocalEtcd, log_on: Opener
 ) -> None:
-    log, follower = await begin(log_on(etcd)), log_on(etcd)
+    log = await begin(log_on(etcd))
+    follower = log_on(etcd)
     await follower.wait(0)
     sizes = [*range(70), 40_000, *[1 << 20, 5] * 5]  # more than a read or the watch holds
     for position, size in enumerate(sizes, 2):
@@ -111,7 +112,8 @@ async def test_a_slow_follower_reads_mixed_batches_in_order(
 
 
 async def test_a_trim_of_several_steps_leaves_no_batch(etcd: LocalEtcd, log_on: Opener) -> None:
-    log, starts = await begin(log_on(etcd)), range(2, 2 * SPAN + 600, 256)
+    log = await begin(log_on(etcd))
+    starts = range(2, 2 * SPAN + 600, 256)
     for first in starts:
         await log.append(1, first, [bytes(first % 3 * 100)] * 256)
     await log.trim(starts[-1] - 1)
@@ -122,7 +124,8 @@ async def test_a_trim_of_several_steps_leaves_no_batch(etcd: LocalEtcd, log_on: 
 
 
 async def test_the_watch_answers_reads_but_never_the_end(etcd: LocalEtcd, log_on: Opener) -> None:
-    log, follower = await begin(log_on(etcd)), log_on(etcd)
+    log = await begin(log_on(etcd))
+    follower = log_on(etcd)
     await follower.wait(0)
     await log.append(1, 2, [b"2"])
     await follower.wait(1)
@@ -139,7 +142,8 @@ async def test_the_watch_answers_reads_but_never_the_end(etcd: LocalEtcd, log_on
 
 async def test_a_wait_survives_a_reconnection_at_its_start(etcd: LocalEtcd, log_on: Opener) -> None:
     log = await begin(log_on(etcd))
-    member, waiting = await log._client.member(), asyncio.gather(log.wait(0))
+    member = await log._client.member()
+    waiting = asyncio.gather(log.wait(0))
     while not member._watchers:  # noqa: ASYNC110 - an event would wake this task too late
         await asyncio.sleep(0)
     await log._client.leave(member)
@@ -147,7 +151,8 @@ async def test_a_wait_survives_a_reconnection_at_its_start(etcd: LocalEtcd, log_
 
 
 async def test_a_follower_continues_after_a_crash(etcd: LocalEtcd, log_on: Opener) -> None:
-    log, follower = await begin(log_on(etcd)), log_on(etcd)
+    log = await begin(log_on(etcd))
+    follower = log_on(etcd)
     await follower.wait(0)
     etcd.kill(0)
     try:
@@ -168,7 +173,8 @@ async def test_calls_leave_a_failed_leader(
     tmp_path: Path, log_on: Opener, fault: Callable[[LocalEtcd, int], None]
 ) -> None:
     with LocalEtcd(tmp_path, 3) as etcd:
-        log, follower = await begin(log_on(etcd)), log_on(etcd)
+        log = await begin(log_on(etcd))
+        follower = log_on(etcd)
         leader = etcd.leader()
         for client in (log._client, follower._client):
             while (member := await client.member()).endpoint != etcd.settings["endpoints"][leader]:
@@ -203,7 +209,9 @@ async def test_a_full_etcd_is_reported_and_recovers(tmp_path: Path, log_on: Open
                 await log.append(1, 2, [entry])
         assert await log.read(1) == [b"1"]
         [alarm] = wire.decode(await administer(etcd.settings, "Maintenance/Alarm"))[2]
-        disarm, member, no_space = 2, wire.decode(alarm)[1][0], 1
+        disarm = 2
+        member = wire.decode(alarm)[1][0]
+        no_space = 1
         await administer(etcd.settings, "Maintenance/Alarm", disarm, member, no_space)
         await log.append(1, 2, [b"2"])
 
@@ -254,7 +262,8 @@ async def test_a_late_quota_is_read_again(etcd: LocalEtcd, log_on: Opener) -> No
 async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
     user = {"user": "registry", "password": "sesame"}
     with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=4"]) as etcd:
-        log, follower = await begin(log_on(etcd, **user)), log_on(etcd, **user)
+        log = await begin(log_on(etcd, **user))
+        follower = log_on(etcd, **user)
         for name in (b"root", b"registry"):
             await administer(etcd.settings, "Auth/UserAdd", name, b"sesame", b"")
             await administer(etcd.settings, "Auth/RoleAdd", name)
@@ -311,8 +320,11 @@ async def test_an_agent_keeps_its_log_in_etcd(etcd: LocalEtcd, tmp_path: Path) -
 
 def write_certificates(directory: Path) -> dict[str, str]:
     """Return the settings for a new authority, and a certificate for clients and servers."""
-    signer, key, day = certificates.new_key(), certificates.new_key(), timedelta(days=1)
-    authority, public = certificates.new_authority(signer, "ca", day), certificates.public_key(key)
+    signer = certificates.new_key()
+    key = certificates.new_key()
+    day = timedelta(days=1)
+    authority = certificates.new_authority(signer, "ca", day)
+    public = certificates.public_key(key)
     certificate = certificates.new_certificate(
         authority, signer, public, name="a", lifetime=day, dns_names=[], addresses=["127.0.0.1"]
     )
@@ -324,7 +336,8 @@ def write_certificates(directory: Path) -> dict[str, str]:
 
 
 async def test_tls_verifies_both_sides(tmp_path: Path, log_on: Opener) -> None:
-    good, other = write_certificates(tmp_path / "good"), write_certificates(tmp_path / "other")
+    good = write_certificates(tmp_path / "good")
+    other = write_certificates(tmp_path / "other")
     flags = ["--trusted-ca-file={ca_file}", "--cert-file={cert_file}", "--key-file={key_file}"]
     arguments = ["--client-cert-auth", *(flag.format(**good) for flag in flags)]
     with LocalEtcd(tmp_path, arguments=arguments) as etcd:

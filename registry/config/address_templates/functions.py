@@ -133,7 +133,8 @@ def _compare(keys: list[str], first: Interface, second: Interface, *, like_go: b
     """Return -1, 0 or 1. `like_go` compares IPv4 with IPv6 as go-sockaddr does."""
     for key in keys:
         name = key.lstrip("+-")
-        one, other = _SORT_KEYS[name](first), _SORT_KEYS[name](second)
+        one = _SORT_KEYS[name](first)
+        other = _SORT_KEYS[name](second)
         if first.version != second.version:
             if name in ("address", "size"):
                 one, other = (0, 0) if like_go else (first.version, second.version)

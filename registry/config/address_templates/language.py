@@ -117,7 +117,8 @@ class _Run:
         return "".join(output)
 
     def pipeline(self, node: Any, scopes: Scopes) -> Any:
-        declaration, piped = _declaration(node), list[Any]()
+        declaration = _declaration(node)
+        piped = list[Any]()
         for command in node.children[1:] if declaration else node.children:
             piped = [self.command(command, scopes, piped)]
         for name in re.findall(r"\$\w*", declaration):
@@ -246,7 +247,8 @@ def _slice(value: str | list[Interface], *bounds: object) -> object:
 
 def _print(*values: object) -> str:
     """Concatenate the values. As in Go, put a space between two neighbouring non-strings."""
-    output, after_string = [], True
+    output = []
+    after_string = True
     for value in values:
         is_string = isinstance(value, str)
         output += ["" if is_string or after_string else " ", _text(value)]

@@ -99,7 +99,8 @@ class _LimitedUses:
     """
 
     def __init__(self, source: Source, uses: int) -> None:
-        self._source, self._uses_left = source, uses
+        self._source = source
+        self._uses_left = uses
 
     def use(self) -> bool:
         self._uses_left -= 1
@@ -124,7 +125,8 @@ class Answerer:
             rules = Rules.from_config(agent.config)
         except ValueError as error:
             raise ConfigError(str(error), field="domain") from error
-        self.agent, self.rules = agent, rules
+        self.agent = agent
+        self.rules = rules
         if rules.recursors:
             from registry.features.dns import recursors  # imported here: it loads most of dnspython
 
@@ -184,9 +186,11 @@ class Answerer:
 
     async def look_up(self, request: DnsRequest) -> bytes:
         """Resolve a request that `answer` did not find in the cache. Errors become SERVFAIL."""
-        started, rules = time.perf_counter_ns(), self.rules
+        started = time.perf_counter_ns()
+        rules = self.rules
         try:
-            lane, flow = running_lanes()[Urgency.USUAL], (current_caller.get(), "dns")
+            lane = running_lanes()[Urgency.USUAL]
+            flow = (current_caller.get(), "dns")
             with lane.counting(flow):
                 await lane.take_turn(flow)
                 answer = await self._resolve(request, rules)
@@ -231,7 +235,8 @@ class Answerer:
             return await self._forward(request, rules)
         sources = [each.source for each in reads if each.source is not None]
         if reply.is_reusable and 0 < len(sources) == len(reads):
-            first, size = sources[0], len(request.name) + _size(reply)
+            first = sources[0]
+            size = len(request.name) + _size(reply)
             key = request.name.lower(), request.rdtype, first.token
             source: Source = _FromViews(sources) if sources[1:] else first
             if reply.is_sample:

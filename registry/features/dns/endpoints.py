@@ -67,7 +67,8 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
     if len(lookup.labels) > 1:
         lookup = await _reading(request, lookup, rules)
     found = await _read(request, lookup)
-    problems, notes = ["This agent serves no DNS: ports.dns is off."], []
+    problems = ["This agent serves no DNS: ports.dns is off."]
+    notes = []
     instances: list[DnsInstanceObject] = []
     if is_served := bool(agent.config.listen_addresses("dns")):
         problems, instances = await _judge(request, lookup, rules, found)
@@ -87,7 +88,9 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
 
 
 def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
-    name, tag, datacenter = _NAME.of(request), _TAG.of(request), DATACENTER.of(request)
+    name = _NAME.of(request)
+    tag = _TAG.of(request)
+    datacenter = DATACENTER.of(request)
     lookup = explanation.lookup_of(name, rules)
     if lookup and lookup.kind is LookupKind.QUERY:
         raise _PREPARED.error(name, lookup.name)
@@ -102,7 +105,8 @@ def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
 
 async def _reading(request: ApiRequest, lookup: Lookup, rules: Rules) -> Lookup:
     """Split a dotted name into tag and service as DNS would, but with the caller's token."""
-    steps, value = choose_reading(lookup, rules), None
+    steps = choose_reading(lookup, rules)
+    value = None
     try:
         while True:
             step = steps.send(value)

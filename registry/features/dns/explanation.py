@@ -72,7 +72,8 @@ class Judge:
     @cached_property
     def _weights(self) -> dict[tuple[str, str], int]:
         """Map `(node, service id)` to the weight, for each instance that DNS may return."""
-        asked, rules = selected(self.lookup, self.instances), self.rules
+        asked = selected(self.lookup, self.instances)
+        rules = self.rules
         found = traffic.preferred(asked, rules.locality, only_passing=rules.only_passing)
         return {(each.node.node, each.service.id): traffic.weight_of(each) for each in found}
 
@@ -82,7 +83,8 @@ class Judge:
 
     def exclusions(self, instance: InstanceHealth) -> list[str]:
         """Return the reasons why DNS never returns this instance. Empty if it can be returned."""
-        lookup, found = self.lookup, []
+        lookup = self.lookup
+        found = []
         if not traffic.is_healthy(instance, only_passing=self.rules.only_passing):
             found.append(_health_reason(instance))
         if lookup.tag and not has_tags(instance.service.tags, (lookup.tag,)):
@@ -98,7 +100,8 @@ class Judge:
 
     def limits(self, instance: InstanceHealth) -> list[str]:
         """Return remarks on an instance that DNS does return, such as a low weight."""
-        found, ip = [], records.ip_of(self._address(instance))
+        found = []
+        ip = records.ip_of(self._address(instance))
         if instance.fails_open:
             found.append("it does not pass, but too few do, so the service fails open")
         elif not traffic.is_healthy(instance, only_passing=True):

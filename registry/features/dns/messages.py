@@ -133,7 +133,8 @@ class DnsRequest(msgspec.Struct, frozen=True, gc=False):
     def question(self, rules: Rules) -> Question:
         """Return the question for the resolver."""
         subnet = str(self.edns.subnet or "") if self.edns else ""
-        name, most = self.domain_name, records_max(self, rules)
+        name = self.domain_name
+        most = records_max(self, rules)
         return Question(name, self.rdtype, self.client[0], subnet, self.edns is not None, most)
 
 
@@ -179,7 +180,8 @@ def _read_edns(packet: bytes, at: int, authority: int, additional: int) -> Edns 
     for number in range(authority + additional):
         fields = _name_end(packet, at, may_point=True)
         rdtype, payload, flags, size = RECORD_FIELDS.unpack_from(packet, fields)
-        is_root, start = fields == at + 1, fields + RECORD_FIELDS.size
+        is_root = fields == at + 1
+        start = fields + RECORD_FIELDS.size
         if (at := start + size) > len(packet):
             raise ValueError("incomplete record")
         if rdtype == OPT:
@@ -191,7 +193,8 @@ def _read_edns(packet: bytes, at: int, authority: int, additional: int) -> Edns 
 
 def _read_subnet(options: bytes) -> Subnet | None:
     """Return the first subnet option. Others, such as cookies, are ignored (RFC 6891, 6.1.2)."""
-    subnet, at = None, 0
+    subnet = None
+    at = 0
     while at < len(options):
         code, size = _PAIR.unpack_from(options, at)
         start = at + _PAIR.size
@@ -253,7 +256,9 @@ class _Response:
     def __init__(
         self, request: DnsRequest, reply: Reply, rules: Rules, *, omits_txt: bool = False
     ) -> None:
-        self._request, self._reply, self._rules = request, reply, rules
+        self._request = request
+        self._reply = reply
+        self._rules = rules
         self._omits_txt = omits_txt
         self.answers: list[bytes] = []
         self._authority: list[bytes] = []
@@ -315,7 +320,8 @@ class _Response:
 
     def _shortened(self, name: WireName) -> bytes:
         """Replace a suffix shared with the question's name by a pointer (RFC 1035, 4.1.4)."""
-        asked, at = self._request.name, 0
+        asked = self._request.name
+        at = 0
         while self._rules.compress and name[at]:
             if asked.endswith(name[at:]):
                 pointer = _POINTER | HEADER_BYTES + len(asked) - len(name[at:])

@@ -132,7 +132,8 @@ def _service(before: list[str], datacenter: str) -> Lookup:
     if len(before) == 3 and before[1].lower() == "port":
         found = Lookup(LookupKind.SERVICE, before[2], "", datacenter, port=before[0])
     elif _is_rfc_2782(before):
-        name, tag = ".".join(before[:-1])[1:], before[-1][1:]
+        name = ".".join(before[:-1])[1:]
+        tag = before[-1][1:]
         return Lookup(LookupKind.SERVICE, name, "" if tag.lower() == "tcp" else tag, datacenter)
     else:
         found = Lookup(LookupKind.SERVICE, before[-1], ".".join(before[:-1]), datacenter)

@@ -95,9 +95,11 @@ def place_of(instance: InstanceHealth, *, wan: bool, port_name: str = "") -> Ins
     """
     service = instance.service
     outside = (service.tagged_addresses or {}).get(_WAN) if wan else None
-    address, port = service.address, service.port
+    address = service.address
+    port = service.port
     if outside is not None and outside.address:
-        address, port = outside.address, outside.port or port
+        address = outside.address
+        port = outside.port or port
     named = port_named(instance, port_name) if port_name else None
     if named is not None and not named.default:
         port = named.port
@@ -114,7 +116,8 @@ def address_of(node: Node, *, wan: bool, rdtype: int = SRV) -> str:
 
 def host_of(instance: InstanceHealth, rdtype: int, *, wan: bool) -> str:
     """Return an instance's IPv4 address for an A record, or its IPv6 address for AAAA."""
-    place, tagged = place_of(instance, wan=wan), instance.service.tagged_addresses or {}
+    place = place_of(instance, wan=wan)
+    tagged = instance.service.tagged_addresses or {}
     for tag in _family_tags(place.address, rdtype, wan=wan):
         if tag in tagged:
             return tagged[tag].address
@@ -189,7 +192,8 @@ def below(zone: WireName, *labels: bytes) -> WireName | None:
 
 def name_below(zone: WireName, name: str, kind: str, datacenter: str) -> WireName | None:
     """Return `NAME.KIND.DC.DOMAIN`, or None if a part is not a valid DNS name."""
-    labels, home = labels_of(name), labels_of(datacenter)
+    labels = labels_of(name)
+    home = labels_of(datacenter)
     if labels is None or home is None:
         return None
     return below(zone, *labels, kind.encode(), *home)

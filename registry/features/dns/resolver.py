@@ -185,7 +185,8 @@ def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
     """Pick up to `records_max` + 1 random answers from a pool. Return other replies unchanged."""
     if not reply.draws_max:
         return reply
-    pool, count = reply.answers, min(reply.draws_max, records_max + 1)
+    pool = reply.answers
+    count = min(reply.draws_max, records_max + 1)
     if cuts := reply.cuts:
         pool = pool[: bisect(cuts, rng.random() * cuts[-1]) + 1]
         count = min(count, len(pool))
@@ -254,7 +255,8 @@ class _Search:
 
     def __post_init__(self) -> None:
         self.owner = _wire(self.question.name) if self.depth else ASKED
-        self.origin, self.rdtype = _wire(self.zone), self.question.rdtype
+        self.origin = _wire(self.zone)
+        self.rdtype = self.question.rdtype
         #: The datacenter and the TTL of the records. A lookup may change both.
         self.datacenter, self.ttl = self.rules.datacenter, self.rules.node_ttl
         #: If the name is an alias: the reply about its target.
@@ -468,7 +470,8 @@ class _Search:
         `port` is the name of a port. With `is_sorted`, the given order wins over the weights.
         """
         limit = len(found) if self.is_reusable else self.question.records_max + 1
-        answers, most = [], limit
+        answers = []
+        most = limit
         is_cut = self.is_reusable and self._exceeds_pool(found)
         if self.rdtype == RdataType.SRV:
             answers = yield from self._srv(found, port, SRV_POOL_MAX if is_cut else limit)

@@ -16,7 +16,8 @@ async def dns_answers(agent: AgentFacade) -> list[Finding]:
     """Return a finding if DNS fails. An empty answer is fine: ACLs may hide the service."""
     if not agent.config.listen_addresses("dns"):
         return []
-    answerer, tokens = Answerer(agent), agent.tokens
+    answerer = Answerer(agent)
+    tokens = agent.tokens
     name = dns.name.from_text("consul.service", answerer.rules.domains[0])
     packet = dns.message.make_query(name, "A", id=0).to_wire()
     request = answerer.answer(packet, ("127.0.0.1", 0), over_tcp=False)

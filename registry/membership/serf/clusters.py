@@ -42,7 +42,8 @@ _REMEDY = "to move a client agent, stop it and delete the file cluster-id in its
 
 class ClusterFilter:
     def __init__(self, context: SerfContext, gone: GoneMembers) -> None:
-        self._context, self._gone = context, gone
+        self._context = context
+        self._gone = gone
         self._log_limiter = LogLimiter(LOGGED_MAX, clock=lambda: context.now_ms / 1000)
         #: Datacenter -> a server that was alive at the last lookup, cached to save a search.
         self._witnesses: dict[str, str] = {}
@@ -135,7 +136,8 @@ class ClusterFilter:
 
         `members` are the members that `server` lists as alive.
         """
-        context, new = self._context, cluster_of(server.tags)
+        context = self._context
+        new = cluster_of(server.tags)
         if new == self._own:
             self._has_live_server_until_ms = context.now_ms + REFUTATION_MS
         elif self._is_local(server) and self._follows(members):

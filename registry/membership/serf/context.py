@@ -92,7 +92,8 @@ class SerfContext:
         if event is None:
             return
         self.deliver(event)
-        member, snapshot = event.member, self.snapshot
+        member = event.member
+        snapshot = self.snapshot
         if snapshot and event.kind is MemberEventKind.JOIN:
             snapshot.alive(member.name, format_address((member.address, member.port)), self.now_ms)
         elif snapshot and event.kind is not MemberEventKind.UPDATE:

@@ -145,7 +145,8 @@ class SerfCore:
 
     def take_snapshot_write(self) -> SnapshotWrite | None:
         """Return the write to the snapshot file that is due, or None."""
-        snapshot, now_ms = self._context.snapshot, self._context.now_ms
+        snapshot = self._context.snapshot
+        now_ms = self._context.now_ms
         if snapshot is None:
             return None
         snapshot.clock(MEMBER_CLOCK, self.intents.clock.time - 1, now_ms)
@@ -196,7 +197,8 @@ class SerfCore:
         return self._context.settings.merge_error([member_of(node) for node in nodes])
 
     def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        foreign, role = self._context.settings.foreign_servers, SERVER_ROLE.encode()
+        foreign = self._context.settings.foreign_servers
+        role = SERVER_ROLE.encode()
         if foreign is None:
             return None
         # Decode only the nodes whose raw tags contain the server role; the others do not matter.

@@ -17,7 +17,8 @@ import msgspec
 from registry.errors import RemoteProtocolError
 from registry.membership.fields import from_map, pack, text_list, to_map, unpack_prefix
 
-_NODES, _TAG = 0, 1
+_NODES = 0
+_TAG = 1
 
 #: The most names in one filter. More could not fit in a query of 1024 bytes.
 _NAMES_MAX = 1024

@@ -28,7 +28,8 @@ class GoneMembers:
         return min(self._reap_at_ms, self._reconnect_at_ms, *(at_ms for at_ms, _ in self._prunes))
 
     def advance(self) -> None:
-        now_ms, config = self._context.now_ms, self._context.config
+        now_ms = self._context.now_ms
+        config = self._context.config
         due = [name for at_ms, name in self._prunes if at_ms <= now_ms]
         self._prunes = [prune for prune in self._prunes if prune[0] > now_ms]
         for name in due:

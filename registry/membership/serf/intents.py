@@ -62,14 +62,16 @@ class IntentHandling:
 
     def announce_join(self) -> None:
         """Tell all members that this member is in the pool. Call it after a successful join."""
-        name, l_time = self._context.name, self.clock.time
+        name = self._context.name
+        l_time = self.clock.time
         self.receive_join(name, l_time)
         self.outbox.put(encode(JoinIntent(l_time, name)))
 
     def announce_leave(self) -> Broadcast | None:
         """Announce our leave. Returns the queued message, or None if there is nobody to tell."""
         # Our clock is ahead of every join or leave that we have seen, so this leave overrides them.
-        name, l_time = self._context.name, self.clock.take()
+        name = self._context.name
+        l_time = self.clock.take()
         self.receive_leave(name, l_time)
         if not self._context.lower.has_hearers:
             return None
@@ -87,7 +89,8 @@ class IntentHandling:
 
     def merge(self, state: State) -> None:
         """Apply the joins and leaves in another member's state that are newer than ours."""
-        members, left = self._context.members, frozenset(state.left_members)
+        members = self._context.members
+        left = frozenset(state.left_members)
         ours = members.status_times()
         for name in state.left_members:
             l_time = state.status_times.get(name, 0)

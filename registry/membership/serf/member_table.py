@@ -183,10 +183,12 @@ class MemberTable:
         if entry is None:
             return None
         if entry.member.status is MemberStatus.LEAVING:
-            kind, status = MemberEventKind.LEAVE, MemberStatus.LEFT
+            kind = MemberEventKind.LEAVE
+            status = MemberStatus.LEFT
             self.left[name] = None
         elif entry.member.status is MemberStatus.ALIVE:
-            kind, status = MemberEventKind.FAILED, MemberStatus.FAILED
+            kind = MemberEventKind.FAILED
+            status = MemberStatus.FAILED
         else:
             return None
         entry.gone_at_ms = now_ms

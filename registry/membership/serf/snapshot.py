@@ -63,7 +63,8 @@ def replay(
     lines: Iterable[str], *, rejoin_after_leave: bool = False
 ) -> tuple[SnapshotState, list[str]]:
     """Return the state after `lines`, and the lines that are not valid (for the log)."""
-    state, strange = SnapshotState(), []
+    state = SnapshotState()
+    strange = []
     for line in lines:
         kind, _, rest = line.rstrip("\n").partition(" ")
         # A name may contain spaces, an address cannot: split at the last space.

@@ -51,9 +51,11 @@ class PoolFiles:
         return await asyncio.wrap_future(self._disk.submit(self._read))
 
     def _read(self) -> tuple[Keyring | None, SnapshotLog | None]:
-        settings, log = self._live.settings, self._live.log
+        settings = self._live.settings
+        log = self._live.log
         ring = open_keyring(settings, log)
-        path, rejoins = settings.snapshot_file, settings.serf.rejoins_after_leave
+        path = settings.snapshot_file
+        rejoins = settings.serf.rejoins_after_leave
         if path is None:
             return ring, None
         state, size_bytes, strange = load_snapshot(path, rejoin_after_leave=rejoins)

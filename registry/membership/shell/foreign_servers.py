@@ -34,7 +34,8 @@ SERVERS_MAX = 32
 
 class ForeignServerGuard:
     def __init__(self, live: LiveCore, streams: Streams) -> None:
-        self._live, self._streams = live, streams
+        self._live = live
+        self._streams = streams
         self._rule = live.settings.foreign_servers
         self._log_limiter = LogLimiter(SERVERS_MAX)
 
@@ -78,7 +79,8 @@ class ForeignServerGuard:
 
         Updates count too: a server that restarts before gossip notices causes no join event.
         """
-        member, rule = event.member, self._rule
+        member = event.member
+        rule = self._rule
         arrives = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
         is_new = arrives and member.name != self._live.settings.name
         if is_new and rule and rule.has_tags(member.tags) and self._log_limiter.admits():

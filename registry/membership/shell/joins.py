@@ -31,7 +31,8 @@ class Joins:
     """Runs joins, and hands each result from the core to the caller that waits for it."""
 
     def __init__(self, live: LiveCore, foreign: ForeignServerGuard) -> None:
-        self._live, self._foreign = live, foreign
+        self._live = live
+        self._foreign = foreign
         self._joining = 0  # calls of `join` in progress
         self._has_rejoined = False
         self._waiting: dict[int, asyncio.Future[RemoteProtocolError | None]] = {}

@@ -40,7 +40,8 @@ class LiveCore:
 
     def begin(self, address: Address, ring: Keyring | None, snapshot: SnapshotLog | None) -> None:
         """Create the SWIM and Serf cores. This agent, at `address`, is the only member so far."""
-        settings, now = self.settings, now_ms()
+        settings = self.settings
+        now = now_ms()
         # This generator spreads load and selects nodes. It is not used for secrets.
         rng = random.Random(random.SystemRandom().getrandbits(64))
         versions = replace(settings.swim.versions, delegate_current=settings.serf.protocol)

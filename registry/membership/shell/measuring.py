@@ -15,7 +15,8 @@ FLAP_S: Final = 60.0
 
 class PoolMetrics:
     def __init__(self, recorder: Recorder, network: str) -> None:
-        self._recorder, self._network = recorder, network
+        self._recorder = recorder
+        self._network = network
         #: When each currently failed member failed, by name.
         self._failed_at_s: dict[str, float] = {}
 
@@ -36,7 +37,8 @@ class PoolMetrics:
         if not isinstance(event, MemberEvent):
             self.count("serf.events" if isinstance(event, UserEvent) else "serf.queries")
             return
-        kind, now_s = event.kind, time.monotonic()
+        kind = event.kind
+        now_s = time.monotonic()
         self.count(f"serf.member.{'left' if kind is MemberEventKind.LEAVE else kind.name.lower()}")
         failed_at_s = self._failed_at_s.pop(event.member.name, None)
         if kind is MemberEventKind.FAILED:

@@ -141,7 +141,9 @@ class GossipPool:
 
     async def _loop(self) -> None:
         """Feed the core and perform its outputs, until this member has left or lost its name."""
-        core, wake, metrics = self._live.running, self._live.wake, self._live.metrics
+        core = self._live.running
+        wake = self._live.wake
+        metrics = self._live.metrics
         loop = asyncio.get_running_loop()
         while not self._live.left.is_set() and self._name_lost is None:
             wake.clear()
@@ -199,7 +201,8 @@ class GossipPool:
     def _deliver(self, event: SerfEvent) -> None:
         self._live.metrics.count_event(event)
         if isinstance(event, MemberEvent):
-            kind, member = event.kind.name, event.member
+            kind = event.kind.name
+            member = event.member
             # Keep Consul's wording, such as EventMemberJoin, because operators search for it.
             # Updates are only DEBUG: every member would log every change of tags.
             level = logging.DEBUG if event.kind is MemberEventKind.UPDATE else logging.INFO
@@ -331,7 +334,8 @@ class GossipPool:
 
         Returns the answers of all members, or those that came before the timeout.
         """
-        name, payload = key_queries.NAMES[operation], key_queries.encode_request(key)
+        name = key_queries.NAMES[operation]
+        payload = key_queries.encode_request(key)
         question = NewQuery(name=name, payload=payload, relay_factor=relay_factor)
         return key_queries.tally(*await self.ask_all(question), wan=self.settings.label == "wan")
 

@@ -84,7 +84,9 @@ class Streams:
     async def _serve(
         self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        settings, log, swim = self._live.settings, self._live.log, self._live.running.swim
+        settings = self._live.settings
+        log = self._live.log
+        swim = self._live.running.swim
         try:
             async with asyncio.timeout(settings.swim.stream_timeout_ms / 1000) as limit:
                 with self._memory.claim(accepted.caller, 0, partial(expire, limit)) as memory:

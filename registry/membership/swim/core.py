@@ -66,7 +66,8 @@ class SwimCore:
         keyring: Keyring | None = None,
         former_incarnation: int = 0,
     ) -> None:
-        self._config, self._former_incarnation = config, former_incarnation
+        self._config = config
+        self._former_incarnation = former_incarnation
         #: Encrypts and compresses messages. The shell also uses it, for TCP connections.
         self.envelope = GossipEnvelope(
             keyring, config.compresses, config.verifies_incoming, config.encrypts_outgoing
@@ -76,7 +77,8 @@ class SwimCore:
     def start(self, delegate: Delegate, now_ms: float) -> None:
         """Start as an alive node. Calls `delegate.node_joined` for this node."""
         context = self._context
-        context.delegate, context.now_ms = delegate, now_ms
+        context.delegate = delegate
+        context.now_ms = now_ms
         self._precedence = Precedence(context)
         self._prober = Prober(context, self._precedence)
         self._relays = Relays(context)
@@ -147,7 +149,8 @@ class SwimCore:
 
     def _gossip_targets(self) -> list[NodeEntry]:
         """Pick nodes to gossip to: at random, or in a small pool those that have waited longest."""
-        context, count = self._context, self._config.gossip_nodes
+        context = self._context
+        count = self._config.gossip_nodes
         if not context.is_small_pool:
             return context.nodes.choose(count, context.hears_gossip)
         nodes = context.hearers()

@@ -100,7 +100,8 @@ class Keyring:
 
         if len(payload) < 1 + _NONCE_BYTES + _TAG_BYTES or payload[0] not in (PADDED, PLAIN):
             raise RemoteProtocolError("this is not an encrypted message")
-        nonce, ciphertext = payload[1 : 1 + _NONCE_BYTES], payload[1 + _NONCE_BYTES :]
+        nonce = payload[1 : 1 + _NONCE_BYTES]
+        ciphertext = payload[1 + _NONCE_BYTES :]
         for cipher in self._ciphers.values():
             try:
                 plaintext = cipher.decrypt(nonce, ciphertext, associated)

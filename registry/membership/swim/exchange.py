@@ -174,7 +174,8 @@ class Exchange:
         join: bool,
         is_brief: bool = False,
     ) -> int:
-        context, began_ms = self._context, self._context.now_ms
+        context = self._context
+        began_ms = self._context.now_ms
 
         def replied(result: StreamResult) -> Iterator[None]:
             try:
@@ -269,7 +270,8 @@ class Exchange:
     def _merge(self, message: PushPull, *, join: bool) -> Iterator[None]:
         """Apply a received state step by step. Raises `RemoteProtocolError` if it is refused."""
         context = self._context
-        listing, sender = context.nodes.listing, [node.name for node in message.nodes[:1]]
+        listing = context.nodes.listing
+        sender = [node.name for node in message.nodes[:1]]
         changed = listing.to_merge(message.nodes, also=[context.name, *sender])
         validate_versions({*listing.spoken, *((node.state, node.versions) for node in changed)})
         if join and (reason := context.delegate.merge_error(changed)):

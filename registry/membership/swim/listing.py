@@ -27,7 +27,9 @@ class Listing:
         if node.name in self._nodes:
             self._unindex(node.name)
         data = encode_node(node)
-        self._nodes[node.name], self.encoded[node.name], self.decoded[data] = node, data, node
+        self._nodes[node.name] = node
+        self.encoded[node.name] = data
+        self.decoded[data] = node
         self.spoken[node.state, node.versions] += 1
         if node.state is NodeState.SUSPECT:
             self.suspects[node.name] = None
@@ -49,5 +51,6 @@ class Listing:
 
         Suspects are returned too, because a second report confirms a suspicion.
         """
-        ours, wanted = self._nodes.get, {*also, *self.suspects}
+        ours = self._nodes.get
+        wanted = {*also, *self.suspects}
         return [node for node in nodes if node != ours(node.name) or node.name in wanted]

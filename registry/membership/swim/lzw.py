@@ -40,10 +40,14 @@ def encode(data: bytes, *, leading_clear: bool = True) -> bytes:
     """Compress `data`. Consul always sends the leading clear code, but does not require it."""
     out = bytearray()
     table: dict[int, int] = {}  # (prefix code << 8 | next byte) -> code of the longer string
-    width, top, overflow = _WIDTH_MIN, _END, 1 << _WIDTH_MIN
-    bits, bit_count = 0, 0
+    width = _WIDTH_MIN
+    top = _END
+    overflow = 1 << _WIDTH_MIN
+    bits = 0
+    bit_count = 0
     if leading_clear or not data:
-        bits, bit_count = _CLEAR, width
+        bits = _CLEAR
+        bit_count = width
     rest = iter(data)
     code = next(rest, -1)
     for byte in rest:
@@ -62,7 +66,9 @@ def encode(data: bytes, *, leading_clear: bool = True) -> bytes:
         if top == _TABLE_FULL:
             bits |= _CLEAR << bit_count
             bit_count += width
-            width, top, overflow = _WIDTH_MIN, _END, 1 << _WIDTH_MIN
+            width = _WIDTH_MIN
+            top = _END
+            overflow = 1 << _WIDTH_MIN
             table.clear()
         else:
             table[key] = top
@@ -90,7 +96,8 @@ def decode(data: bytes, bytes_max: int) -> bytes:
     out = bytearray()
     position = _WIDTH_MIN if int.from_bytes(data[:2], "little") % (1 << _WIDTH_MIN) == _CLEAR else 0
     for _ in range(_TABLES_MIN + len(data) // _TABLE_BYTES_MIN):
-        table, stop = _Table(), None
+        table = _Table()
+        stop = None
         while stop is None:
             width, count = table.next_run()
             codes, stop = _read_codes(data, position, width, count)
@@ -123,7 +130,10 @@ class _Table:
         return width, min(_CODES_AT_ONCE, (1 << width) - top)
 
     def expand(self, codes: Sequence[int]) -> bytes:
-        entries, firsts, previous, parts = self._entries, self._firsts, self._previous, []
+        entries = self._entries
+        firsts = self._firsts
+        previous = self._previous
+        parts = []
         try:
             for code in codes:
                 first = firsts[code]
@@ -158,7 +168,8 @@ def _read_codes(
     text, stop = words.decode("utf-16-le"), None  # `str.find` is much faster than a tuple search
     for code in (_CLEAR, _END):
         if (index := text.find(chr(code), 0, count)) >= 0:
-            count, stop = index, code
+            count = index
+            stop = code
     return struct.unpack_from(f"<{count}H", words), stop
 
 
@@ -169,7 +180,8 @@ def _spreading_steps(width: int) -> list[tuple[int, int]]:
     The first step moves the upper half of the codes, the second the upper half of each half, and so
     on.
     """
-    steps, half = [], _CODES_AT_ONCE
+    steps = []
+    half = _CODES_AT_ONCE
     while half := half // 2:
         upper = (1 << half * width) - 1 << half * width
         mask = sum(upper << 16 * first for first in range(0, _CODES_AT_ONCE, 2 * half))

@@ -52,7 +52,8 @@ class NodeEntry:
 
     def change(self, state: NodeState, now_ms: float) -> None:
         if state is not self.state:
-            self.state, self.changed_ms = state, now_ms
+            self.state = state
+            self.changed_ms = now_ms
 
     def view(self) -> SwimNode:
         return SwimNode(

@@ -199,7 +199,8 @@ class Precedence:
 
     def _accept_alive(self, entry: NodeEntry, message: Alive) -> None:
         context = self._context
-        was_gone, old_meta = entry.is_gone, entry.meta
+        was_gone = entry.is_gone
+        old_meta = entry.meta
         entry.suspicion = entry.alive_elsewhere = None
         entry.incarnation = message.incarnation
         entry.meta = message.meta

@@ -185,7 +185,8 @@ class Prober:
         return nodes.after(self._context.name, _is_alive)
 
     def _begin(self, node: NodeEntry) -> Probe:
-        context, config = self._context, self._context.config
+        context = self._context
+        config = self._context.config
         wait_ms: float = config.probe_interval_ms
         # Wait longer if our own health is poor, unless the node is known to have moved.
         if not node.alive_elsewhere:
@@ -209,7 +210,8 @@ class Prober:
 
     def _ping_without_broadcasts(self, probe: Probe) -> None:
         """Send a ping without attaching gossip, which would be wasted if the node is dead."""
-        context, node = self._context, probe.node
+        context = self._context
+        node = probe.node
         messages = [encode(self._ping(probe))]
         if node.state is NodeState.SUSPECT:
             # The suspect must learn of the accusation at once, so that it can refute.
@@ -246,7 +248,8 @@ class Prober:
                 context.nodes.drop(node)
 
     def _ask_helpers(self, probe: Probe) -> None:
-        context, config = self._context, self._context.config
+        context = self._context
+        config = self._context.config
         probe.has_asked_helpers = True
         # Ping the node directly once more, because the first ping or its ack may have been lost.
         self._ping_without_broadcasts(probe)
@@ -319,7 +322,8 @@ class Prober:
         self._answered_until_ms = context.now_ms + valid_ms
 
     def _finish_at_deadline(self, probe: Probe) -> None:
-        context, name = self._context, probe.node.name
+        context = self._context
+        name = probe.node.name
         if probe.answered_by_stream:
             context.note(f"a node answers by TCP but not by UDP: node={name}")
             self._succeed(probe)

@@ -96,7 +96,8 @@ def _read_address(key: str, ip: Any, port: Any) -> Address:
 
 
 def _read_source(key: str, ip: Any, port: Any) -> Address | None:
-    ip, port = read_bytes(key, ip), UINT16.read("SourcePort", port)
+    ip = read_bytes(key, ip)
+    port = UINT16.read("SourcePort", port)
     return (unpack_ip(ip), port) if ip and port else None
 
 
@@ -340,9 +341,12 @@ def _decode_user_stream(data: bytes) -> UserMessage:
 def _decode_push_pull(data: bytes, known: KnownNode) -> PushPull:
     values = ValueReader(memoryview(data)[1:])
     header = push_pull_header(values.next())
-    nodes, unknown, tail = [], ValueReader(), 1 + values.position
+    nodes = []
+    unknown = ValueReader()
+    tail = 1 + values.position
     for end in values.ends(header.nodes):
-        raw, tail = data[tail : 1 + end], 1 + end
+        raw = data[tail : 1 + end]
+        tail = 1 + end
         if (node := known(raw)) is None:
             unknown.feed(raw)
             node = from_map(SwimNode, unknown.next())
@@ -354,7 +358,8 @@ def _decode_push_pull(data: bytes, known: KnownNode) -> PushPull:
 
 def push_pull_header(value: Any) -> PushPullHeader:
     header = from_map(PushPullHeader, value)
-    nodes, state_length = header.nodes, header.user_state_len
+    nodes = header.nodes
+    state_length = header.user_state_len
     if nodes > NODES_MAX or state_length > STREAM_BYTES_MAX:
         raise RemoteProtocolError(f"a push/pull of {nodes} nodes and {state_length} bytes")
     return header

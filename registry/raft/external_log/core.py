@@ -129,7 +129,8 @@ class ExternalLogCore(RaftCore):
 
     @property
     def progress(self) -> Mapping[str, ProgressView]:
-        now, voters = self._replica.now, self._replica.voters
+        now = self._replica.now
+        voters = self._replica.voters
         peers = self.holder.peers if self.holder is not None else {}
         return {peer: each.view(now, is_voter=peer in voters) for peer, each in peers.items()}
 
@@ -169,7 +170,8 @@ class ExternalLogCore(RaftCore):
 
     def extend(self, entries: Sequence[Entry]) -> None:
         """Append and commit entries from the engine, skipping any that the local log has."""
-        log, replica = self._log, self._replica
+        log = self._log
+        replica = self._replica
         known = log.last_index + 1 - entries[0].index
         if known < 0:
             raise InvariantViolated("a gap before the engine's entries", index=entries[0].index)
@@ -304,7 +306,8 @@ class ExternalLogCore(RaftCore):
     def _become_follower(self, term: int, leader_id: str, reason: str) -> None:
         if self.holder is not None:
             self.holder.end()
-            self._led_at, self.holder = self.holder.renewed_at, None
+            self._led_at = self.holder.renewed_at
+            self.holder = None
             self._reset_election_timer()
         super()._become_follower(term, leader_id, reason)
 
@@ -330,7 +333,8 @@ class ExternalLogCore(RaftCore):
         """Check a heartbeat against our log, and stop participating if they contradict."""
         if heartbeat.term < self.term:
             return
-        log, term = self._log, self._log.term(heartbeat.commit_index)
+        log = self._log
+        term = self._log.term(heartbeat.commit_index)
         is_longer = heartbeat.term > log.last_term and heartbeat.commit_index < log.last_index
         is_other = term is not None and heartbeat.commit_term not in (0, term)
         self._contradicted_at = self._replica.now if is_longer or is_other else None
@@ -354,10 +358,12 @@ class ExternalLogCore(RaftCore):
 
     def _note_contact(self) -> None:
         if self._awaited is not None and self._awaited[0] <= self._log.commit_index:
-            self._led_at, self._awaited = self._awaited[1], None
+            self._led_at = self._awaited[1]
+            self._awaited = None
 
     def _report(self) -> None:
-        replica, log = self._replica, self._log
+        replica = self._replica
+        log = self._log
         self._reported_index = log.durable_index
         index = 0 if self._trimmed_at == log.last_index else log.durable_index
         wanted = log.last_index + 1 if self.wants_relay and self.takes_entries else 0

@@ -43,7 +43,8 @@ BATCH_ENTRIES = 256
 
 def _first_entry(replica: Replica) -> Entry:
     """Return a new leader's first entry: a no-op, or its promotion if it is still a learner."""
-    index, configuration = replica.log.last_index + 1, replica.configuration
+    index = replica.log.last_index + 1
+    configuration = replica.configuration
     if replica.is_voter:
         return Entry(index, replica.term, EntryKind.NOOP)
     promotion = Promote(id=replica.id, based_on=configuration.index)
@@ -88,7 +89,8 @@ class LeaseHolder:
         # Check again: the driver may have checked against Raft's limit just before a migration.
         if max(map(len, data), default=0) > (limit := self._replica.config.max_entry_bytes):
             raise TooLarge(f"an entry is over the limit of {limit} bytes of a log engine")
-        term, first = self._replica.term, self._next_index
+        term = self._replica.term
+        first = self._next_index
         self.uncommitted += [Entry(at, term, kind, item) for at, item in enumerate(data, first)]
         return [(term, at) for at in range(first, first + len(data))]
 
@@ -117,7 +119,8 @@ class LeaseHolder:
 
     def _validate_change(self, change: ConfigChange | Seal, following: Configuration) -> None:
         """Raise `ChangeRejected` if the change could leave the cluster without a leader."""
-        replica, voters = self._replica, voter_ids(following)
+        replica = self._replica
+        voters = voter_ids(following)
         if (
             isinstance(change, Promote)
             and self.peers[change.id].match < replica.log.first_index - 1
@@ -134,7 +137,8 @@ class LeaseHolder:
 
     def next_batch(self) -> list[Entry]:
         """The entries of the next append: up to `max_append_bytes`, but at least one."""
-        batch, size = self.uncommitted[:BATCH_ENTRIES], 0
+        batch = self.uncommitted[:BATCH_ENTRIES]
+        size = 0
         for count, entry in enumerate(batch):
             size += len(entry.data) + ENTRY_OVERHEAD_BYTES
             if count and size > self._replica.config.max_append_bytes:
@@ -188,7 +192,8 @@ class LeaseHolder:
             self._lease_until = self.renewed_at + LEASE_FACTOR * self._replica.config.lease_ticks
 
     def clock_jumped(self) -> None:
-        self._lease_until, self._renewal_began_at = 0, None
+        self._lease_until = 0
+        self._renewal_began_at = None
 
     # -- time --------------------------------------------------------------------------------
 
@@ -227,7 +232,8 @@ class LeaseHolder:
     def _send_heartbeats(self) -> None:
         replica = self._replica
         self._heartbeat_at = replica.now
-        index, term = replica.log.last_index, replica.log.last_term
+        index = replica.log.last_index
+        term = replica.log.last_term
         for peer in self.peers:
             envelope = replica.envelope(peer)
             replica.send(HeartbeatRequest(**envelope, commit_index=index, commit_term=term))

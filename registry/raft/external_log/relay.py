@@ -87,7 +87,8 @@ class Lag:
 
     def note_sign(self, last_index: int, now: int) -> None:
         if last_index != self._index:
-            self._index, self._first_at = last_index, now
+            self._index = last_index
+            self._first_at = now
         self._last_at = now
 
     def ticks(self, last_index: int) -> int:

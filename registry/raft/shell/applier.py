@@ -62,7 +62,8 @@ class Applier:
             self._tasks.create_task(self._prepare(entries[at]), name="raft-preparation")
 
     def _apply_now(self, entries: Sequence[Entry]) -> None:
-        core, committed_s = self._state.core, time.perf_counter()
+        core = self._state.core
+        committed_s = time.perf_counter()
         results = self._machine.apply(entries)
         assert len(results) == len(entries), "each proposal gets the result of its own entry"
         self._metrics.applied(len(entries), elapsed_ms(committed_s))

@@ -60,7 +60,8 @@ def install_snapshot(parts: ShellParts, meta: SnapshotMeta, staged: Staged | Non
 
     At startup no data is staged, so the whole restore runs here and blocks.
     """
-    log, machine = parts.log, parts.machine
+    log = parts.log
+    machine = parts.machine
     log.begin_install(meta)
     if staged is not None:
         machine.install(staged)
@@ -158,8 +159,10 @@ class Compaction:
     def _compact_if_due(self) -> None:
         """Compact the log once it has grown past a threshold of entries or bytes (R-50). The newest
         entries are kept for slow followers."""
-        parts, settings = self._parts, self._parts.settings
-        base, applied = parts.log.first_index() - 1, parts.machine.applied_index
+        parts = self._parts
+        settings = self._parts.settings
+        base = parts.log.first_index() - 1
+        applied = parts.machine.applied_index
         kept = settings.trailing_entries if base else 0
         too_many = applied - base - kept >= settings.compaction_threshold_entries
         kept_bytes = settings.trailing_bytes if base else 0
@@ -230,7 +233,8 @@ class Compaction:
         self._inbox.submit(offer)
         await offered  # resumes after the loop step that ran `offer`
         if prepared is not None and self._installed == meta:
-            recorder, took_ms = self._parts.recorder, elapsed_ms(began_s)
+            recorder = self._parts.recorder
+            took_ms = elapsed_ms(began_s)
             recorder.gauge("raft.fsm.lastRestoreDuration", took_ms)
             recorder.sample("raft.fsm.restore", took_ms)
             if sender:

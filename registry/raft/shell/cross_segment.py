@@ -46,7 +46,9 @@ class CrossSegmentMessages:
     def __init__(
         self, parts: ShellParts, compaction: Compaction, clock: Callable[[], float]
     ) -> None:
-        self._parts, self._compaction, self._clock = parts, compaction, clock
+        self._parts = parts
+        self._compaction = compaction
+        self._clock = clock
         self._early: deque[AnyMessage] = deque(maxlen=_BUFFERED_MAX)
         self._asks_from_s = 0.0
         self._transfer_at_s = -math.inf  # when we last got a snapshot chunk or asked for a snapshot
@@ -116,7 +118,8 @@ class CrossSegmentMessages:
         if isinstance(message, HeartbeatRequest):
             send([HeartbeatReply(**envelope)])
         elif isinstance(message, AppendRequest):
-            rejected, number = message.prev_index, message.round
+            rejected = message.prev_index
+            number = message.round
             send([AppendReply(**envelope, success=False, rejected_prev=rejected, round=number)])
 
 

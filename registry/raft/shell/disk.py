@@ -48,8 +48,12 @@ from registry.raft.messages import (
 from registry.storage.keys import RAFT, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Store, prefix_stop
 
-_IDENTITY, _HARD_STATE, _BASE, _PENDING = RAFT + b"i", RAFT + b"h", RAFT + b"b", RAFT + b"p"
-_RECOVERY, _ORIGIN = RAFT + b"r", RAFT + b"o"
+_IDENTITY = RAFT + b"i"
+_HARD_STATE = RAFT + b"h"
+_BASE = RAFT + b"b"
+_PENDING = RAFT + b"p"
+_RECOVERY = RAFT + b"r"
+_ORIGIN = RAFT + b"o"
 _ENGINE_NOTES = RAFT + b"e"
 _LOG = RAFT + b"l"
 _LOG_STOP = prefix_stop(_LOG)
@@ -268,7 +272,8 @@ class DiskLog:
 
         Fewer are kept if they exceed `size_bytes`.
         """
-        kept_bytes, kept = 0, 0
+        kept_bytes = 0
+        kept = 0
         for size in reversed(self._sizes):
             kept_bytes += size
             if kept == entries or kept_bytes > size_bytes:
@@ -324,7 +329,9 @@ class DiskLog:
         batch.put(_RECOVERY, _frame(recovery))
         batch.delete(_ORIGIN)  # trust this directory even if it is a copy: the operator chose it
         self._restart_after(meta, batch)
-        self.identity, self.hard_state, self.recovery = identity, hard_state, recovery
+        self.identity = identity
+        self.hard_state = hard_state
+        self.recovery = recovery
         self.origin = TrustedStart()
 
     def trust(self, origin: TrustedStart) -> None:
@@ -472,7 +479,8 @@ class DiskLog:
         self._base = base
 
     def _cut_by_bytes(self, low: int, high: int, max_bytes: int) -> int:
-        total, first = 0, low - self._base.index - 1
+        total = 0
+        first = low - self._base.index - 1
         for position in range(first, first + high - low):
             total += self._sizes[position]
             if total > max_bytes and position > first:
@@ -526,7 +534,8 @@ def _put_entry(entry: Entry) -> tuple[int, bytes, bytes]:
 
 def _decode_entry(key: bytes, value: bytes) -> Entry:
     index = decode_u64(key[len(_LOG) :])
-    header, data = value[_CRC_BYTES : _CRC_BYTES + _HEADER.size], value[_CRC_BYTES + _HEADER.size :]
+    header = value[_CRC_BYTES : _CRC_BYTES + _HEADER.size]
+    data = value[_CRC_BYTES + _HEADER.size :]
     checksum = zlib.crc32(data, zlib.crc32(header, index & 0xFFFFFFFF))
     if len(header) < _HEADER.size or int.from_bytes(value[:_CRC_BYTES], "big") != checksum:
         raise Corrupt(

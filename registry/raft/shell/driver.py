@@ -261,7 +261,8 @@ class RaftDriver:
         self._inbox.wake()
         read = self._reads.add(consistent=consistent)
         if consistent:
-            began_s, sample = time.perf_counter(), self._metrics.time_consistent_read
+            began_s = time.perf_counter()
+            sample = self._metrics.time_consistent_read
             read.add_done_callback(lambda _: sample(elapsed_ms(began_s)))
         await read
 

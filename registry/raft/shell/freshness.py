@@ -26,7 +26,8 @@ class Freshness:
         self._contact_at_s: float | None = None
 
     def invalidate(self) -> None:
-        self._has_lease_until_s, self._contact_at_s = -math.inf, None
+        self._has_lease_until_s = -math.inf
+        self._contact_at_s = None
 
     def has_lease(self) -> bool:
         """Whether this server has the lease, and has applied all that is committed (R-36)."""

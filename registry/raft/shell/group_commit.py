@@ -70,7 +70,8 @@ class GroupCommit:
         wake: Callable[[], None],
         time_sync: Callable[[float], None],
     ) -> None:
-        self._time_sync, self._sync_began_s = time_sync, 0.0
+        self._time_sync = time_sync
+        self._sync_began_s = 0.0
         self.syncs = 0
         self._parts = parts
         self._compaction = compaction

@@ -101,10 +101,12 @@ class LeaderSnapshots:
 
     async def _send_snapshot(self, peer: str) -> None:
         """Send `peer` a snapshot. Meanwhile the entries after it are not compacted (R-54)."""
-        parts, name = self._parts, self._parts.name_of(peer)
+        parts = self._parts
+        name = self._parts.name_of(peer)
         self.pins[peer] = parts.log.first_index() - 1
         meta: SnapshotMeta | None = None
-        index, delivered = 0, False
+        index = 0
+        delivered = False
         try:
             async with asyncio.timeout(parts.settings.snapshot_transfer_ms_max / 1000):
                 meta = await self._recent_snapshot()
@@ -131,7 +133,8 @@ class LeaderSnapshots:
         self._inbox.submit(report)
 
     def _new_sending(self, peer: str, meta: SnapshotMeta) -> Sending:
-        parts, leadership = self._parts, self.leadership
+        parts = self._parts
+        leadership = self.leadership
 
         def send(offset: int, data: bytes, done: bool) -> None:
             if leadership.is_over:

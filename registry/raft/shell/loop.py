@@ -118,7 +118,8 @@ class RaftLoop:
 
         So a follower that is far behind still handles messages while it catches up.
         """
-        core, entries = self.state.core, 0
+        core = self.state.core
+        entries = 0
         while core.has_ready():
             if entries >= _STEP_ENTRIES:
                 self.inbox.wake()

@@ -60,7 +60,8 @@ class RaftMetrics:
         self._time_own_sync = recorder.timer("raft.leader.dispatchLog").add
         self._time_sync = recorder.timer("raft.rpc.appendEntries.storeLogs").add
         self._role = RaftRole.FOLLOWER
-        self._sampled_at_s, self._cpu_s = time.perf_counter(), time.thread_time()
+        self._sampled_at_s = time.perf_counter()
+        self._cpu_s = time.thread_time()
         self.entry_times = EntryTimes(self._sampled_at_s, first_index)
         self._last_batch = 0
         recorder.gauge("raft.fsm.lastRestoreDuration", 0)
@@ -87,7 +88,8 @@ class RaftMetrics:
 
     def set_gauges(self) -> None:
         age_ms = elapsed_ms(self.entry_times.time_of_oldest())
-        leads, gauge = self._role is RaftRole.LEADER, self._recorder.gauge
+        leads = self._role is RaftRole.LEADER
+        gauge = self._recorder.gauge
         gauge("raft.leader.oldestLogAge", age_ms if leads else math.nan)
         gauge("raft.commitNumLogs", self._last_batch if leads else math.nan)
 
@@ -96,9 +98,11 @@ class RaftMetrics:
         now_s = time.perf_counter()
         if now_s - self._sampled_at_s < SAMPLE_S:
             return
-        cpu_s, sample = time.thread_time(), self._recorder.sample
+        cpu_s = time.thread_time()
+        sample = self._recorder.sample
         busy = min(1.0, max(0.0, cpu_s - self._cpu_s) / (now_s - self._sampled_at_s))
-        self._sampled_at_s, self._cpu_s = now_s, cpu_s
+        self._sampled_at_s = now_s
+        self._cpu_s = cpu_s
         # Both metrics are equal, because the event loop runs consensus and applies the commands.
         sample("raft.thread.main.saturation", busy)
         sample("raft.thread.fsm.saturation", busy)

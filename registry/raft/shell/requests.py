@@ -97,7 +97,8 @@ class Proposals:
 
     def add(self, data: bytes, kind: EntryKind) -> asyncio.Future[Any]:
         """Queue a command; returns a future for its result. Raises `Overloaded`."""
-        waiting, size = len(self._waiting), len(data)
+        waiting = len(self._waiting)
+        size = len(data)
         count = waiting + len(self._appended)
         # Check the limits per proposal here. The core's own check would refuse a whole group.
         too_many_bytes = self._bytes + size > self._settings.proposal_bytes_max
@@ -139,11 +140,13 @@ class Proposals:
                     self._bytes -= len(proposal.data)
                     fail(proposal.future, error)
                 continue
-            metrics, now_s = self._metrics, time.perf_counter()
+            metrics = self._metrics
+            now_s = time.perf_counter()
             count = metrics.count_barrier if kind is EntryKind.BARRIER else metrics.count_command
             count(len(batch))
             for proposal, (term, index) in zip(batch, positions, strict=True):
-                proposal.term, proposal.appended_s = term, now_s
+                proposal.term = term
+                proposal.appended_s = now_s
                 self._appended[index] = proposal
         self._group_ends.append(core.last_index)
 

@@ -37,8 +37,11 @@ class SegmentWork:
         install: Install,
     ) -> None:
         """`append` proposes a migration of the log, and returns once that is committed."""
-        self._parts, self._inbox, self._append = parts, inbox, append
-        self._install, self._loader = install, SnapshotLoader(parts, install)
+        self._parts = parts
+        self._inbox = inbox
+        self._append = append
+        self._install = install
+        self._loader = SnapshotLoader(parts, install)
         self.health = EngineHealth()
         self.calls: EngineCalls | None = None  # None under Raft
         self._tasks: asyncio.TaskGroup | None = None

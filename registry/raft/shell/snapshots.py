@@ -43,7 +43,8 @@ RETAINED = 2
 
 _ID = re.compile(r"[0-9]+-[0-9]+-[0-9a-f]+")
 _READ_BYTES = 1 << 20
-_BUILDING, _INCOMING = "building-", "incoming-"
+_BUILDING = "building-"
+_INCOMING = "incoming-"
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 #: Free space that must remain on the disk besides an incoming snapshot.
 _RESERVE_BYTES = 64 << 20
@@ -126,7 +127,9 @@ class IncomingSnapshot:
     """A snapshot that is being received or written; `write` takes the bytes in order."""
 
     def __init__(self, owner: SnapshotStore, meta: SnapshotMeta, file: BinaryIO) -> None:
-        self._owner, self.meta, self._file = owner, meta, file
+        self._owner = owner
+        self.meta = meta
+        self._file = file
         self._digest = hashlib.sha256()
         self.offset = 0
 
@@ -233,7 +236,8 @@ class FileSnapshots(SnapshotStore):
             remove_tree(self._root / snapshot_id)
 
     def keep(self, meta: SnapshotMeta, file: BinaryIO) -> None:
-        path, target = Path(file.name).parent, self._root / meta.id
+        path = Path(file.name).parent
+        target = self._root / meta.id
         file.flush()
         os.fsync(file.fileno())
         file.close()

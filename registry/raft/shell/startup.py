@@ -71,7 +71,8 @@ class CoreStartup:
         # sync it before any vote or acknowledgement relies on it.
         self._parts.store.sync()
         applied = self._parts.machine.applied_index
-        first, last = self._log.first_index(), self._log.last_index()
+        first = self._log.first_index()
+        last = self._log.last_index()
         if not first - 1 <= applied <= last:
             reason = f"the state is at index {applied}, but the Raft log holds {first}..{last}"
             raise DamagedStore("a part of the store", reason)
@@ -117,7 +118,8 @@ class CoreStartup:
         appended no entry since the recovery, so only one segment can have a majority. Returns
         whether this server moved.
         """
-        base, number = self._log.snapshot_meta(), message.term // TERMS_PER_SEGMENT
+        base = self._log.snapshot_meta()
+        number = message.term // TERMS_PER_SEGMENT
         if base is None or base.id != RECOVERED or core.last_index != base.index:
             return False
         is_from_survivor = isinstance(message, Sealed) and not message.seal.index

@@ -34,4 +34,6 @@ class ShellState:
         return (self.core.leader_id or "") if self.is_serving else ""
 
     def end(self) -> None:
-        self.is_running, self.is_serving, self.has_ended = False, False, True
+        self.is_running = False
+        self.is_serving = False
+        self.has_ended = True

@@ -44,7 +44,8 @@ class DiallingChannel(Channel):
 
     def __init__(self, tls: TlsLayer | None, keys: Sequence[bytes], prefix: bytes) -> None:
         super().__init__(tls)
-        self._keys, self._prefix = keys, prefix
+        self._keys = keys
+        self._prefix = prefix
         self.has_gossip_key = bool(keys)
         self.is_encrypted = tls is not None or self.has_gossip_key
         self._held = b""  # data to send once the TLS handshake is done
@@ -52,7 +53,8 @@ class DiallingChannel(Channel):
             self._keyed = KeyLayer(Side.DIALLER, keys)
 
     def send(self, data: bytes) -> bytes:
-        data, self._held = self._held + data, b""
+        data = self._held + data
+        self._held = b""
         if self._keys and self._keyed is None:
             data, self._held = b"", data
         prefix, self._prefix = self._prefix, b""

@@ -36,7 +36,9 @@ MARK = b"\x81"
 RECORD_BYTES_MAX = 64 << 10
 
 _PUBLIC_BYTES = _PROOF_BYTES = 32
-_LENGTH_BYTES, _NONCE_BYTES, _TAG_BYTES = 4, 12, 16
+_LENGTH_BYTES = 4
+_NONCE_BYTES = 12
+_TAG_BYTES = 16
 
 
 class KeyLayer:
@@ -44,12 +46,14 @@ class KeyLayer:
     remove the leading `MARK` byte."""
 
     def __init__(self, side: Side, keys: Sequence[bytes]) -> None:
-        self._side, self._keys = side, keys
+        self._side = side
+        self._keys = keys
         self._private = X25519PrivateKey.generate()
         self._public = self._private.public_key().public_bytes_raw()
         self._received = bytearray()
         self._held = self._opening = b""
-        self._sent_count, self._received_count = itertools.count(), itertools.count()
+        self._sent_count = itertools.count()
+        self._received_count = itertools.count()
         #: The gossip key that both sides have; empty until the peer's proof has arrived.
         self.key = b""
         if side is Side.DIALLER:
@@ -57,7 +61,8 @@ class KeyLayer:
 
     def send(self, plain: bytes) -> bytes:
         """Return the bytes to write. `plain` is held back until the peer has proved the key."""
-        parts, self._opening = [self._opening], b""
+        parts = [self._opening]
+        self._opening = b""
         self._held += plain
         if self.key:
             plain, self._held = self._held, b""
@@ -88,7 +93,8 @@ class KeyLayer:
         raise RemoteProtocolError("its gossip key is not in the keyring")
 
     def _handle_answer(self, public: bytes, proof: bytes) -> None:
-        key, shared = self._keys[0], self._public + public + self._secret(public)
+        key = self._keys[0]
+        shared = self._public + public + self._secret(public)
         if not hmac.compare_digest(proof, derive(key, b"answer", shared)):
             raise RemoteProtocolError("it does not have the gossip key")
         self._sending, self._receiving = _ciphers(key, shared)

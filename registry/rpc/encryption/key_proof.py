@@ -30,7 +30,9 @@ class KeyProof:
 
     def __init__(self, side: Side, keys: Sequence[bytes], binding: bytes) -> None:
         assert binding, "a proof without it would be valid on every connection"
-        self._side, self._keys, self._binding = side, keys, binding
+        self._side = side
+        self._keys = keys
+        self._binding = binding
         self._received = self._held = self._opening = b""
         #: The gossip key that both sides have; empty until the peer's proof has arrived.
         self.key = b""
@@ -61,7 +63,8 @@ class KeyProof:
     def _handle_opening(self, proof: bytes) -> None:
         for key in self._keys:
             if hmac.compare_digest(proof, self._proof(key, Side.DIALLER)):
-                self._opening, self.key = self._proof(key, Side.ACCEPTOR), key
+                self._opening = self._proof(key, Side.ACCEPTOR)
+                self.key = key
                 return
         raise RemoteProtocolError("its gossip key is not in the keyring")
 

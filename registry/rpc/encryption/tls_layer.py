@@ -25,8 +25,10 @@ class TlsLayer:
         self, context: ssl.SSLContext, expected_name: str = "", *, half_closes: bool = False
     ) -> None:
         self._context = context
-        self._expected_name, self._half_closes = expected_name, half_closes
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._expected_name = expected_name
+        self._half_closes = half_closes
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         is_acceptor = context.protocol is ssl.PROTOCOL_TLS_SERVER
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
         self.is_open = self.has_ended = False
@@ -50,7 +52,8 @@ class TlsLayer:
             return b""
         self._held += plain
         if self.is_open and self._held:
-            rest, self._held = memoryview(self._held), b""
+            rest = memoryview(self._held)
+            self._held = b""
             try:
                 while rest:
                     rest = rest[self._tls.write(rest) :]

@@ -81,14 +81,17 @@ class Lane:
     """
 
     def __init__(self, wait_s_max: float, window_max: int = STEPS_PER_ITERATION) -> None:
-        self._queue, self._loop = FairQueue(wait_s_max), asyncio.get_running_loop()
+        self._queue = FairQueue(wait_s_max)
+        self._loop = asyncio.get_running_loop()
         self._may_refuse = wait_s_max < math.inf
         #: For each flow, the number of requests between `enter` and `leave`.
         self._open: dict[Flow, int] = {}
         #: The flows that are backing off, in the order in which their limits expire.
         self.limits: OrderedDict[Flow, _Limit] = OrderedDict()
         self._context = Context()  # empty, so that no request inherits another's context variables
-        self._window_max, self._window, self._started = window_max, window_max, 0
+        self._window_max = window_max
+        self._window = window_max
+        self._started = 0
         self._began_s = self._grows_at_s = self._cost_s = 0.0
         self._is_active = False
 
@@ -143,7 +146,8 @@ class Lane:
         """Count a request as open during the block. Raises `WaitedTooLong` at the flow's limit."""
         if self.refuses(flow):
             raise WaitedTooLong
-        self._open[flow], was_refused = self._open.get(flow, 0) + 1, False
+        self._open[flow] = self._open.get(flow, 0) + 1
+        was_refused = False
         try:
             yield
         except WaitedTooLong:
@@ -179,7 +183,9 @@ class Lane:
     def _next_iteration(self) -> None:
         if self._cost_s:
             self._resize(min(math.ceil(SLICE_S / self._cost_s), self._window_max))
-        self._is_active, self._started, self._cost_s = False, 0, 0.0
+        self._is_active = False
+        self._started = 0
+        self._cost_s = 0.0
         if self._queue.tickets:
             self._activate()
             self._queue.shed()

@@ -17,7 +17,8 @@ class Backlog(Generic[T]):
     """
 
     def __init__(self, handle: Callable[[T], object], per_iteration: int) -> None:
-        self._handle, self._per_iteration = handle, per_iteration
+        self._handle = handle
+        self._per_iteration = per_iteration
         self._queues: OrderedDict[Hashable, OrderedDict[T, None]] = OrderedDict()
         self._owners: dict[T, Hashable] = {}
         self._added = asyncio.Event()

@@ -78,7 +78,8 @@ class Pacer:
             asyncio.get_running_loop().call_soon(self._refill)
 
     def _refill(self) -> None:
-        self._used_s, self._is_refill_due = 0.0, False
+        self._used_s = 0.0
+        self._is_refill_due = False
         for _ in range(min(_WOKEN_MAX, len(self._waiting))):
             if not (turn := heapq.heappop(self._waiting)[-1]).done():
                 turn.set_result(None)

@@ -60,7 +60,8 @@ async def take_turn(size_bytes: int, *, may_refuse: bool = False) -> None:
 
 def _queue(loop: asyncio.AbstractEventLoop, size_bytes: int, wait_s_max: float) -> FairQueue:
     low_bits = max(0, size_bytes.bit_length() - 2)
-    queues, key = _waiting[loop], (size_bytes >> low_bits << low_bits, wait_s_max)
+    queues = _waiting[loop]
+    key = (size_bytes >> low_bits << low_bits, wait_s_max)
     if key not in queues:
         queues[key] = FairQueue(wait_s_max)
     return queues[key]

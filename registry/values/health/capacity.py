@@ -110,9 +110,12 @@ class Triage(Fact, frozen=True):
 
 
 def check_state(check: Check, past: CheckPast) -> CheckState:
-    status, output = check.status, check.output
+    status = check.status
+    output = check.output
     if status == CRITICAL and is_maintenance_id(check.check_id):
-        status, output, past = MAINTENANCE, check.notes, CheckPast(past.since)
+        status = MAINTENANCE
+        output = check.notes
+        past = CheckPast(past.since)
     elif status not in (PASSING, CRITICAL):
         status = WARNING  # the catalog accepts any text, and queries treat it like a warning
     return CheckState(

@@ -113,7 +113,8 @@ class _Group(msgspec.Struct):
     def add(self, symptom: Symptom, service: ServiceState | None) -> None:
         self.symptoms.append(symptom)
         if service:
-            name, known = service.name, self.harms.get(service.name)
+            name = service.name
+            known = self.harms.get(service.name)
             lost = (known.lost if known else 0) + (symptom.check.status in (CRITICAL, MAINTENANCE))
             self.harms[name] = Harm(
                 name, service.instances, service.healthy, service.maintenance, lost
@@ -144,7 +145,8 @@ def group_failures(
 ) -> list[FailureGroup]:
     """Group the failing services and nodes. `zones` has all nodes, by their lower-case names."""
     found = defaultdict[tuple[Kind, str], _Group](_Group)
-    failed_zones, spellings = _failed_zones(nodes, zones), dict[str, str]()
+    failed_zones = _failed_zones(nodes, zones)
+    spellings = dict[str, str]()
 
     def add_to_node(check: CheckState, service: ServiceState | None) -> None:
         if zone := failed_zones.get(node := fold(check.node)):
@@ -177,7 +179,8 @@ def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) ->
 
     If that is true of every zone, the cause is not a zone, and the result is empty.
     """
-    sizes, down = Counter(zones.values()), defaultdict[tuple[Locality, str], dict[str, float]](dict)
+    sizes = Counter(zones.values())
+    down = defaultdict[tuple[Locality, str], dict[str, float]](dict)
     for each in nodes:
         if each.status == CRITICAL and (place := zones.get(fold(each.node))) and place.zone:
             down[place, each.name][fold(each.node)] = seconds_of(each.since)

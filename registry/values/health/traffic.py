@@ -24,7 +24,8 @@ from registry.values.catalog import (
 #: The explanation that `registry why` gives for a healthy instance outside the preferred zone.
 NOT_PREFERRED = "the service prefers the instances in the zone or region of this agent"
 
-_NOWHERE, _DEFAULT_WEIGHTS = Locality(), Weights()
+_NOWHERE = Locality()
+_DEFAULT_WEIGHTS = Weights()
 
 
 def stated_locality(locality: Locality | None, meta: Mapping[str, str] | None) -> Locality:
@@ -43,7 +44,8 @@ def locality_of(node: Node, service: Service | None = None) -> Locality:
     host = stated_locality(node.locality, node.meta)
     if service is None:
         return host
-    own, meta = service.locality or _NOWHERE, service.meta
+    own = service.locality or _NOWHERE
+    meta = service.meta
     if _regions_differ(own, host):
         return stated_locality(own, meta)
     if not (node.locality and node.locality.zone):
@@ -96,7 +98,8 @@ def preferred(
     instances: Iterable[InstanceHealth], client: Locality, *, only_passing: bool = False
 ) -> list[InstanceHealth]:
     """Return the instances that a client should use. Pass the unhealthy instances too."""
-    usable, others = list[InstanceHealth](), list[InstanceHealth]()
+    usable = list[InstanceHealth]()
+    others = list[InstanceHealth]()
     for each in instances:
         (usable if is_healthy(each, only_passing=only_passing) else others).append(each)
     return nearest(usable, (locality_of(each.node, each.service) for each in others), client)

@@ -64,7 +64,8 @@ def is_discovery(address: str) -> bool:
 
 def parse_discovery(text: str) -> tuple[str, dict[str, str]]:
     """Return the provider and its arguments, without the empty ones. Raises `ValueError`."""
-    pair, arguments = re.compile(_PAIR), dict[str, str]()
+    pair = re.compile(_PAIR)
+    arguments = dict[str, str]()
     at = len(text) - len(text.lstrip())
     while at < len(text):
         try:

@@ -9,8 +9,12 @@ import re
 
 from registry.values.sizes import limits
 
-NANOSECOND, MICROSECOND, MILLISECOND = 1, 1_000, 1_000_000
-SECOND, MINUTE, HOUR = 1_000 * MILLISECOND, 60_000 * MILLISECOND, 3_600_000 * MILLISECOND
+NANOSECOND = 1
+MICROSECOND = 1_000
+MILLISECOND = 1_000_000
+SECOND = 1_000 * MILLISECOND
+MINUTE = 60_000 * MILLISECOND
+HOUR = 3_600_000 * MILLISECOND
 
 #: Units in milliseconds, for variables whose names end in `_ms`.
 SECOND_MS, MINUTE_MS, HOUR_MS = 1_000, 60_000, 3_600_000
@@ -55,7 +59,9 @@ def parse_duration(text: str) -> int:
     while rest:
         match = _PART.match(rest)
         assert match is not None  # every part of the pattern is optional
-        whole, fraction, unit = match.group(1), match.group(2) or "", match.group(3)
+        whole = match.group(1)
+        fraction = match.group(2) or ""
+        unit = match.group(3)
         if not whole and not fraction:
             raise ValueError(f'time: invalid duration "{text}"')
         if not unit:

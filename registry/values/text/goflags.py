@@ -127,7 +127,9 @@ class ParsedFlags:
     def __init__(
         self, values: dict[str, Any], given: frozenset[str], leading: list[str], trailing: list[str]
     ) -> None:
-        self.values, self.given, self.arguments = values, given, leading + trailing
+        self.values = values
+        self.given = given
+        self.arguments = leading + trailing
         #: The arguments after the end of the flags. With `anywhere`, only `--` ends the flags.
         self.trailing = trailing
 

@@ -86,7 +86,8 @@ class HclReader:
     def __init__(self, text: str, *, finds_lines: bool = False, joins_lists: bool = False) -> None:
         self.lines: dict[str, int] = {}
         self.replaced: list[tuple[str, int]] = []
-        self._finds_lines, self._joins_lists = finds_lines, joins_lists
+        self._finds_lines = finds_lines
+        self._joins_lists = joins_lists
         self._tokens = self._scan(text)
         self._ahead = next(self._tokens)
         self._is_json = self._ahead.kind == "{"
@@ -199,9 +200,11 @@ class HclReader:
         return token
 
     def _scan(self, text: str) -> Iterator[_Token]:
-        line, line_start = 1, 0
+        line = 1
+        line_start = 0
         for match in _TOKENS.finditer(text):
-            kind, found = str(match.lastgroup), match.group()
+            kind = str(match.lastgroup)
+            found = match.group()
             column = match.start() - line_start + 1
             if kind == "wrong":
                 self._fail(f"unexpected {found!r}", _Token(kind, found, line, column))
@@ -211,7 +214,8 @@ class HclReader:
             elif kind != "skip":
                 yield _Token(found if kind == "mark" else kind, found, line, column)
             if "\n" in found:
-                line, line_start = line + found.count("\n"), match.start() + found.rindex("\n") + 1
+                line = line + found.count("\n")
+                line_start = match.start() + found.rindex("\n") + 1
         yield _Token("end", "", line, len(text) - line_start + 1)
 
     def _fail(self, reason: str, token: _Token | None = None) -> NoReturn:
@@ -242,7 +246,8 @@ def top_level_parts(text: str) -> Iterator[tuple[list[str], str]]:
             words.append(found)
             if is_last and not depth:
                 yield comments, " ".join(words)
-                comments, words = [], []
+                comments = []
+                words = []
     if comments:
         yield comments, ""
 

@@ -12,7 +12,8 @@ def source_address(bind_ip: str, peer_host: str) -> tuple[str, int] | None:
     the other family, or is a loopback address and the peer's is not.
     """
     try:
-        source, peer = ipaddress.ip_address(bind_ip), ipaddress.ip_address(peer_host)
+        source = ipaddress.ip_address(bind_ip)
+        peer = ipaddress.ip_address(peer_host)
     except ValueError:
         return None
     can_reach = source.version == peer.version and (peer.is_loopback or not source.is_loopback)

@@ -15,7 +15,7 @@ from registry.testing.log_engine import LogEngineContract, new_log
 
 SOURCE = inspect.getsource(memory_engine)
 CHECK = "(epoch, first) != (self.epoch, self.end + 1)"
-TAKE, ADD, PAUSE = "self.holder, self.epoch = h", "self.entries += entries", "await asyncio.sleep"
+TAKE, ADD, PAUSE = "self.holder = h", "self.entries += entries", "await asyncio.sleep"
 
 #: Part of a test's name -> a text in the engine, and a replacement that this test must notice.
 DEFECTS = {

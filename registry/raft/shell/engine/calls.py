@@ -63,8 +63,11 @@ class EngineCalls:
         health: EngineHealth,
         loader: SnapshotLoader,
     ) -> None:
-        self._core, self._parts, self._inbox = core, parts, inbox
-        self._health, self._loader = health, loader
+        self._core = core
+        self._parts = parts
+        self._inbox = inbox
+        self._health = health
+        self._loader = loader
         self._segment = segment = core.config.segment
         tick_s = parts.settings.tick_ms / 1000
         self._lease_s = core.engine_lease_ticks * tick_s
@@ -183,7 +186,8 @@ class EngineCalls:
 
     async def _wait(self) -> None:
         """Wait for the next entry. If its notification is lost, the leader's heartbeat wakes us."""
-        core, after = self._core, self._segment.position_of(self._core.last_index)
+        core = self._core
+        after = self._segment.position_of(self._core.last_index)
 
         def is_due() -> bool:
             return core.is_overdue or core.role is RaftRole.CANDIDATE
@@ -244,7 +248,8 @@ class EngineCalls:
 
     async def _campaign(self) -> None:
         """Ask for the lease once. If it is granted, lead until the leadership ends."""
-        core, name = self._core, self._holder_name
+        core = self._core
+        name = self._holder_name
         await self.history.validate_candidate()
         epoch = 0
         if not self.connectivity.contacts.must_yield:
@@ -298,7 +303,8 @@ class EngineCalls:
         """
         if self.history.is_in_doubt:
             await self._compare_as_leader()
-        batch, reads = holder.next_batch(), len(holder.reads)
+        batch = holder.next_batch()
+        reads = len(holder.reads)
         is_at_end = await self._append(batch, epoch) if batch else not await self._read()
         if is_at_end and reads:
             await self._in_step(lambda: holder.confirm_reads(reads))

@@ -35,7 +35,10 @@ class LogConnection:
     """
 
     def __init__(self, open_log: OpenLog, engine: str, name: str, limit_s: float) -> None:
-        self._open_log, self._engine, self._name, self._limit_s = open_log, engine, name, limit_s
+        self._open_log = open_log
+        self._engine = engine
+        self._name = name
+        self._limit_s = limit_s
         self._log: ExternalLog | None = None
         self._host = ""
 

@@ -38,8 +38,11 @@ class Comparison:
         engine: LogConnection,
         generations: Generations,
     ) -> None:
-        self._core, self._disk, self._inbox = core, disk, inbox
-        self._engine, self._generations = engine, generations
+        self._core = core
+        self._disk = disk
+        self._inbox = inbox
+        self._engine = engine
+        self._generations = generations
         self._segment = core.config.segment
         self.offset = self._segment.seal.index - 1  # log index = engine position + offset
         self.end = 0  # the engine's last position, as `find_end` last found it
@@ -74,7 +77,8 @@ class Comparison:
 
     async def _records_up_to(self, position: int) -> list[bytes]:
         """Read the last few records up to `position`; none if the engine's log ends earlier."""
-        first, found = max(1, position - _COMPARED_ENTRIES + 1), list[bytes]()
+        first = max(1, position - _COMPARED_ENTRIES + 1)
+        found = list[bytes]()
         try:
             while first + len(found) <= position:
                 if not (more := await self._engine.read(first + len(found))):
@@ -107,7 +111,9 @@ class Comparison:
 
         Raises `EngineUnavailable` unless this server could continue the log from there.
         """
-        low, high, guess = 1, beyond, self.end
+        low = 1
+        high = beyond
+        guess = self.end
         while low < high:
             guess = guess if low <= guess < high else (low + high) // 2
             try:
@@ -130,7 +136,8 @@ class Comparison:
         return end, records.checksum_of(found[-1])
 
     def _lost_text(self, end: int) -> str:
-        host, name = self._engine.host, self._segment.name
+        host = self._engine.host
+        name = self._segment.name
         if not end:
             return f"{host} has no log {name}; all servers need settings for the same database"
         return f"the log at {host} has lost the entries after {self.offset + end}"

@@ -40,7 +40,9 @@ class Generations:
 
     def __init__(self, engine: LogConnection, disk: DiskLog, sync: Callable[[], None]) -> None:
         """`sync` requests a disk sync, so that even an idle server saves a new generation."""
-        self._engine, self._disk, self._sync = engine, disk, sync
+        self._engine = engine
+        self._disk = disk
+        self._sync = sync
         self._present = 0
         self._failover_at_s = -math.inf
 

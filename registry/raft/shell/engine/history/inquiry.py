@@ -39,7 +39,10 @@ class Inquiry:
         limit_s: float,
     ) -> None:
         """`limit_s` is how long an inquiry waits for a silent server."""
-        self._core, self._parts, self._engine, self._generations = core, parts, engine, generations
+        self._core = core
+        self._parts = parts
+        self._engine = engine
+        self._generations = generations
         self._round_s = limit_s / _ROUNDS
         #: Whether the engine lacked entries of this server at the last comparison.
         self.has_lost_entries = False
@@ -47,7 +50,8 @@ class Inquiry:
         self._reports: dict[str, LogReport] = {}
         self._number = 0
         self._challenges: dict[str, LogQuestion] = {}  # unanswered, by sender
-        self._reported, self._challenged = asyncio.Event(), asyncio.Event()
+        self._reported = asyncio.Event()
+        self._challenged = asyncio.Event()
 
     @property
     def ahead(self) -> list[LogReport]:
@@ -97,7 +101,9 @@ class Inquiry:
         elif isinstance(message, LogReport):
             self._keep(message)
         elif isinstance(message, Sealed) and message.seal.index > self._core.last_index:
-            sender, receiver, term = message.sender, message.receiver, message.term
+            sender = message.sender
+            receiver = message.receiver
+            term = message.term
             end = LogPosition(term, message.seal.index)
             self._keep(
                 LogReport(

@@ -54,8 +54,12 @@ class History:
         engine: LogConnection,
         lease_s: float,
     ) -> None:
-        self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
-        self._engine, self._lease_s = engine, lease_s
+        self._core = core
+        self._parts = parts
+        self._inbox = inbox
+        self._health = health
+        self._engine = engine
+        self._lease_s = lease_s
         self._segment = core.config.segment
         self.generations = Generations(engine, parts.log, lambda: inbox.submit(core.request_sync))
         self._comparison = Comparison(core, parts.log, inbox, engine, self.generations)

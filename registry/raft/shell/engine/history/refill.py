@@ -24,14 +24,20 @@ class Refill:
     def __init__(
         self, core: ExternalLogCore, engine: LogConnection, holder: str, epoch: int, lease_s: float
     ) -> None:
-        self._core, self._engine = core, engine
-        self._holder, self._epoch, self._lease_s = holder, epoch, lease_s
+        self._core = core
+        self._engine = engine
+        self._holder = holder
+        self._epoch = epoch
+        self._lease_s = lease_s
         self._offset = core.config.segment.seal.index - 1  # log index = engine position + offset
 
     async def run(self, end: int, checksum: int) -> None:
         """Append our entries after the engine's last record at `end`. Raises `AppendRefused`."""
-        log, clock = self._core.log, asyncio.get_running_loop().time
-        first, trimmed, renewed_s = self._offset + end + 1, end, clock()
+        log = self._core.log
+        clock = asyncio.get_running_loop().time
+        first = self._offset + end + 1
+        trimmed = end
+        renewed_s = clock()
         has_gap = False
         while self._offset + end < log.last_index:
             batch = self._records_after(end, checksum)
@@ -41,7 +47,8 @@ class Refill:
                 await self._engine.delete(MANIFEST_KEY)
                 has_gap = True
             await self._engine.append(self._epoch, end + 1, batch)
-            end, checksum = end + len(batch), records.checksum_of(batch[-1])
+            end = end + len(batch)
+            checksum = records.checksum_of(batch[-1])
             if records.is_gap(batch[0]) and end >= trimmed + _GAP_RECORDS_MAX:
                 await self._engine.trim(trimmed := end - 1)
             if clock() > renewed_s + self._lease_s / 4:
@@ -57,7 +64,8 @@ class Refill:
 
     def _records_after(self, end: int, checksum: int) -> list[bytes]:
         """Encode our next entries after position `end`. Compacted entries become placeholders."""
-        log, index = self._core.log, self._offset + end + 1
+        log = self._core.log
+        index = self._offset + end + 1
         if not end:
             return [records.first_record(self._core.config.segment.name)]
         if index < log.first_index:

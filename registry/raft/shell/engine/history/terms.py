@@ -35,7 +35,9 @@ async def store_terms(engine: LogConnection, log: RaftLog, epoch: int, pause_s: 
 
 def _boundaries(log: RaftLog) -> list[LogPosition]:
     """The first and the last entry of each of the latest terms, in order."""
-    found, low, last = set[LogPosition](), log.first_index - 1, log.last_index
+    found = set[LogPosition]()
+    low = log.first_index - 1
+    last = log.last_index
     while last >= low and len(found) < _POSITIONS_MAX:
         term = log.term(last) or 0
         first = bisect_left(range(last), term, low, key=lambda index: log.term(index) or 0)

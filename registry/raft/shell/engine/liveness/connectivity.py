@@ -44,8 +44,11 @@ class Connectivity:
         engine: LogConnection,
         health: EngineHealth,
     ) -> None:
-        self._core, self._parts, self._inbox = core, parts, inbox
-        self._engine, self._health = engine, health
+        self._core = core
+        self._parts = parts
+        self._inbox = inbox
+        self._engine = engine
+        self._health = health
         self._lease_s = parts.seconds(core.engine_lease_ticks)
         self._process = f"{parts.rng.getrandbits(64):016x}"
         self._survey = Survey(engine, self._lease_s)
@@ -55,7 +58,8 @@ class Connectivity:
         self.contacts = Contacts()
 
     def own(self) -> Presence:
-        core, parts = self._core, self._parts
+        core = self._core
+        parts = self._parts
         return Presence(
             id=core.id,
             process=self._process,
@@ -109,7 +113,8 @@ class Connectivity:
             await self._survey.delete_dead()
         while True:
             if not self._lacks_majority.is_set():
-                self._survey, self._is_blind = Survey(self._engine, self._lease_s), False
+                self._survey = Survey(self._engine, self._lease_s)
+                self._is_blind = False
                 await self._lacks_majority.wait()
             try:
                 await self._survey.look()
@@ -119,8 +124,10 @@ class Connectivity:
             await asyncio.sleep(self._lease_s / ROUNDS_PER_LEASE)
 
     def _assess(self) -> None:
-        own, voters = self.own(), voter_ids(self._core.configuration)
-        contacts, survey = self.contacts, self._survey
+        own = self.own()
+        voters = voter_ids(self._core.configuration)
+        contacts = self.contacts
+        survey = self._survey
         found = standing(own, voters, survey.alive, is_complete=survey.is_complete)
         is_blind = self._is_blind and found is Standing.UNKNOWN
         contacts.standing = Standing.CUT_OFF if is_blind else found

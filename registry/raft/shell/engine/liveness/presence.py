@@ -64,7 +64,8 @@ class Survey:
     `look` repeatedly."""
 
     def __init__(self, engine: LogConnection, lease_s: float) -> None:
-        self._engine, self._silence_s = engine, SILENT_LEASES * lease_s
+        self._engine = engine
+        self._silence_s = SILENT_LEASES * lease_s
         self._pause_s = lease_s / _LOOKS
         self._seen: dict[str, _Sighting] | None = None
         #: The processes that are known to be alive, including the reader's own.
@@ -82,11 +83,15 @@ class Survey:
         try:
             await self._look()
         except EngineUnavailable:
-            self._seen, self._dead, self.alive, self.is_complete = None, [], [], False
+            self._seen = None
+            self._dead = []
+            self.alive = []
+            self.is_complete = False
             raise
 
     async def _look(self) -> None:
-        before, loop = self._seen, asyncio.get_running_loop()
+        before = self._seen
+        loop = asyncio.get_running_loop()
         asked_s = loop.time()
         versions = await self._engine.versions(_PREFIX)
         seen = {}

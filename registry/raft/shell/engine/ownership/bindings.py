@@ -39,7 +39,8 @@ from registry.runtime.tasks import is_set_within
 
 logger = logging.getLogger("registry.raft")
 
-OWNER_KEY, _BINDINGS = "owner", "bindings/"
+OWNER_KEY = "owner"
+_BINDINGS = "bindings/"
 
 #: A server checks that it may use the log (its `Binding`) every `_RENEWAL_LEASES` lease periods.
 #: While it may not, it checks `_LOOKS` times per period.
@@ -132,14 +133,18 @@ class BindingKeeper:
         sync: Callable[[], None],
     ) -> None:
         """`sync` starts a sync of the disk."""
-        self._engine, self._parts, self._core, self._health = engine, parts, core, health
+        self._engine = engine
+        self._parts = parts
+        self._core = core
+        self._health = health
         self._lease_s = parts.seconds(core.engine_lease_ticks)
         self._survey: Survey | None = None  # looks for another process with our id
         #: Up to two signs of life from another process with our id. One alone proves nothing: it
         #: may be a delayed write from our own previous run.
         self._duplicate_signs: list[Presence] = []
         self._mismatch: Mismatch | None = None
-        self._generations, self._sync = generations, sync
+        self._generations = generations
+        self._sync = sync
         self._lost = asyncio.Event()
 
     async def take(self) -> None:
@@ -164,7 +169,8 @@ class BindingKeeper:
 
         Returns whether this server may use the log. Raises `EngineUnavailable`.
         """
-        core, key = self._core, binding_key(self._core.id)
+        core = self._core
+        key = binding_key(self._core.id)
         owner, _ = await self._engine.get_json(OWNER_KEY, Owner)
         stored, version = await self._engine.get_json(key, Binding)
         notes = self._parts.log.engine_notes
@@ -191,7 +197,8 @@ class BindingKeeper:
             return False
         if own != stored and not await self._engine.put_json(key, own, version=version):
             return await self.renew()
-        self._survey, self._duplicate_signs = None, []
+        self._survey = None
+        self._duplicate_signs = []
         self._parts.log.note(replace(self._parts.log.engine_notes, was_bound=True))
         self._health.resume_serving(_CAUSE)
         return True

@@ -73,8 +73,11 @@ class Founding:
     """Creates or takes over the log for a new cluster that is configured with an engine."""
 
     def __init__(self, parts: ShellParts, core: RaftCore, loader: SnapshotLoader) -> None:
-        self._parts, self._core, self._loader = parts, core, loader
-        self._engine, self._cluster_id = core.configuration.segment.engine, core.config.cluster_id
+        self._parts = parts
+        self._core = core
+        self._loader = loader
+        self._engine = core.configuration.segment.engine
+        self._cluster_id = core.config.cluster_id
         self._lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
         self._seal: Seal | None = None
         self._alive_since_s: float | None = None
@@ -85,7 +88,8 @@ class Founding:
 
         `append` commits the entry that migrates the cluster to a newly created log.
         """
-        core, term = self._core, self._core.term
+        core = self._core
+        term = self._core.term
         while core.role is RaftRole.LEADER and core.term == term and not core.is_sealed:
             try:
                 if await self._find_or_create():

@@ -92,7 +92,9 @@ class ClusterName:
     `aclosing`."""
 
     def __init__(self, parts: ShellParts, engine: str, limit_s: float) -> None:
-        self._parts, self._engine, self._limit_s = parts, engine, limit_s
+        self._parts = parts
+        self._engine = engine
+        self._limit_s = limit_s
         self._names = LogConnection(parts.open_log, engine, NAMES_LOG, limit_s)
         self.text = parts.node.cluster_name
         self._key = self.text.replace("_", ".")

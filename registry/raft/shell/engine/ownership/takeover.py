@@ -77,7 +77,8 @@ class Takeover(msgspec.Struct, frozen=True):
 
     async def read_unsealed(self, manifest: Manifest, known: LogEnd | None = None) -> LogEnd:
         end = await read_end(self.engine, manifest, known)
-        segment, following = manifest.meta.configuration.segment, end.configuration.segment
+        segment = manifest.meta.configuration.segment
+        following = end.configuration.segment
         if following != segment:
             raise self.engine.error(
                 f"the cluster has moved to {following.engine or 'raft'}, so its log {segment.name} "
@@ -126,7 +127,8 @@ class Takeover(msgspec.Struct, frozen=True):
 
     async def _append(self, configuration: Configuration, end: LogEnd, epoch: int) -> None:
         segment = configuration.segment
-        index, term = segment.seal.index + end.position, segment.first_term + epoch
+        index = segment.seal.index + end.position
+        term = segment.first_term + epoch
         entry = Entry(index, term, EntryKind.CONFIGURATION, encode_configuration(configuration))
         raw = records.encode_records([entry], end.checksum)
         try:

@@ -108,8 +108,11 @@ async def write_pieces(
     engine: LogConnection, parts: ShellParts, cluster_id: str, epoch: int
 ) -> Manifest | None:
     """Write the applied state in pieces, and return its manifest; None if we lost the lease."""
-    meta, view = applied_meta(parts), parts.store.snapshot()
-    digest, size, count = hashlib.sha256(), 0, 0
+    meta = applied_meta(parts)
+    view = parts.store.snapshot()
+    digest = hashlib.sha256()
+    size = 0
+    count = 0
 
     def compressed() -> Iterator[bytes]:
         nonlocal size

@@ -21,7 +21,8 @@ class SnapshotLoader:
     """Loads snapshots for one server. Its calls raise `EngineUnavailable`, with the reason."""
 
     def __init__(self, parts: ShellParts, install: Install) -> None:
-        self._parts, self._install = parts, install
+        self._parts = parts
+        self._install = install
         self._damaged: Manifest | None = None  # remembered, so that it is not downloaded again
 
     async def find(self, engine: LogConnection) -> Manifest:

@@ -68,8 +68,12 @@ class Trimming:
         epoch: int,
         until: Callable[[Callable[[], object]], Awaitable[None]],
     ) -> None:
-        self._engine, self._parts, self._core, self._holder = engine, parts, core, holder
-        self._epoch, self._until = epoch, until
+        self._engine = engine
+        self._parts = parts
+        self._core = core
+        self._holder = holder
+        self._epoch = epoch
+        self._until = until
         self._stored: Manifest | None = None  # None if the engine has no usable snapshot
         self._former_index = 0  # the index of the previous snapshot
         self._bytes_before = 0  # the local log's `bytes_written` at the stored snapshot
@@ -92,7 +96,8 @@ class Trimming:
         # First apply all entries of earlier leaders. The engine may have trimmed those entries, so
         # a snapshot of an earlier state would leave a gap before the log.
         await self._until(lambda: self._core.applied_index >= self._holder.noop_index - 1)
-        interval_s, retries = self._parts.settings.compaction_interval_ms / 1000, 0
+        interval_s = self._parts.settings.compaction_interval_ms / 1000
+        retries = 0
         while not self._core.is_sealed:
             try:
                 await self._look()
@@ -100,11 +105,13 @@ class Trimming:
                     self.may_append.set()
                     await self._tidy(self._stored)
                     if not await self._becomes_due(self._stored, interval_s):
-                        health.snapshot_error, retries = "", 0
+                        health.snapshot_error = ""
+                        retries = 0
                         continue
                 if not await self._store():
                     return
-                health.snapshot_error, retries = "", 0
+                health.snapshot_error = ""
+                retries = 0
             except EngineUnavailable as error:
                 health.snapshot_error = error.reason
                 logger.warning("could not store a snapshot or trim the log: error=%s", error)
@@ -113,7 +120,8 @@ class Trimming:
 
     async def _look(self) -> None:
         """Learn which snapshot the engine has. After a failover it may be an older one again."""
-        found, log = await read_manifest(self._engine), self._parts.log
+        found = await read_manifest(self._engine)
+        log = self._parts.log
         self._looks += 1
         if found is not None and not await self._is_sound(found):
             logger.warning("the snapshot in the log engine is incomplete or damaged; replacing it")
@@ -121,7 +129,8 @@ class Trimming:
         if found == self._stored:
             return
         self._former_index = self._stored.meta.index if self._stored else 0
-        self._stored, self._is_tidy = found, False
+        self._stored = found
+        self._is_tidy = False
         if found is not None:
             self._holder.stored_index = found.meta.index
             self._bytes_before = log.bytes_written - log.bytes_after(found.meta.index)
@@ -134,7 +143,8 @@ class Trimming:
         if is_due:
             if not await is_intact(engine, self._parts, manifest):
                 return False
-            self._checked, self._looks = manifest, 0
+            self._checked = manifest
+            self._looks = 0
         return True
 
     async def _tidy(self, stored: Manifest) -> None:
@@ -161,7 +171,8 @@ class Trimming:
 
     async def _becomes_due(self, stored: Manifest, interval_s: float) -> bool:
         """Wait one interval, or less if many bytes arrive. Returns whether a snapshot is due."""
-        settings, log = self._parts.settings, self._parts.log
+        settings = self._parts.settings
+        log = self._parts.log
         worthwhile = self._bytes_before + stored.meta.size // _AMPLIFICATION_MAX
         urgent = max(worthwhile, self._bytes_before + settings.compaction_threshold_bytes)
 
@@ -178,7 +189,8 @@ class Trimming:
     async def _store(self) -> bool:
         """Store a snapshot of the applied state. Returns False if we have lost the lease, or the
         cluster is migrating away from this log."""
-        engine, parts = self._engine, self._parts
+        engine = self._engine
+        parts = self._parts
         former = await engine.get(MANIFEST_KEY)
         # Failed attempts leave pieces, which must not fill the engine.
         await self._delete_pieces_but(await read_manifest(engine))
