@@ -78,7 +78,8 @@ def _children(pid: int) -> list[int]:
 
 def poll(what: str, test: Callable[[], object], seconds: float = 60, pause_s: float = 0.05) -> None:
     """Call `test` until it is true, also after failed requests. Raises TimeoutError."""
-    deadline, last = time.monotonic() + seconds, None
+    deadline = time.monotonic() + seconds
+    last = None
     while time.monotonic() < deadline:
         try:
             if test():
@@ -93,7 +94,8 @@ class Agent:
     """One running agent."""
 
     def __init__(self, program: Program, bench: Bench, name: str, config: Config) -> None:
-        self.name, self.ip = name, bench.next_address()
+        self.name = name
+        self.ip = bench.next_address()
         self.address = f"{self.ip}:8500"
         self.is_server = bool(config.get("server"))
         self.directory = bench.new_directory()
@@ -180,7 +182,8 @@ class Fleet:
     """The running agents of one program in one scene."""
 
     def __init__(self, program: Program, bench: Bench) -> None:
-        self.program, self.bench = program, bench
+        self.program = program
+        self.bench = bench
         self.agents: list[Agent] = []
         #: The process of each log engine. Its CPU time counts like an agent's.
         self.databases: dict[str, int] = {}

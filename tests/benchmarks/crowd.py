@@ -40,7 +40,10 @@ _STREAM_TIMEOUT_S = 10  # as in real agents
 
 class CrowdMember(asyncio.DatagramProtocol):
     def __init__(self, crowd: Crowd, name: str, ip: str, tags: Mapping[str, str]) -> None:
-        self.name, self.ip, self.id, self.secret = name, ip, str(uuid.uuid4()), uuid.uuid4().hex
+        self.name = name
+        self.ip = ip
+        self.id = str(uuid.uuid4())
+        self.secret = uuid.uuid4().hex
         own = AgentTags(node_id=self.id, datacenter="dc1", build="1.8.4", acls=1).to_tags()
         meta = messages.encode_tags({**own, **tags, PROOF_TAG: proof_tag(self.secret)})
         self.node = wire.SwimNode(name, (ip, PORT), meta)
@@ -75,7 +78,8 @@ class CrowdMember(asyncio.DatagramProtocol):
             async with asyncio.timeout(_STREAM_TIMEOUT_S):
                 await loop.sock_connect(stream, address)
                 await loop.sock_sendall(stream, request)
-                header, length = await loop.sock_recv(stream, 5), 0
+                header = await loop.sock_recv(stream, 5)
+                length = 0
                 while count := await loop.sock_recv_into(stream, _DISCARDED):
                     length += count
         if length < 500 or length != int.from_bytes(header[1:]):

@@ -65,8 +65,10 @@ def instance(
 
     `number` is the template's variable. The instance and its node have one check each.
     """
-    host, service = f"{number}%{nodes}", f"{number}/{size}"
-    node, service_id = f"host<<{host}>>", f"{prefix}-i<<{number}>>"
+    host = f"{number}%{nodes}"
+    service = f"{number}/{size}"
+    node = f"host<<{host}>>"
+    service_id = f"{prefix}-i<<{number}>>"
     return {
         "Node": node,
         "Address": f"10.1.<<{host}/250>>.<<{host}%250+1>>",
@@ -119,7 +121,8 @@ def keys(side: Side, count: int) -> None:
 @once
 def folders(side: Side, count: int, size: int) -> None:
     """Store `count` folders of `size` keys below `vault/`."""
-    key, value = f"vault/f<<i%{count}>>/<<i>>", base64.b64encode(text_of(132).encode()).decode()
+    key = f"vault/f<<i%{count}>>/<<i>>"
+    value = base64.b64encode(text_of(132).encode()).decode()
     body = template({"KV": {"Verb": "set", "Key": key, "Value": value}})
     side.prepare(path="/v1/txn", body=body, batch=50, count=count * size // 50, conns=4)
 

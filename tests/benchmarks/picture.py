@@ -15,12 +15,20 @@ from benchmarks.goals import GOALS
 from benchmarks.results import Results, RowResult, ratios_of
 from benchmarks.tables import by_scene, goal_text, ratio_text, setting_text
 
-_WIDTH, _MARGIN, _TOP, _LINE, _BAR = 960, 20, 112, 17, 11
+_WIDTH = 960
+_MARGIN = 20
+_TOP = 112
+_LINE = 17
+_BAR = 11
 
 #: The ends of the scale. The labels of the longest bars lie outside them.
 _LEFT, _RIGHT = 220, 740
 
-_INK, _FAINT, _GRID, _AHEAD, _BEHIND = "#1f2937", "#6b7280", "#e5e7eb", "#2563eb", "#c2410c"
+_INK = "#1f2937"
+_FAINT = "#6b7280"
+_GRID = "#e5e7eb"
+_AHEAD = "#2563eb"
+_BEHIND = "#c2410c"
 
 
 @dataclass(frozen=True)
@@ -58,7 +66,8 @@ def svg(results: Results) -> str:
 
 
 def _heading(results: Results, scale: _Scale) -> Iterator[str]:
-    peer, ours = results.setting.peer, results.setting.ours
+    peer = results.setting.peer
+    ours = results.setting.ours
     title = f"CPU time for one operation: {peer} divided by {ours}"
     yield _text(_MARGIN, 24, title, _INK, 'font-size="18"')
     yield _text(_MARGIN, 46, "The scale is logarithmic. A black mark is the row's goal.", _FAINT)
@@ -68,7 +77,8 @@ def _heading(results: Results, scale: _Scale) -> Iterator[str]:
 
 def _grid(scale: _Scale, bottom: int) -> Iterator[str]:
     for power in range(scale.low, scale.high + 1):
-        x, label = scale.x(2**power), f"{2**power}" if power >= 0 else f"1/{2**-power}"
+        x = scale.x(2**power)
+        label = f"{2**power}" if power >= 0 else f"1/{2**-power}"
         yield _box(x - 0.5, _TOP - 8, 1, bottom - _TOP + 2, _GRID if power else _FAINT)
         yield _text(x, _TOP - 18, label, _FAINT, 'text-anchor="middle"')
 
@@ -79,7 +89,8 @@ def _title(title: str, y: int) -> Iterator[str]:
 
 
 def _row(name: str, row: RowResult, scale: _Scale, y: int) -> Iterator[str]:
-    ratio, goal = row.ratio or 1, GOALS.get(name)
+    ratio = row.ratio or 1
+    goal = GOALS.get(name)
     color = _BEHIND if ratio < 1 or row.our_median.error else _AHEAD
     label = ratio_text(row) + (" (peer failed)" if row.peer_median.error else "")
     start, end = sorted((scale.x(1), scale.x(ratio)))

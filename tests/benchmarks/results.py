@@ -63,7 +63,8 @@ class RowResult(Struct, frozen=True):
     @property
     def ratio(self) -> float | None:
         """The peer's CPU time divided by ours: above 1, we are ahead. None if we failed."""
-        ours, peer = self.our_median, self.peer_median
+        ours = self.our_median
+        peer = self.peer_median
         return peer.cpu_us / ours.cpu_us if peer.cpu_us and ours.cpu_us and not ours.error else None
 
     @property

@@ -81,7 +81,8 @@ async def _measure(side: Side, agents: int, services: int) -> ScaleResult:
     watched = min(services, max(_TYPICAL_WATCHED, agents * _TYPICAL_WATCHED // _TYPICAL_WATCHERS))
     subscribers = _subscribers(side, agents, watched)
     servers = [f"{server.ip}:8300" for server in side.fleet.servers]
-    rss_before_mib, start = _largest_rss_mib(side), time.perf_counter()
+    rss_before_mib = _largest_rss_mib(side)
+    start = time.perf_counter()
     async with asyncio.TaskGroup() as group:
         running = [group.create_task(each.run(servers)) for each in subscribers]
         _report("opening the views")
@@ -144,7 +145,8 @@ async def _open_views(subscribers: Sequence[Subscriber]) -> None:
 
 async def _idle_cores(side: Side) -> float:
     await asyncio.sleep(_PAUSE_S)
-    before, start = _servers_cpu_s(side), time.perf_counter()
+    before = _servers_cpu_s(side)
+    start = time.perf_counter()
     await asyncio.sleep(side.bench.seconds * 2)
     return (_servers_cpu_s(side) - before) / (time.perf_counter() - start)
 
@@ -169,7 +171,8 @@ async def _change(
     side: Side, subscribers: Sequence[Subscriber], prefix: str, number: int
 ) -> Spread:
     """Change one check of the service `prefix-number`, and wait until all its watchers know."""
-    service, output = f"{prefix}-{number}", uuid.uuid4().hex
+    service = f"{prefix}-{number}"
+    output = uuid.uuid4().hex
     check = (await asyncio.to_thread(side.back.get, f"/v1/health/checks/{service}"))[0]
     check |= {"Output": output, "Status": "critical" if check["Status"] == "passing" else "passing"}
     write = [_set_check(check)]
@@ -177,7 +180,9 @@ async def _change(
     async with _limited(f"a change of {service}"), asyncio.TaskGroup() as group:
         learning = [group.create_task(each.learn(service, output)) for each in watchers]
         await asyncio.sleep(_PAUSE_S)
-        servers_s, own_s, start = _servers_cpu_s(side), time.process_time(), time.perf_counter()
+        servers_s = _servers_cpu_s(side)
+        own_s = time.process_time()
+        start = time.perf_counter()
         await asyncio.to_thread(side.back.put, "/v1/txn", write)
     return Spread(
         what=service,

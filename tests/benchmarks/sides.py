@@ -78,7 +78,9 @@ class Side:
         return replace(self.figures(outcome), rate=None)
 
     def figures(self, outcome: Outcome) -> Figures:
-        agents, used, operations = self.fleet.agents, outcome.cpu or [], outcome.ops
+        agents = self.fleet.agents
+        used = outcome.cpu or []
+        operations = outcome.ops
         error = f"{outcome.errors} errors: {outcome.error}" if outcome.errors else ""
         if not operations:
             return Figures(error=error or "no operation")

@@ -56,7 +56,8 @@ def by_scene(results: Results) -> Iterator[tuple[str, dict[str, RowResult]]]:
 
 
 def setting_text(results: Results) -> str:
-    given, seconds = results.setting, " or ".join(f"{each:g}" for each in results.seconds)
+    given = results.setting
+    seconds = " or ".join(f"{each:g}" for each in results.seconds)
     text = (
         f"Measured on {', '.join(results.dates)}: {given.ours} beside {given.peer}, on "
         f"{given.machine}, with rounds of {seconds} s. The registry ran with its built-in "

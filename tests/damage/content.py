@@ -12,7 +12,8 @@ from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.testing.process import wait_until
 from support.access.authorities import ENCRYPT, OTHER_KEY
 
-ROOT, DEFAULT_TOKEN = "root", "11111111-2222-3333-4444-555555555555"
+ROOT = "root"
+DEFAULT_TOKEN = "11111111-2222-3333-4444-555555555555"
 ROTATED_KEY = b64encode(OTHER_KEY).decode()
 KEYS: dict[str, Any] = {
     **ENCRYPT,

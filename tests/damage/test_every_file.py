@@ -120,7 +120,8 @@ class Victim:
 def begin_installation(data_dir: Path) -> None:
     """Leave the directory as a crash does during the installation of a snapshot."""
     with closing(RocksStore.open(data_dir / "store")) as store, closing(store.snapshot()) as view:
-        log, machine = DiskLog(store), StateMachine(store, report=log_failure)
+        log = DiskLog(store)
+        machine = StateMachine(store, report=log_failure)
         index = machine.applied_index
         meta = SnapshotMeta(f"1-{index}-ab", index, log.term(index) or 0, log.configuration)
         snapshots = FileSnapshots(data_dir / "raft" / "snapshots")

@@ -32,7 +32,8 @@ def test_the_last_line_has_the_table_and_the_remedy(tmp_path: Path, key: bytes, 
     with AgentCluster(tmp_path, servers=1) as cluster:
         (agent,) = cluster.servers
         agent.stop()
-        store, batch = RocksStore.open(agent.data_dir / "store"), Batch()
+        store = RocksStore.open(agent.data_dir / "store")
+        batch = Batch()
         batch.put(key, b"\x81")
         store.write(batch)
         store.close()
@@ -50,7 +51,8 @@ def test_the_last_line_has_the_table_and_the_remedy(tmp_path: Path, key: bytes, 
     "key", [IDENTITY_KEY, INDEXES_KEY, b"srestore-progress\0\0", ENTRIES + b"a"]
 )
 def test_only_a_damaged_row_is_reported_as_damage(key: bytes) -> None:
-    replica, batch = Replica(), Batch()
+    replica = Replica()
+    batch = Batch()
     replica.apply(KvSet(key=b"a"))
     store = replica.machine._store
     assert damage.diagnose(CUT, store) is CUT

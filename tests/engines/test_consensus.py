@@ -56,7 +56,8 @@ async def all_apply(cluster: LocalCluster) -> None:
 
 @steady_leader
 async def test_only_the_leader_proposes_and_confirms_reads(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     rivals = (leader.server.proposer.propose(KvCas(key=b"new", index=0)) for _ in range(3))
     assert await asyncio.gather(*rivals) == [True, False, False]
     for call in (
@@ -70,7 +71,8 @@ async def test_only_the_leader_proposes_and_confirms_reads(cluster: LocalCluster
 
 @steady_leader
 async def test_proposals_are_applied_in_order_before_a_barrier(cluster: LocalCluster) -> None:
-    leader, keys = await cluster.leader(), [b"%d" % number for number in range(300)]
+    leader = await cluster.leader()
+    keys = [b"%d" % number for number in range(300)]
 
     async def indexes(member: LocalServer) -> list[int]:
         return [(await read(member, "stale", key)).modify_index for key in keys]

@@ -83,7 +83,8 @@ class RecoveryKit:
     """What an operator keeps outside the data directories: settings, keys and certificates."""
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
-        self._root, self._stack = root, stack
+        self._root = root
+        self._stack = stack
         self._authority = FileAuthority(root / "tls")
         self._key_file = root / "secrets.keys"
         self._key_file.touch(0o600)
@@ -231,7 +232,8 @@ def test_new_servers_on_other_addresses_have_everything(
 ) -> None:
     skip_without(name)
     with running_engine(name) as engine:
-        old, new = site.cluster("old", engine, 3, 1), site.cluster("new", engine, 3, 0)
+        old = site.cluster("old", engine, 3, 1)
+        new = site.cluster("new", engine, 3, 0)
         if names == "other":
             for server in new.servers:
                 server.name = f"new-{server.name}"
@@ -247,7 +249,8 @@ def test_new_servers_on_other_addresses_have_everything(
         acknowledged = asyncio.run(kill_under_load(old))
 
         took_s = start_blank(new, f"{name}, {names} names")
-        server, serving_s = new.servers[0], time.monotonic()
+        server = new.servers[0]
+        serving_s = time.monotonic()
         # Sessions end with their node, so those of servers that never return do not last.
         lasting = [*contents.sessions] if names == "same" else [agent.name]
         contents.assert_served_by(server, lasting)

@@ -74,7 +74,9 @@ class Scene:
     """A cluster, its engine, and the load of one test."""
 
     def __init__(self, name: str, cluster: AgentCluster, engine: RunningEngine) -> None:
-        self.name, self.cluster, self.engine = name, cluster, engine
+        self.name = name
+        self.cluster = cluster
+        self.engine = engine
         self.client = cluster.clients[0].client
         self.load = HistoryLoad(cluster.agents, f"{time.monotonic_ns()}/", random.Random(SEED))
 
@@ -152,7 +154,8 @@ def engine(request: pytest.FixtureRequest) -> Iterator[RunningEngine]:
 def cluster(
     engine: RunningEngine, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[AgentCluster]:
-    root, arguments = tmp_path_factory.mktemp(engine.name), engine.founding_arguments
+    root = tmp_path_factory.mktemp(engine.name)
+    arguments = engine.founding_arguments
     with AgentCluster(root, clients=1, config=CONFIG, server_arguments=arguments) as running:
         yield running
 
@@ -180,7 +183,8 @@ class OnEachEngine:
 
     async def test_history_with_paused_servers(self, scene: Scene) -> None:
         """When the server wakes up, its data is old and requests of each kind wait for it."""
-        load, key = scene.load, scene.load.keys[0]
+        load = scene.load
+        key = scene.load.keys[0]
 
         async def pause(number: int) -> None:
             victim, other = await scene.victim_and_other(number)
@@ -205,7 +209,8 @@ class OnEachEngine:
     async def test_without_the_engine_the_cluster_is_read_only(
         self, scene: Scene, how: str
     ) -> None:
-        agents, engine = scene.cluster.agents, scene.engine
+        agents = scene.cluster.agents
+        engine = scene.engine
         node = {"Node": "shop", "Address": "10.0.0.7", "Service": {"Service": "web"}}
         scene.client.put("/v1/catalog/register", json_body=node)
         scene.client.kv_put("kept", how.encode())
@@ -261,7 +266,8 @@ class OnEachEngine:
 
     @pytest.mark.campaign
     async def test_a_new_server_joins_after_trimming(self, scene: Scene, tmp_path: Path) -> None:
-        cluster, arguments = scene.cluster, ("-server", *scene.engine.arguments)
+        cluster = scene.cluster
+        arguments = ("-server", *scene.engine.arguments)
         new = AgentProcess(tmp_path, name="new", address=loopback_address(), arguments=arguments)
         joining = cluster.servers[0].config_dir / "10-cluster.json"
         new.write_config(joining.name, joining.read_text())
@@ -298,7 +304,8 @@ class TestPostgres(OnEachEngine):
         await scene.survive(restart)
 
     async def test_the_checks_find_lost_and_repeated_writes(self, scene: Scene) -> None:
-        load, client = scene.load, scene.client
+        load = scene.load
+        client = scene.client
         await load.write_all_keys(scene.cluster.clients[0])
         old = client.kv_get(load.keys[0])
         await load.write_all_keys(scene.cluster.clients[0])

@@ -39,7 +39,8 @@ def drill(network: NamespaceNetwork, cluster: AgentCluster) -> None:
         wait_until(lambda: len(passing_since(cluster.leader())) == AGENTS, "all nodes")
         leader = cluster.leader()
         others = [each for each in cluster.agents if each is not leader]
-        client, before = others[0].client, passing_since(others[0])
+        client = others[0].client
+        before = passing_since(others[0])
         session = client.put("/v1/session/create").json()["ID"]
         assert client.put(f"/v1/kv/lock?acquire={session}").json()
 

@@ -50,7 +50,8 @@ def test_a_promoted_standby_gets_the_writes_that_it_lacks(tmp_path: Path) -> Non
         new = old.standby(tmp_path / "standby", is_synchronous=False)
         arguments = engine.founding_arguments_with(url=engine.testing.url_of(old, new))
         with new, AgentCluster(tmp_path, config=CONFIG, server_arguments=arguments) as cluster:
-            leader, (late, holder) = cluster.leader(), cluster.followers()
+            leader = cluster.leader()
+            (late, holder) = cluster.followers()
             leader.client.kv_put("before", b"1")
             wait_until(lambda: has(late, "before"), "a follower with a key")
             late.kill()

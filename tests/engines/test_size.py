@@ -52,13 +52,16 @@ def size_bytes(engine: RunningEngine) -> int:
 async def write_and_measure(cluster: AgentCluster, engine: RunningEngine) -> list[int]:
     """Return the size after each part of the writes. A slow machine takes longer for them."""
     addresses = [each.http_address for each in cluster.servers]
-    began_s, rng, sizes = time.monotonic(), random.Random(1), []
+    began_s = time.monotonic()
+    rng = random.Random(1)
+    sizes = []
 
     async def write(writer: int, numbers: range) -> None:
         with closing(RetryingClient(addresses, home=writer)) as client:
             for number in numbers[writer::WRITERS]:
                 await asyncio.sleep(began_s + number / WRITES_PER_S - time.monotonic())
-                path, value = f"/v1/kv/{number % KEYS}", rng.randbytes(VALUE_BYTES)
+                path = f"/v1/kv/{number % KEYS}"
+                value = rng.randbytes(VALUE_BYTES)
                 assert (await client.request("PUT", path, value)).response.status == 200
 
     count = SECONDS * WRITES_PER_S // SAMPLES
@@ -77,7 +80,8 @@ async def test_the_size_stays_bounded(name: str, tmp_path: Path) -> None:
         if is_smaller and name == "postgres":
             engine.server.sql(f"ALTER SYSTEM SET autovacuum_naptime = {round(SHARE * 60)}")
             engine.server.sql("SELECT pg_reload_conf()")
-        config, arguments = SMALLER if is_smaller else {}, engine.founding_arguments
+        config = SMALLER if is_smaller else {}
+        arguments = engine.founding_arguments
         with AgentCluster(tmp_path, config=config, server_arguments=arguments) as cluster:
             began_s = time.monotonic()
             sizes = await write_and_measure(cluster, engine)

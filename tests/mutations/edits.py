@@ -41,7 +41,8 @@ def edited_files(rule: str) -> dict[Path, str]:
     """Return the new text of each changed file."""
     files: dict[Path, list[str]] = {}
     for function, source in edited_functions(rule).items():
-        path, (old, first) = file_of(function), inspect.getsourcelines(function)
+        path = file_of(function)
+        (old, first) = inspect.getsourcelines(function)
         lines = files.setdefault(path, (ROOT / path).read_text().splitlines(keepends=True))
         new = textwrap.indent(source, old[0].removesuffix(old[0].lstrip()))
         # The list keeps its length, so the line numbers of further edits stay valid.
@@ -54,7 +55,8 @@ def copy_without(rule: str) -> Iterator[Path]:
     """Yield a temporary directory with the package and its tests, but without the rule."""
     files = edited_files(rule)
     with tempfile.TemporaryDirectory(prefix="registry-mutation-") as name:
-        copy, ignore = Path(name).resolve(), shutil.ignore_patterns("node_modules", "*.pyc.*")
+        copy = Path(name).resolve()
+        ignore = shutil.ignore_patterns("node_modules", "*.pyc.*")
         for folder in ("registry", "tests"):
             shutil.copytree(ROOT / folder, copy / folder, ignore=ignore)
         shutil.copy(ROOT / "pyproject.toml", copy)

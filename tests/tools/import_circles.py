@@ -58,7 +58,8 @@ class NoFolderCircles(Contract):
 
 def _siblings(first: str, second: str) -> tuple[str, str]:
     """Return both names up to the first part that differs; "" if one contains the other."""
-    one, other = first.split("."), second.split(".")
+    one = first.split(".")
+    other = second.split(".")
     for depth, (mine, theirs) in enumerate(zip(one, other, strict=False), start=1):
         if mine != theirs:
             return ".".join(one[:depth]), ".".join(other[:depth])

@@ -122,7 +122,9 @@ class _Target:
     """What the checks probe: the load generator in the mode of `load/target.go`."""
 
     def __init__(self, side: Side, kind: str, intervals: list[int]) -> None:
-        self._bench, self._kind, self._intervals = side.bench, kind, intervals
+        self._bench = side.bench
+        self._kind = kind
+        self._intervals = intervals
         self._ip = side.bench.next_address()
         self._marks: Path = side.bench.new_directory()
         self._bash = shutil.which("bash")

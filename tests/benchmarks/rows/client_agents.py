@@ -48,10 +48,13 @@ class _ClientAgent(Subscriber):
     """Makes the calls of a client agent, for one member of the crowd."""
 
     def __init__(self, number: int, count: int, member: CrowdMember, tls: RpcSecurity) -> None:
-        app, group = number % len(scenes.TOKENS), number % max(1, count // _INSTANCES)
-        self._number, self._member = number, member
+        app = number % len(scenes.TOKENS)
+        group = number % max(1, count // _INSTANCES)
+        self._number = number
+        self._member = member
         self._has_registered = asyncio.Event()
-        self._folder, self._token = b"app%d/" % app, scenes.TOKENS[app]
+        self._folder = b"app%d/" % app
+        self._token = scenes.TOKENS[app]
         services = [f"service-{group}-{n}" for n in range(_SERVICES)]
         security = replace(tls, rules=structs.replace(tls.rules, bind_ip=member.ip))
         super().__init__(member.name, security, dict.fromkeys(services, self._token))
@@ -62,7 +65,8 @@ class _ClientAgent(Subscriber):
         self._has_registered.set()
 
     async def report_syncs(self) -> None:
-        proof, epoch = AgentProof(self._member.name, self._member.secret), Epoch()
+        proof = AgentProof(self._member.name, self._member.secret)
+        epoch = Epoch()
         await self._has_registered.wait()
         while True:
             with suppress(Unavailable):  # after seconds of tries; real agents go on too
@@ -70,7 +74,8 @@ class _ClientAgent(Subscriber):
 
     def steps(self) -> list[_Step]:
         """What the agent and its programs do in `_SECONDS`."""
-        name, own = self._member.name, self._backend.acting_as(MASTER)
+        name = self._member.name
+        own = self._backend.acting_as(MASTER)
         coordinates = CoordinateSync(own, name, "dc1", Coordinate, 15, 64, lambda: 1)
         return [
             coordinates.send,
@@ -90,7 +95,8 @@ class _ClientAgent(Subscriber):
 
     async def _register(self, name: str, status: str, output: str = "") -> None:
         check = Check(check_id=name, name=name, service_id=name, status=status, output=output)
-        service, node = Service(id=name, name=name, port=8080), self._member.name
+        service = Service(id=name, name=name, port=8080)
+        node = self._member.name
         command = Register(node=node, skip_node_update=True, service=service, checks=(check,))
         await self._write(command, MASTER)
 
@@ -118,8 +124,10 @@ def traffic() -> Row:
 
 
 async def _measure(side: Side) -> Figures:
-    crowd, tls = pool.crowd_of(side), security_of(scenes.secure(side.bench, "client"))
-    members, servers = crowd.running(), [f"{each.ip}:8300" for each in side.fleet.servers]
+    crowd = pool.crowd_of(side)
+    tls = security_of(scenes.secure(side.bench, "client"))
+    members = crowd.running()
+    servers = [f"{each.ip}:8300" for each in side.fleet.servers]
     agents = [_ClientAgent(n, len(members), each, tls) for n, each in enumerate(members)]
     steps = [partial(_timed, step) for each in agents for step in each.steps()]
     async with asyncio.timeout(600), task_group() as group:

@@ -56,7 +56,9 @@ def values(count: int) -> Row:
         mark = uuid.uuid4().hex[:12]
         settings = {f"setting{n}": f"{mark} is value {n}" for n in range(count)}
         if _has_releases(side):
-            write, read, shown = "/v1/release/apply", "/v1/appconfig/large", mark
+            write = "/v1/release/apply"
+            read = "/v1/appconfig/large"
+            shown = mark
             bodies = [_release_body("large", settings)]
         else:
             write, read, shown = "/v1/txn", "/v1/kv/config/large/?recurse", _encoded(mark)

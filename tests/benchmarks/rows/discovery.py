@@ -27,7 +27,8 @@ def health(query: str, instances: int = 30, *, https: bool = False, **job: Any) 
     def measure(side: Side) -> Figures:
         # With tokens, each of the 200 applications reads 5 of the 100 services.
         which, count = ("<<r*21/200%100>>", 1000) if side.tokens else ("<<r>>", 100)
-        path, expect = f"/v1/health/service/d30-{which}?{query}", f'"Service":"d30-{which}"'
+        path = f"/v1/health/service/d30-{which}?{query}"
+        expect = f'"Service":"d30-{which}"'
         if "cached" in query:
             side.generate(path=path, count=count)  # fills the agent's cache
         more = transport(side, https) | job

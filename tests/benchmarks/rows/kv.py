@@ -46,7 +46,8 @@ def get_tree(stored: int, **job: Any) -> Row:
     """Read all keys of one of the 200 applications."""
 
     def measure(side: Side) -> Figures:
-        path, expect = "/v1/kv/app<<r>>/k/?recurse", '"Key":"app<<r>>/k/'
+        path = "/v1/kv/app<<r>>/k/?recurse"
+        expect = '"Key":"app<<r>>/k/'
         return side.load(path=path, n=200, expect=expect, times=stored // 200, conns=8, **job)
 
     return Row(measure, lambda side: data.keys(side, stored))
@@ -102,7 +103,8 @@ def renew(**job: Any) -> Row:
     """Renew one of 2,000 sessions."""
 
     def measure(side: Side) -> Figures:
-        ids, path = data.sessions(side), "/v1/session/renew/<<r|l>>"
+        ids = data.sessions(side)
+        path = "/v1/session/renew/<<r|l>>"
         return side.load(method="PUT", path=path, list=ids, n=len(ids), expect="<<r|l>>", **job)
 
     return Row(measure, data.sessions)

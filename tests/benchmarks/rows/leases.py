@@ -21,7 +21,8 @@ def renew(count: int, every_s: float = 30) -> Row:
         try:
             side.back.get("/v1/internal/ui/absent-nodes")  # Consul has neither this nor leases
         except Refused:
-            body, pattern = '{"TTL": "90s"}', '"ID": ?"([^"]+)"'
+            body = '{"TTL": "90s"}'
+            pattern = '"ID": ?"([^"]+)"'
             made = side.prepare(path="/v1/session/create", body=body, count=count, collect=pattern)
             return side.load(path="/v1/session/renew/<<i|l>>", list=made.found, **pace)
         body = json.dumps({"Service": _SERVICE, "TTL": "90s"})

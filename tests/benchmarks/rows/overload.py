@@ -55,13 +55,16 @@ def open_loop(times: int, cores: float = 1, load: str = "txn") -> Row:
 
 
 def _measure(side: Side, times: int, load: Job) -> Figures:
-    front, seconds = side.front.ready(), 5 * side.bench.seconds
+    front = side.front.ready()
+    seconds = 5 * side.bench.seconds
     tokens = [MASTER] if side.tokens else []
     send = partial(side.generate, tokens=tokens, **load)
     closed = send(conns=16)
-    capacity, term = closed.ops / closed.wall, _term(side.back)
+    capacity = closed.ops / closed.wall
+    term = _term(side.back)
     session = json.loads(front.put("/v1/session/create", {"TTL": "10s"}))["ID"]
-    statuses, renewals = list[float](), list[float]()
+    statuses = list[float]()
+    renewals = list[float]()
     renew = f"/v1/session/renew/{session}"
     with (
         _repeating(lambda: statuses.append(_wait_s(front, "GET", "/v1/status/leader")), 0.2),
@@ -90,7 +93,8 @@ def _term(server: Agent) -> int:
 
 def _wait_s(agent: Agent, method: str, path: str, body: bytes | None = None) -> float:
     """Return the time of a request on a new connection. A failure counts as the time limit."""
-    start_s, limit_s = time.monotonic(), 10
+    start_s = time.monotonic()
+    limit_s = 10
     with suppress(OSError, Refused):
         agent.send(method, path, body, limit_s)
         return time.monotonic() - start_s
@@ -100,7 +104,8 @@ def _wait_s(agent: Agent, method: str, path: str, body: bytes | None = None) -> 
 def _run_one_period(pid: int, cores: float) -> None:
     """Let the process use its part of the CPU time, and stop it for the rest of the period."""
     cpu_s = partial(time.clock_gettime, ~pid << 3 | 2)  # as in `cpu_seconds`
-    before_s, start_s = cpu_s(), time.monotonic()
+    before_s = cpu_s()
+    start_s = time.monotonic()
     while (left_s := _PERIOD_S * cores - (cpu_s() - before_s)) > 0:
         if time.monotonic() > start_s + _PERIOD_S:
             return

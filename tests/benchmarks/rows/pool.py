@@ -30,7 +30,8 @@ from registry.runtime.tasks import task_group
 
 _T = TypeVar("_T")
 
-_JOINS_PER_S, _RETURNS_PER_S = 50, 100
+_JOINS_PER_S = 50
+_RETURNS_PER_S = 100
 _SERF_AGENTS = 2
 _JOIN_S_MAX = 60
 _BYSTANDER_MS_MAX = 1000
@@ -89,7 +90,8 @@ def real_joins() -> Row:
     """A client agent and a Serf agent join through the leader, and must list the whole pool."""
 
     def work(side: Side) -> list[float]:
-        start, count = time.perf_counter(), side.bench.members
+        start = time.perf_counter()
+        count = side.bench.members
         client = scenes.start_client(side)
         listing = ["serf", "members", "-status=alive", f"-rpc-addr={_start_serf(side)}:7373"]
 
@@ -123,7 +125,8 @@ def _start_serf(side: Side) -> str:
     """Return the new agent's IP address."""
     if not shutil.which("serf"):
         raise MissingProgram("this row needs the program serf (Debian: package serf)")
-    ip, key = side.bench.next_address(), base64.b64encode(scenes.GOSSIP_KEY).decode()
+    ip = side.bench.next_address()
+    key = base64.b64encode(scenes.GOSSIP_KEY).decode()
     options = [f"-node=serf-{ip}", f"-bind={ip}:{PORT}", f"-rpc-addr={ip}:7373", f"-encrypt={key}"]
     options += [f"-retry-join={side.back.ip}:{PORT}", "-retry-interval=1s", "-log-level=err"]
     process = subprocess.Popen(["serf", "agent", *options], stdout=subprocess.DEVNULL)
@@ -143,7 +146,8 @@ def fill(side: Side, share: float = 1) -> None:
 
 
 def _join_missing(side: Side, rate: float) -> list[float]:
-    crowd, leader = crowd_of(side), (side.back.ip, PORT)
+    crowd = crowd_of(side)
+    leader = (side.back.ip, PORT)
 
     async def enter(member: CrowdMember) -> float:
         start = time.perf_counter()
@@ -171,7 +175,8 @@ async def _retry(attempt: Callable[[], Awaitable[None]]) -> None:
 
 def _kill_rack(side: Side) -> list[float]:
     """Another member reports each death at once, so the time is without the detection."""
-    crowd, start = crowd_of(side), time.perf_counter()
+    crowd = crowd_of(side)
+    start = time.perf_counter()
     witness, *rack = crowd.running()[: 1 + side.bench.members // 10]
 
     async def kill(member: CrowdMember) -> None:
@@ -224,9 +229,12 @@ async def paced(steps: Sequence[Callable[[], Awaitable[_T]]], rate: float) -> li
 
 def measured(work: Callable[[Side], list[float]], side: Side) -> Figures:
     """Measure `work`, which returns the ms of each operation, while a bystander writes."""
-    is_judged, term, done = is_registry(side), _term(side), threading.Event()
+    is_judged = is_registry(side)
+    term = _term(side)
+    done = threading.Event()
     with side.profiled(), ThreadPoolExecutor(1) as thread:
-        before, start = {pid: cpu_seconds(pid) for pid in side.fleet.pids()}, time.perf_counter()
+        before = {pid: cpu_seconds(pid) for pid in side.fleet.pids()}
+        start = time.perf_counter()
         bystander = thread.submit(write_as_bystander, side.back, done)
         try:
             ms = sorted(work(side))
@@ -245,7 +253,8 @@ def measured(work: Callable[[Side], list[float]], side: Side) -> Figures:
 
 def write_as_bystander(agent: Agent, done: threading.Event) -> tuple[float, str]:
     """Return the ms of the longest write, and the first failure. No write is tried again."""
-    longest_ms, failure = 0.0, ""
+    longest_ms = 0.0
+    failure = ""
     while not done.wait(0.1):
         start = time.perf_counter()
         try:

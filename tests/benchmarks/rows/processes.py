@@ -18,7 +18,8 @@ def idle(*, servers: bool) -> Row:
     def measure(side: Side) -> Figures:
         agents = [agent for agent in side.fleet.agents if agent.is_server == servers]
         pids = [agent.pid for agent in agents]
-        span_s, before = side.bench.seconds * 2, sum(map(cpu_seconds, pids))
+        span_s = side.bench.seconds * 2
+        before = sum(map(cpu_seconds, pids))
         time.sleep(span_s)
         cpu_us = (sum(map(cpu_seconds, pids)) - before) / span_s * 1e6
         return Figures(cpu_us=cpu_us, rss_mib=sum(agent.rss_mib() for agent in agents))

@@ -18,9 +18,11 @@ _COORDINATES_S = 15
 
 def with_quiet_leader(side: Side, measure: Callable[[], Figures]) -> Figures:
     """Return the figures, with an error if the demand was not met meanwhile."""
-    index, start_s = _last_index(side), time.monotonic()
+    index = _last_index(side)
+    start_s = time.monotonic()
     figures = measure()
-    entries, seconds = _last_index(side) - index, time.monotonic() - start_s
+    entries = _last_index(side) - index
+    seconds = time.monotonic() - start_s
     return replace(figures, error=figures.error or _error(side, figures, entries, seconds))
 
 

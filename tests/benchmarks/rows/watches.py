@@ -20,7 +20,8 @@ def many_services() -> Row:
 
 def one_large_service() -> Row:
     """100 watchers of one service of 2,000 instances; one check a second changes."""
-    path, expect = "/v1/health/service/x-0?stale", '"Service":"x-'
+    path = "/v1/health/service/x-0?stale"
+    expect = '"Service":"x-'
     return _watch("x", 1, 2000, path=path, watchers=100, rate=1, expect=expect, times=2000)
 
 

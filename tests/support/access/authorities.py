@@ -10,7 +10,8 @@ from typing import Any
 
 from registry.runtime.certificates import new_authority, new_certificate, new_key, public_key
 
-KEY, OTHER_KEY = b"k" * 32, b"o" * 16
+KEY = b"k" * 32
+OTHER_KEY = b"o" * 16
 ENCRYPT = {"encrypt": b64encode(KEY).decode()}
 VERIFY = {"verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True}
 
@@ -27,7 +28,9 @@ class FileAuthority:
 
     def issue(self, name: str = "server.dc1.consul", minutes: float = 60) -> dict[str, Any]:
         """Return the configuration keys of an agent with a new certificate."""
-        key, cert_file, key_file = new_key(), next(self._paths), next(self._paths)
+        key = new_key()
+        cert_file = next(self._paths)
+        key_file = next(self._paths)
         certificate = new_certificate(
             self.file.read_text(),
             self.key,

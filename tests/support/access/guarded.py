@@ -89,7 +89,9 @@ class Guarded:
     """Sends requests with a token to one agent."""
 
     def __init__(self, agent: InProcessAgent) -> None:
-        self.agent, self.http, self.ports = agent, agent.http, agent.node.config.ports
+        self.agent = agent
+        self.http = agent.http
+        self.ports = agent.node.config.ports
 
     async def send(self, line: str, token: str = ROOT, body: object = None) -> httpx.Response:
         """Send a request, with `body` as JSON."""

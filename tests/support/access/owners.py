@@ -73,7 +73,8 @@ def _session(row: Row, session_id: str) -> set[Owner]:
     """A session also ends when one of its checks fails."""
     if not (session := row.find("sessions", session_id.replace("-", ""))):
         return set()
-    node, checks = session["node"], session.get("node_checks") or ()
+    node = session["node"]
+    checks = session.get("node_checks") or ()
     return {("session", node), ("node", node)}.union(*(_check(row, node, it) for it in checks))
 
 

@@ -43,7 +43,8 @@ def over_dns(agent: AgentProcess) -> int | None:
 @contextmanager
 def always(expected: int, agents: Sequence[AgentProcess], *counts: Count) -> Iterator[None]:
     """Within the block, each answer of each agent has this number of instances."""
-    ended, seen = threading.Event(), set()
+    ended = threading.Event()
+    seen = set()
     wanted = {(agent.name, count.__name__, expected) for agent in agents for count in counts}
 
     def ask(agent: AgentProcess) -> None:

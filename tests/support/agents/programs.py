@@ -48,7 +48,8 @@ class Fleet:
     """The programs of one agent, and the requests of their owner."""
 
     def __init__(self, agent: Guarded, group: asyncio.TaskGroup) -> None:
-        self.agent, self._group = agent, group
+        self.agent = agent
+        self._group = group
         self.tasks: dict[Program, list[asyncio.Task[None]]] = {}
 
     async def start(

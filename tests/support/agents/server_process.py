@@ -38,7 +38,8 @@ def _make(server_id: str, peers: list[RaftServer], data: Path, election_timeout_
     store = RocksStore.open(data / "store")
     if not holds_raft_state(store):
         bootstrap(store, Configuration(tuple(peers)), ServerIdentity(server_id, ""))
-    raft, snapshots = RaftSettings(election_timeout_ms=election_timeout_ms), data / "snapshots"
+    raft = RaftSettings(election_timeout_ms=election_timeout_ms)
+    snapshots = data / "snapshots"
     settings = settings_of(server_id, server_id, address, raft=raft, snapshot_directory=snapshots)
     return server_without_agent(settings, store)
 

@@ -77,7 +77,8 @@ class LocalServer:
         me = servers[number]
         first = Configuration(tuple(servers), segment=Segment(engine=first_engine))
         bootstrap(self.store, first, ServerIdentity(me.id, cluster_id))
-        self._hold_timeout_s, self._raft = hold_timeout_s, raft
+        self._hold_timeout_s = hold_timeout_s
+        self._raft = raft
         #: Creation time of its data directory, if it had one.
         self.born_at = 1
         self.task: asyncio.Task[None] | None = None
@@ -106,7 +107,8 @@ class LocalServer:
             open_log=self._open_log,
             limit=lambda *request: self.limit(*request),
         )
-        self.network, self.driver = server.network, server.driver
+        self.network = server.network
+        self.driver = server.driver
         # There is no gossip, but the server still knows the versions of the others.
         vars(server.members)["servers"] = lambda: _configured_servers(server.driver.configuration)
 

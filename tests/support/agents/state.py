@@ -109,7 +109,8 @@ class RowCounter:
     """A reader that counts the rows that a query reads."""
 
     def __init__(self, reader: Reader) -> None:
-        self._reader, self.rows = reader, 0
+        self._reader = reader
+        self.rows = 0
 
     def get(self, key: bytes) -> bytes | None:
         self.rows += 1

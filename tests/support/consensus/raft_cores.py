@@ -105,7 +105,8 @@ class BenchServer:
     def restart(self, *, config: RaftConfig | None = None, quarantined: bool = False) -> None:
         self.config = config or self.config
         base = self.synced.snapshot_meta()
-        first, last = self.synced.first_index(), self.synced.last_index()
+        first = self.synced.first_index()
+        last = self.synced.last_index()
         self.written = MemoryLog(self.synced.entries(first, last + 1, 1 << 40), base)
         self.committed.clear()
         self.is_up = True
@@ -299,7 +300,8 @@ class Cores:
             self._sync(server)
         if ready.committed:
             server.committed += ready.committed
-            first, last = ready.committed[0].index, ready.committed[-1].index
+            first = ready.committed[0].index
+            last = ready.committed[-1].index
             self.trace(f"{server.config.id}: commit {first}..{last}")
             server.core.applied(last)
         for read in ready.reads:
@@ -361,7 +363,8 @@ class Cores:
         return meta
 
     def snapshot_of(self, server_id: str) -> SnapshotMeta:
-        log, index = self.servers[server_id].written, self[server_id].applied_index
+        log = self.servers[server_id].written
+        index = self[server_id].applied_index
         term = log.term(index)
         assert term is not None
         return SnapshotMeta(f"{term}-{index}", index, term, log.configuration_at(index))

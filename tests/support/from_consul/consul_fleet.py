@@ -123,7 +123,8 @@ class Fleet:
             client.put("/v1/acl/policy", json_body={"Name": name, "Rules": rules})
         app = {"SecretID": APP_TOKEN, "Policies": [{"Name": "app"}]}
         client.put("/v1/acl/token", json_body=app)
-        path, anonymous = f"/v1/acl/token/{_ANONYMOUS}", {"Policies": [{"Name": "dns"}]}
+        path = f"/v1/acl/token/{_ANONYMOUS}"
+        anonymous = {"Policies": [{"Name": "dns"}]}
         eventually(lambda: client.put(path, json_body=anonymous), "the anonymous token")
 
     @property

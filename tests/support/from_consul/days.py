@@ -42,7 +42,8 @@ class Caller:
     """Repeats one question, and records each answer with the time of its arrival."""
 
     def __init__(self, name: str, ask: Callable[[], Answer]) -> None:
-        self._name, self._ask = name, ask
+        self._name = name
+        self._ask = ask
         self.answers: list[tuple[float, set[str]]] = []
 
     def run(self, ended: threading.Event) -> None:
@@ -119,7 +120,8 @@ class Site:
     @contextmanager
     def observed(self) -> Iterator[None]:
         """Ask all questions during the block. Then check the untouched nodes, and kill all."""
-        ended, callers = threading.Event(), self._callers.values()
+        ended = threading.Event()
+        callers = self._callers.values()
         with ThreadPoolExecutor(len(callers)) as threads:
             asking = threads.map(lambda caller: caller.run(ended), callers)
             try:

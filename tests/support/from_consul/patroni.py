@@ -56,12 +56,15 @@ class Node:
     """Patroni and its PostgreSQL."""
 
     def __init__(self, home: Path, name: str, agent: AgentProcess, token: str) -> None:
-        self.name, self.address = name, loopback_address()
+        self.name = name
+        self.address = loopback_address()
         self.log_path = agent.root / f"{name}.log"
-        self.config_path, self._data_dir = home / f"{name}.yml", home / name
+        self.config_path = home / f"{name}.yml"
+        self._data_dir = home / name
         self._port, api_port = free_ports(2, self.address)
         self._password = token
-        sql, api = f"{self.address}:{self._port}", f"{self.address}:{api_port}"
+        sql = f"{self.address}:{self._port}"
+        api = f"{self.address}:{api_port}"
         postgresql = {
             "listen": sql,
             "connect_address": sql,
@@ -135,7 +138,8 @@ class Database:
     """A cluster of Patroni under load."""
 
     def __init__(self, agents: Sequence[AgentProcess], token: str) -> None:
-        self._agents, self._token = agents, token
+        self._agents = agents
+        self._token = token
         self.nodes: list[Node] = []
         self._numbers = count()
         self._is_over = threading.Event()
@@ -169,7 +173,8 @@ class Database:
 
     def wait_until_served(self) -> None:
         """Return when the catalog has each node as healthy, with its true role."""
-        client, path = self._agents[0].client, f"/v1/health/service/{_SCOPE}"
+        client = self._agents[0].client
+        path = f"/v1/health/service/{_SCOPE}"
 
         def is_served() -> bool:
             primary = self.primary()
@@ -220,11 +225,13 @@ class Database:
     async def _write(self, node: Node) -> None:
         while not self._is_over.wait(PAUSE_S):
             with suppress(*_ERRORS), ExitStack() as stack:
-                connection, term = await node.connect(), (node, next(self._numbers))
+                connection = await node.connect()
+                term = (node, next(self._numbers))
                 stack.callback(connection.terminate)
                 await connection.execute("SET log_min_messages = fatal")  # a replica's refusals
                 while not self._is_over.wait(PAUSE_S):
-                    row, sent = next(self._numbers), time.monotonic()
+                    row = next(self._numbers)
+                    sent = time.monotonic()
                     with suppress(asyncpg.ReadOnlySQLTransactionError):
                         await connection.execute(f"INSERT INTO rows VALUES ({row})")
                         self._commits[term].append(Commit(row, sent, time.monotonic()))

@@ -37,8 +37,10 @@ class InPlace:
     """The servers of a running fleet keep their names, addresses, flags and files."""
 
     def __init__(self, fleet: Fleet, *, kills: bool = False) -> None:
-        self._fleet, self._kills = fleet, kills
-        self._consuls, self._ours = fleet.old.servers, fleet.ours
+        self._fleet = fleet
+        self._kills = kills
+        self._consuls = fleet.old.servers
+        self._ours = fleet.ours
 
     def over(self) -> None:
         for consul in self._consuls:
@@ -66,7 +68,8 @@ class InPlace:
         assert all(each.is_running for each in self._consuls)
 
     def client_back(self, number: int) -> None:
-        ours, consul = self._fleet.clients[number], self._fleet.old.clients[number]
+        ours = self._fleet.clients[number]
+        consul = self._fleet.old.clients[number]
         with shell_command(lambda _: swap(ours, consul), consul.name) as start:
             run_with_kills(ours, ["to-consul", "client", f"-start-command={start}"])
         self._fleet.clients[number] = consul
@@ -84,7 +87,8 @@ def run_with_kills(agent: AgentProcess, words: Sequence[str], kills: Sequence[st
     command += [f"-token={MASTER_TOKEN}", *words[2:]]
     for number in range(len(kills) + 1):
         # The last run may have been through this step before its kill arrived.
-        fatal, began = tuple(f"==> {step}" for step in kills[number:]), time.monotonic()
+        fatal = tuple(f"==> {step}" for step in kills[number:])
+        began = time.monotonic()
         with subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
@@ -118,7 +122,8 @@ def shell_command(action: Callable[[str], None], name: str = "{name}") -> Iterat
                 each.unlink()
 
     with TemporaryDirectory() as directory, ThreadPoolExecutor() as pool:
-        serving, path = pool.submit(serve), f"{shlex.quote(directory)}/{name}"
+        serving = pool.submit(serve)
+        path = f"{shlex.quote(directory)}/{name}"
         try:
             yield f": > {path}; while [ -e {path} ]; do sleep 0.05; done"
         finally:

@@ -85,7 +85,8 @@ class GossipNetwork:
     def _core(
         self, name: str, address: Address, rules: MergeRules | None, more: dict[str, Any]
     ) -> PoolCore:
-        swim_config, serf_config = self._profile.swim, self._profile.serf
+        swim_config = self._profile.swim
+        serf_config = self._profile.serf
         rng = random.Random(self._rng.getrandbits(64))
         ring = Keyring([self._key]) if self._key else None
         swim = SwimCore(swim_config, name, address, rng=rng, keyring=ring)

@@ -43,7 +43,8 @@ from registry.membership.swim.wire import SwimNode
 from registry.values.members import Member
 
 GOSSIP_INTERVAL_MS = 200
-PACKET_BYTES, MESSAGE_OVERHEAD = 1400, 3
+PACKET_BYTES = 1400
+MESSAGE_OVERHEAD = 3
 
 
 @dataclass(slots=True)
@@ -122,7 +123,8 @@ class SerfPool:
             serf=self._config,
             keyring_file=Path("unused") if self.persists_keyring else None,
         )
-        rng, ring = random.Random(self._rng.random()), Keyring(keys) if keys else None
+        rng = random.Random(self._rng.random())
+        ring = Keyring(keys) if keys else None
         node.core = SerfCore(SerfContext(settings, address, node, rng, self.now_ms, ring))
         self.nodes[name] = node
         self._hear_alive(node, node)
@@ -352,7 +354,8 @@ class SerfTranscript:
 
     def _conflict(self, words: list[str]) -> list[str]:
         """Show a node another node's name, or its own, with a different port."""
-        hearer, subject = self._node(words[0]), self._node(words[1])
+        hearer = self._node(words[0])
+        subject = self._node(words[1])
         other = msgspec.structs.replace(subject.node, address=("10.0.0.1", int(words[2])))
         hearer.core.conflict(subject.node, other)
         return []
@@ -364,7 +367,8 @@ class SerfTranscript:
 
     def _believe(self, words: list[str]) -> list[str]:
         """Change the port under which one node knows another."""
-        hearer, subject = self._node(words[0]), self._node(words[1])
+        hearer = self._node(words[0])
+        subject = self._node(words[1])
         moved = msgspec.structs.replace(subject.node, address=("10.0.0.1", int(words[2])))
         hearer.core.node_updated(moved)
         return []

@@ -19,7 +19,8 @@ from registry.http.cache.views import ViewResponder
 from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
 
 _PATHS = (b"/v1/kv/", b"/v1/catalog/", b"/v1/health/")
-_respond, _cached_response = RequestPipeline.respond, RequestPipeline.cached_response
+_respond = RequestPipeline.respond
+_cached_response = RequestPipeline.cached_response
 
 
 def _bytes_of(response: ApiResponse) -> bytes:
@@ -29,7 +30,8 @@ def _bytes_of(response: ApiResponse) -> bytes:
 
 async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: TextIO) -> None:
     """The first round may find what earlier requests have cached, the last finds its own."""
-    source, plain = pipeline.agent.cache_validator, copy(pipeline)
+    source = pipeline.agent.cache_validator
+    plain = copy(pipeline)
     assert source is not None, "the agent is a server"
     plain._response_cache, plain._responder = None, ViewResponder(None).respond
     index = source.machine.applied_index

@@ -34,7 +34,8 @@ class Wire:
     """One HTTP connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader, self.writer = reader, writer
+        self.reader = reader
+        self.writer = writer
 
     async def send(self, raw: bytes) -> None:
         self.writer.write(raw)

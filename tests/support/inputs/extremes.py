@@ -27,7 +27,10 @@ from support.agents.state import Replica
 
 T = TypeVar("T")
 
-NODES, SERVICES, CHECKS, KEYS = ("n1", "n2"), ("web", "api"), ("c1", "c2"), (b"a", b"a/b")
+NODES = ("n1", "n2")
+SERVICES = ("web", "api")
+CHECKS = ("c1", "c2")
+KEYS = (b"a", b"a/b")
 
 _NAMES = (*NODES, *SERVICES, *CHECKS)
 _VERBS = (
@@ -74,7 +77,8 @@ def extreme(kind: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for values of a type. It ignores the limits in the annotation."""
     if kind in _PLAIN:
         return _PLAIN[kind]
-    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    origin = typing.get_origin(kind)
+    arguments = typing.get_args(kind)
     if origin is Annotated:
         return extreme(arguments[0])
     if origin is Literal:

@@ -97,7 +97,8 @@ def _head_shapes(path: str) -> Iterator[Shape]:
 
 
 def _parameter_shapes(url: str, parameter: Schema) -> Iterator[Shape]:
-    name, schema = parameter["name"], parameter["schema"]
+    name = parameter["name"]
+    schema = parameter["schema"]
     room = limits.URL.maximum - _REST_BYTES
     if parameter["in"] == "query" and (filler := _filler(schema, url + name)):
         text = quote(filler)
@@ -117,8 +118,10 @@ def _parameter_shapes(url: str, parameter: Schema) -> Iterator[Shape]:
 
 def _json_shapes(document: Schema, schema: Schema) -> Iterator[tuple[str, bytes, tuple[int, ...]]]:
     # Some operations deny before they read the body; the keyring does so with 500.
-    too_large, too_deep = (403, 413, 500), (400, 403, 500)
-    depth, most = limits.NESTING.maximum, limits.LIST.maximum
+    too_large = (403, 413, 500)
+    too_deep = (400, 403, 500)
+    depth = limits.NESTING.maximum
+    most = limits.LIST.maximum
     yield "4 MB of checks", b'{"Checks":[%b{}]}' % (b'{"TTL":"1s"},' * 320_000), too_large
     yield "too many values", b"[%b{}]" % (b"{}," * 300_000), too_large
     yield "too many keys", _encoded({f"k{at}": 0 for at in range(most + 1)}), too_large

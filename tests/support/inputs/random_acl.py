@@ -29,7 +29,9 @@ def acl_history(rng: random.Random, count: int) -> list[Command]:
 
 def _one_of_each(rng: random.Random, number: int) -> list[Command]:
     one = rng.choice
-    some_id, secret, name = one(ACL_IDS), one(ACL_SECRETS), one(ACL_NAMES)
+    some_id = one(ACL_IDS)
+    secret = one(ACL_SECRETS)
+    name = one(ACL_NAMES)
     new: dict[str, Any] = {
         "new_accessor": f"ad000000-0000-4000-8000-{number:012}",
         "new_secret": f"5f000000-0000-4000-8000-{number:012}",

@@ -262,7 +262,8 @@ class RandomCommands:
     def write_lease(self) -> Command:
         name = self._one(*SERVICES[:3])
         service = Service(name=name, id="s1", address="10.0.0.9", port=self._one(1, 2))
-        register, keys = RegisterLease(lease=Lease(service=service, ttl_ms=1000)), ((name, "s1"),)
+        register = RegisterLease(lease=Lease(service=service, ttl_ms=1000))
+        keys = ((name, "s1"),)
         command: Command = self._one(
             register,
             register,
@@ -289,7 +290,8 @@ class RandomCommands:
         return release_of({self._one("web", "db"): values}, overrides=overrides)
 
     def reencrypt(self) -> Command:
-        new, row = self._one(b"1", b"2"), OBJECTS.key(SECRET_ID)
+        new = self._one(b"1", b"2")
+        row = OBJECTS.key(SECRET_ID)
         digests = (sha256(old).digest() for old in (b"sealed", b"1"))
         return Reencrypt(ciphertexts=tuple(NewCiphertext(row, each, new) for each in digests))
 
@@ -300,7 +302,8 @@ class RandomCommands:
         return release_of({"web": {"a": self._one(3, 4)}}, terms=terms, state=state)
 
     def advance_rollout(self) -> Command:
-        node, service_id = self._one(*NODES), self._one(*SERVICE_IDS)
+        node = self._one(*NODES)
+        service_id = self._one(*SERVICE_IDS)
         service = self._one(*SERVICES)
         if self._one(False, False, True):
             asked = tuple((service_id, index) for index in range(self._index)[-60:])
@@ -318,7 +321,8 @@ class RandomCommands:
         )
 
     def steer_rollout(self) -> Command:
-        number, state = self._one(1, 2, self._releases), self._one(State.FAILED, State.PROMOTED)
+        number = self._one(1, 2, self._releases)
+        state = self._one(State.FAILED, State.PROMOTED)
         command: Command = self._one(
             rollouts.EndRollout(app="web", number=number, state=state),
             rollouts.AbandonRollout(app="web", number=number),
@@ -342,7 +346,8 @@ class RandomCommands:
         return PurgeRelease(number=self._one(1, 2, 3))
 
     def report_running(self) -> Command:
-        node, service_id = self._one(*NODES), self._one(*SERVICE_IDS)
+        node = self._one(*NODES)
+        service_id = self._one(*SERVICE_IDS)
         return report_of("web", node, service_id, release=self._one(1, 2))
 
     def lock(self) -> Command:

@@ -7,7 +7,8 @@ from typing import Any
 
 from support.access.guarded import ROOT, Guarded
 
-APPLY, PLAN = "PUT release/apply", "PUT release/plan"
+APPLY = "PUT release/apply"
+PLAN = "PUT release/plan"
 
 
 async def apply(agent: Guarded, files: Mapping[str, str], token: str = ROOT, **fields: Any) -> Any:

@@ -38,7 +38,8 @@ def release_of(
     With `terms`, the release is rolled out. A new `repository` claims the applications.
     """
     objects = {each.secret: Stored(b"sealed", b"config/") for each in overrides if each.secret}
-    rollouts, first = [], State.RUNNING if terms else State.APPLIED
+    rollouts = []
+    first = State.RUNNING if terms else State.APPLIED
     for app, values in sorted(defaults.items()):
         rollout = Rollout(app=app, is_removal=values is None)
         if values is not None:

@@ -24,9 +24,11 @@ from support.leaks.cluster import GOSSIP_KEY, new_key
 
 Site = dict[str, str]
 
-_NODE, _SERVICE = "node:<node>:read", "service:<service>:read"
+_NODE = "node:<node>:read"
+_SERVICE = "service:<service>:read"
 _DEFAULTS = "key:config/<app>/default/a:read"
-_SESSION, _QUERY = "session:<node>:read", "query:<query>:read"
+_SESSION = "session:<node>:read"
+_QUERY = "query:<query>:read"
 
 #: Name -> the permissions that show it. An object that a token may read names the objects it refers
 #: to.

@@ -37,13 +37,20 @@ def _txn(needs: str, kind: str, verb: str, shows: str = "", **fields: Any) -> Ac
     return AccessRow("PUT /v1/txn", needs, body, shows, (409,), consumes="delete" in verb)
 
 
-KEY, KEY_W = "key:<key>:read", "key:<key>:write"
-NODE, NODE_W = "node:<node>:read", "node:<node>:write"
-SERVICE, SERVICE_W = "service:<service>:read", "service:<service>:write"
-LOCAL, LOCAL_W = "service:<local>:read", "service:<local>:write"
-SESSION, SESSION_W = "session:<node>:read", "session:<node>:write"
+KEY = "key:<key>:read"
+KEY_W = "key:<key>:write"
+NODE = "node:<node>:read"
+NODE_W = "node:<node>:write"
+SERVICE = "service:<service>:read"
+SERVICE_W = "service:<service>:write"
+LOCAL = "service:<local>:read"
+LOCAL_W = "service:<local>:write"
+SESSION = "session:<node>:read"
+SESSION_W = "session:<node>:write"
 INSTANCE = f"{NODE} {SERVICE}"
-AGENT_W, ACL_W, OPERATOR_W = "agent:<agent>:write", "acl::write", "operator::write"
+AGENT_W = "agent:<agent>:write"
+ACL_W = "acl::write"
+OPERATOR_W = "operator::write"
 
 _OPEN = [
     AccessRow("GET /", "", allowed=301),
@@ -243,13 +250,16 @@ _PLUGINS = [
     AccessRow("DELETE /v1/history/<key>", KEY_W),
 ]
 
-_FOLDER, _DEFAULTS = "key:config/<app>/:read", "key:config/<app>/default/:read"
-_OWNER, _ROLLBACK = "key:config/<app>/:write-tree", "key:config/<app>/rollback:write"
+_FOLDER = "key:config/<app>/:read"
+_DEFAULTS = "key:config/<app>/default/:read"
+_OWNER = "key:config/<app>/:write-tree"
+_ROLLBACK = "key:config/<app>/rollback:write"
 _APPROVE = "key:approvals/<app>:write"
 _LISTER = f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}"
 _PROD = f"{_DEFAULTS} key:config/<app>/profile/prod/:read"
 _PASSWORD = f"{_PROD} {canaries.SHOWN_BY['password']}"
-_VIEW, _APPLY = "kv/_appconfig/<app>", "PUT /v1/release/apply"
+_VIEW = "kv/_appconfig/<app>"
+_APPLY = "PUT /v1/release/apply"
 _CONFIGURATIONS = [
     *_gets(_DEFAULTS, "appconfig/<app> appconfig/<app>?masked&origins", shows="<setting>"),
     *_gets(_DEFAULTS, "appconfig/<app>?format=variables", shows="<override>"),

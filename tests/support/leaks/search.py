@@ -59,7 +59,8 @@ class LeakSearch(logging.Handler):
 
     def __init__(self, agents: Sequence[GuardedThread], seed: int) -> None:
         super().__init__()
-        self.agents, self.random = agents, Random(seed)
+        self.agents = agents
+        self.random = Random(seed)
         self.sites: list[tuple[Site, Site]] = []
         self.counts: Counter[str] = Counter()
         self._lines: list[str] = []
@@ -178,7 +179,8 @@ class LeakSearch(logging.Handler):
         rules: list[OracleRule],
         token: str,
     ) -> Iterator[tuple[str, str]]:
-        line, site = self._with_option(row, token), sites[0]
+        line = self._with_option(row, token)
+        site = sites[0]
         if "cached" in line:  # the cache must not pass on the answer for a stronger token
             agent.send(fill(line, site))
 

@@ -75,7 +75,8 @@ class FleetLoad:
     def __init__(
         self, agents: Sequence[AgentProcess], token: str, services: Mapping[str, set[str]]
     ) -> None:
-        self._agents, self._services = agents, services
+        self._agents = agents
+        self._services = services
         self._clients = {
             each.name: Client(Settings(address=each.http_address, token=token)) for each in agents
         }
@@ -122,7 +123,8 @@ class FleetLoad:
     def wait_until_served(self) -> None:
         """Change the watched key. Return when each agent has served each kind of request anew."""
         value = b"%d" % next(self._changes)
-        writes, answers = {n: len(keys) for n, keys in self._written.items()}, self._resolved.copy()
+        writes = {n: len(keys) for n, keys in self._written.items()}
+        answers = self._resolved.copy()
         eventually(lambda: self._any.kv_put("load/watched", value), "a write")
 
         def missing() -> list[str]:
@@ -175,7 +177,8 @@ class FleetLoad:
             chore()
 
     def _write(self, agent: AgentProcess) -> None:
-        client, written = self._clients[agent.name], self._written[agent.name]
+        client = self._clients[agent.name]
+        written = self._written[agent.name]
         for number in self._turns():
             key = f"load/{agent.name}/{number}"
             with suppress(AgentUnreachable, ApiError):
@@ -191,7 +194,8 @@ class FleetLoad:
 
     def _watch(self, agent: AgentProcess) -> None:
         """Keep the index through errors, so that a cluster with lower indexes would not answer."""
-        client, index = self._clients[agent.name], 0
+        client = self._clients[agent.name]
+        index = 0
         for _ in self._turns():
             with suppress(AgentUnreachable, ApiError):
                 parameters = {"raw": True, "index": index, "wait": WATCH_WAIT}

@@ -32,7 +32,8 @@ class FleetReaders:
     """Through each agent: one reader of each kind, and requests with every revoked token."""
 
     def __init__(self, agents: Sequence[AgentProcess], token: str) -> None:
-        self._agents, self._token = agents, token
+        self._agents = agents
+        self._token = token
         self._is_over = threading.Event()
         self._port = 0
         #: By agent and reader: the ports in the last answer, and the highest index.
@@ -62,7 +63,8 @@ class FleetReaders:
 
     def change(self) -> None:
         self._port += 1
-        path, service = "/v1/agent/service/register", {"Name": SERVICE, "Port": self._port}
+        path = "/v1/agent/service/register"
+        service = {"Name": SERVICE, "Port": self._port}
         for agent in self._agents:
             eventually(partial(_client(agent, self._token).put, path, json_body=service), SERVICE)
 
@@ -100,7 +102,8 @@ class FleetReaders:
             chore()
 
     def _read(self, agent: AgentProcess, reader: str) -> None:
-        key, query = (agent.name, reader), {"passing": True, **_READERS[reader]}
+        key = (agent.name, reader)
+        query = {"passing": True, **_READERS[reader]}
         if reader == "watcher":  # it never lowers its index, so lower indexes would freeze it
             query["index"] = self._indexes[key]
         with suppress(AgentUnreachable, ApiError):

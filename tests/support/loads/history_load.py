@@ -55,7 +55,8 @@ class HistoryClient:
     """One connection to one agent."""
 
     def __init__(self, load: HistoryLoad, agent: AgentProcess) -> None:
-        self._load, self._agent = load, agent
+        self._load = load
+        self._agent = agent
         self._wire: Wire | None = None
         self._socket_path = agent.client.settings.address.partition("unix://")[2]
         self.successes = 0
@@ -70,7 +71,8 @@ class HistoryClient:
 
     async def attempt(self, kind: str, key: str) -> bool:
         """Record one operation, and return whether it succeeded."""
-        began_s, error = time.monotonic(), ""
+        began_s = time.monotonic()
+        error = ""
         try:
             async with asyncio.timeout(_REQUEST_S_MAX):
                 if self._wire is None:
@@ -95,8 +97,11 @@ class HistoryClient:
             self._wire = None
 
     async def _write(self, kind: str, key: str) -> None:
-        load, value = self._load, str(next(self._load.numbers))
-        start, end, known = time.monotonic_ns(), NEVER, max(load.indexes.values())
+        load = self._load
+        value = str(next(self._load.numbers))
+        start = time.monotonic_ns()
+        end = NEVER
+        known = max(load.indexes.values())
         try:
             if kind == "put":
                 response = await self._send(f"PUT /v1/kv/{key}", value)
@@ -112,7 +117,8 @@ class HistoryClient:
             load.histories[key].append(Operation(True, value, start, end))
 
     async def _read(self, kind: str, key: str) -> None:
-        start, known = time.monotonic_ns(), self._load.indexes[key]
+        start = time.monotonic_ns()
+        known = self._load.indexes[key]
         query = "raw&consistent" if kind == "consistent" else "raw"
         response = await self._send(f"GET /v1/kv/{key}?{query}")
         value = response.body.decode() if response.status == 200 else None
@@ -149,7 +155,8 @@ class HistoryLoad:
     """Two clients for each agent. All keys begin with `prefix`."""
 
     def __init__(self, agents: Sequence[AgentProcess], prefix: str, rng: random.Random) -> None:
-        self.prefix, self._rng = prefix, rng
+        self.prefix = prefix
+        self._rng = rng
         self.keys = [f"{prefix}{number}" for number in range(3)]
         self.histories: dict[str, list[Operation]] = {key: [] for key in self.keys}
         self.indexes = dict.fromkeys(self.keys, 0)  # the highest one that any client saw
@@ -216,7 +223,8 @@ class HistoryLoad:
             if entry["ModifyIndex"] != entry["CreateIndex"]
         ]
         for key, history in self.histories.items():
-            now, value = time.monotonic_ns(), client.kv_get(key)
+            now = time.monotonic_ns()
+            value = client.kv_get(key)
             last = Operation(False, value.decode() if value else None, now, now)
             if reason := explain_violation([*history, last]):
                 found.append(f"{key} is not linearizable: {reason}")

@@ -144,7 +144,8 @@ class Writer:
 
     async def _read(self, path: str) -> None:
         answer = await self.client.request("GET", f"{path}?raw")
-        status, body = answer.response.status, answer.response.body
+        status = answer.response.status
+        body = answer.response.body
         assert status == 200, f"{self.key} is gone, though {self.acknowledged} was acknowledged"
         assert int(body) >= self.acknowledged, f"a stale default read: {int(body)} of {self.key}"
         self.reads += 1
@@ -161,7 +162,9 @@ class KvLoad:
         prefix: str = "load/",
         limit_s: float = 20.0,
     ) -> None:
-        self._addresses, self._prefix, self._limit_s = addresses, prefix, limit_s
+        self._addresses = addresses
+        self._prefix = prefix
+        self._limit_s = limit_s
         self.writers = [
             Writer(f"{prefix}{number}", RetryingClient(addresses, home=number, limit_s=limit_s))
             for number in range(writers)

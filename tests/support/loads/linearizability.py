@@ -66,7 +66,8 @@ def explain_violation(history: Sequence[Operation]) -> str | None:
     written = [w for w in writes.values() if w.end != NEVER or w.value in reads]
     for write in [Operation(True, None, -2, -1), *written]:
         cluster = [write, *reads.get(write.value, [])]
-        first_end, last_start = min(op.end for op in cluster), max(op.start for op in cluster)
+        first_end = min(op.end for op in cluster)
+        last_start = max(op.start for op in cluster)
         if any(op.end < write.start for op in cluster):
             return f"a read of {write.value!r} ended before its write began"
         forward = first_end < last_start
@@ -127,7 +128,8 @@ class Call:
 
 def _apply(state: _State, steps: tuple[Step, ...]) -> _State | None:
     """Return the next state, or None if the registry must refuse the steps."""
-    keys, sessions = dict(state[0]), state[1]
+    keys = dict(state[0])
+    sessions = state[1]
     for step in steps:
         holder = keys.get(step.key, ("", ""))[1]
         match step.verb:
@@ -190,7 +192,8 @@ def explain_calls(history: Sequence[Call], tries_max: int = 2_000_000) -> str | 
                 continue
             if (tries := tries + 1) > tries_max:
                 return f"undecided: no order of {len(calls)} calls after {tries_max} tries"
-            after, more = _apply(state, call.steps), done | 1 << number
+            after = _apply(state, call.steps)
+            more = done | 1 << number
             if (after is None) == call.is_refused:
                 moves.append(((more >> known).bit_count(), -more, tries, after or state))
                 if call.is_refused or all(step.verb == "expect" for step in call.steps):

@@ -33,7 +33,9 @@ class Recorder:
     """A session may end at any time here, because it also ends when its node is removed."""
 
     def __init__(self, rng: Random, now: Callable[[], int]) -> None:
-        self._rng, self._now, self._numbers = rng, now, itertools.count()
+        self._rng = rng
+        self._now = now
+        self._numbers = itertools.count()
         self.rounds: list[_Round] = []
 
     async def step(self, send: Send) -> None:
@@ -62,7 +64,8 @@ class Recorder:
     def _change(self, part: _Round, value: str) -> tuple[str, str, str, tuple[Step, ...]]:
         key, other = (part.prefix + name for name in self._rng.sample("ab", 2))
         index, content = part.seen.get(key, (0, None))
-        path, write = f"/v1/kv/{key}", Step("set", key, value)
+        path = f"/v1/kv/{key}"
+        write = Step("set", key, value)
         cas = Step("expect", key, content=content), write
         encoded = b64encode(value.encode()).decode()
         txn = [

@@ -72,7 +72,8 @@ class SteadyLoad:
         number = 0
         while not self._is_over.wait(PAUSE_S):
             number += 1
-            key, writer = f"{self._prefix}{number:06d}", self._agents[number % len(self._agents)]
+            key = f"{self._prefix}{number:06d}"
+            writer = self._agents[number % len(self._agents)]
             if self._ask("write", writer, "PUT", f"/v1/kv/{key}", key.encode()) != b"true":
                 continue
             self.written.append(key)

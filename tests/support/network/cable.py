@@ -52,7 +52,9 @@ class _End(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(self, cable: Cable, other: _End | None = None) -> None:
-        self._cable, self._other, self._is_client = cable, other, other is None
+        self._cable = cable
+        self._other = other
+        self._is_client = other is None
         self._early = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

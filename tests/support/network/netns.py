@@ -200,13 +200,15 @@ class NamespaceNetwork:
         _add_namespace(hub, self._cleanup)
         numbers = range(1, len(self.addresses) + 1)
         for number in numbers:
-            port, cable = f"port{number}", f"cable{number}"
+            port = f"port{number}"
+            cable = f"cable{number}"
             _ip("link", "add", port, "type", "veth", "peer", "name", cable, within=hub)
             _ip("link", "set", port, "addrgenmode", "none", "up", within=hub)
         self._relay = self._start_relay(hub)
         self._relay_answer()
         for number, address in zip(numbers, self.addresses, strict=True):
-            node, cable = self._namespace_of(address), f"cable{number}"
+            node = self._namespace_of(address)
+            cable = f"cable{number}"
             _add_namespace(node, self._cleanup)
             _ip("link", "set", cable, "netns", node, within=hub)
             mac = mac_address(number).hex(":")

@@ -23,7 +23,8 @@ class GitHost:
     """Serves the repository in `clone` at `url`. `bare` is a link to its folder `.git`."""
 
     def __init__(self, root: Path, address: str) -> None:
-        self.bare, self.clone = root / "shop.git", root / "clone"
+        self.bare = root / "shop.git"
+        self.clone = root / "clone"
         self.url = f"{address}/shop.git"
         self.is_down = False
         #: How often a client with the password has asked for the branches.

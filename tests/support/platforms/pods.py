@@ -103,7 +103,9 @@ class Kubelet:
         objects: Sequence[Mapping[str, Any]],
     ) -> None:
         """`objects` are as the API server returns them, with their defaults."""
-        self._directory, self._network, self._kube = directory, network, kube
+        self._directory = directory
+        self._network = network
+        self._kube = kube
         self._objects = by_name(objects)
         self._hosts_file = directory / "hosts"
         self._thread = ThreadPoolExecutor(1, initializer=_enter, initargs=(network.hosts[0],))
@@ -120,8 +122,10 @@ class Kubelet:
     def start(self, kind: str, owner: str, name: str) -> Pod:
         """Start a pod of a workload at a new address. Only claimed volumes outlive a pod."""
         workload = self._objects[kind, owner]["spec"]
-        template, host = workload["template"], self._free_host()
-        spec, (container,) = template["spec"], template["spec"]["containers"]
+        template = workload["template"]
+        host = self._free_host()
+        spec = template["spec"]
+        (container,) = template["spec"]["containers"]
         own = self._directory / f"{name}@{host.address}"
         shutil.rmtree(own, ignore_errors=True)
         security = spec["securityContext"]
@@ -192,7 +196,8 @@ class Kubelet:
         """Run the "startup", "liveness" or "readiness" probe once."""
         assert pod.process.poll() is None, pod.log_path.read_text()
         probe = pod.container[f"{kind}Probe"]
-        get, ports = probe["httpGet"], pod.container["ports"]
+        get = probe["httpGet"]
+        ports = pod.container["ports"]
         port = next(each["containerPort"] for each in ports if each["name"] == get["port"])
         url = f"{get['scheme'].lower()}://{pod.host.address}:{port}{get['path']}"
         try:
@@ -230,7 +235,8 @@ class Kubelet:
         self._publish()
 
     def _free_host(self) -> Host:
-        hosts, used = self._network.hosts, {pod.host.address for pod in self.pods}
+        hosts = self._network.hosts
+        used = {pod.host.address for pod in self.pods}
         free = next(index for index, host in enumerate(hosts) if index and host.address not in used)
         self._network.move(hosts[free].address)
         return hosts[free]
@@ -239,7 +245,8 @@ class Kubelet:
         lines = ["127.0.0.1 localhost"]
         for (kind, name), service in self._objects.items():
             for pod in self.pods if kind == "Service" else ():
-                spec, short = service["spec"], f"{name}.{service['metadata']['namespace']}.svc"
+                spec = service["spec"]
+                short = f"{name}.{service['metadata']['namespace']}.svc"
                 is_selected = spec["selector"].items() <= pod.template["metadata"]["labels"].items()
                 if is_selected and (pod.is_ready or spec.get("publishNotReadyAddresses")):
                     lines.append(f"{pod.host.address} {short} {short}.cluster.local")

@@ -10,7 +10,8 @@ from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict
 from support.access.guarded import Guarded
 from support.timing.waiting import until
 
-PASS, HANG = StepVerdict("pass"), "hang"
+PASS = StepVerdict("pass")
+HANG = "hang"
 
 
 class JudgingPlugin:

@@ -40,7 +40,8 @@ class Processes:
     """Agents on loopback addresses."""
 
     def __init__(self, logs: Path, more_arguments: Sequence[str]) -> None:
-        self._logs, self._more_arguments = logs, more_arguments
+        self._logs = logs
+        self._more_arguments = more_arguments
         self._running: dict[Host, subprocess.Popen[bytes]] = {}
 
     def new_address(self) -> str:

@@ -97,7 +97,8 @@ def migrate(site: Site) -> None:
 
 def _rotate(site: Site, kind: str) -> None:
     """In half of the rotations, the operator presses Ctrl-C before some request."""
-    send, left = Connector.send, site.rng.randint(1, 25)
+    send = Connector.send
+    left = site.rng.randint(1, 25)
 
     def interrupted(*arguments: Any, **options: Any) -> Any:
         nonlocal left

@@ -23,12 +23,14 @@ MINUTE_S = 10
 
 class Prometheus:
     def __init__(self, site: Site) -> None:
-        self._site, self.address = site, f"127.0.0.1:{free_ports(1)[0]}"
+        self._site = site
+        self.address = f"127.0.0.1:{free_ports(1)[0]}"
         self.folder = site.root / "prometheus"
 
     def write_files(self) -> None:
         """It reads the targets and the certificates again when they change."""
-        site, client = self._site, self._site.client(self._site.any_server())
+        site = self._site
+        client = self._site.client(self._site.any_server())
         self.folder.mkdir()
         policy = {"Name": "metrics", "Rules": (_FOLDER / "policy.hcl").read_text()}
         client.put("/v1/acl/policy", json_body=policy)

@@ -68,7 +68,8 @@ def _judge(site: Site, users: probes.Probes, *, must_name: bool = False) -> None
     """
     began_s = explained_s = time.monotonic()
     while True:
-        probed_s, failures = time.monotonic(), users.failures()
+        probed_s = time.monotonic()
+        failures = users.failures()
         status, text = site.attempt("status", at=site.rng.choice(site.running))
         if site.mistake and status and _names(text, site.mistake.cause):
             site.machines.note("failures named" if failures else "mistakes named early")

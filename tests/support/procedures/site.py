@@ -44,8 +44,11 @@ class Mistake(NamedTuple):
 
 class Site:
     def __init__(self, machines: Machines, root: Path, rng: random.Random) -> None:
-        self.machines, self.root, self.rng = machines, root, rng
-        self.directory, self.backups = root / "cluster", root / "backups"
+        self.machines = machines
+        self.root = root
+        self.rng = rng
+        self.directory = root / "cluster"
+        self.backups = root / "backups"
         self.admin = self.directory / "admin"
         self.hosts: list[Host] = []
         self.stopped: set[Host] = set()
@@ -135,7 +138,8 @@ class Site:
 
     def attempt(self, line: str, at: Host | None = None) -> tuple[int, str]:
         """Run `registry LINE` after `. admin/env.sh`. Returns its status and all its output."""
-        words, variables = shlex.split(line), {}
+        words = shlex.split(line)
+        variables = {}
         if words[0] in ("init", "rotate"):
             words.append(f"-dir={self.directory}")
         else:
@@ -173,7 +177,8 @@ class Site:
         self.wait(f"`registry {line}` succeeds", succeeds)
 
     def wait(self, what: str, condition: Callable[[], object]) -> None:
-        began_s, reason = time.monotonic(), ""
+        began_s = time.monotonic()
+        reason = ""
         while (waited_s := time.monotonic() - began_s) < PATIENCE_S:
             try:
                 if condition():

@@ -45,7 +45,8 @@ class RealFaults:
     """Three servers and a client agent, not yet started, and the faults that can hit them."""
 
     def __init__(self, network: NamespaceNetwork, root: Path, rng: random.Random) -> None:
-        self._network, self._rng = network, rng
+        self._network = network
+        self._rng = rng
         self.by_name: dict[str, Callable[[AgentProcess], Iterator[None]]] = {
             "kill -9": self._kill,
             "SIGSTOP": self._pause,
@@ -72,7 +73,8 @@ class RealFaults:
         if not shutil.which("cc"):
             self.skipped = "disk faults and clock jumps: no C compiler"
             return ""
-        library, source = root / "disk.so", Path(__file__).with_name("disk.c")
+        library = root / "disk.so"
+        source = Path(__file__).with_name("disk.c")
         subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
         self.by_name |= {name: partial(self._disk, name) for name in DISK_FAULTS}
         if faketime := next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None):
@@ -138,7 +140,8 @@ class RealFaults:
 
     def _no_descriptors(self, victim: AgentProcess) -> Iterator[None]:
         assert victim.process is not None
-        pid, kind = victim.process.pid, resource.RLIMIT_NOFILE
+        pid = victim.process.pid
+        kind = resource.RLIMIT_NOFILE
         limits = resource.prlimit(pid, kind)
         resource.prlimit(pid, kind, (3, limits[1]))
         assert not _answers(victim)
@@ -150,7 +153,8 @@ class RealFaults:
             victim.start(wait=False)
 
     def _disk(self, name: str, victim: AgentProcess) -> Iterator[None]:
-        fault, hit = victim.root / "fault", victim.root / "hit"
+        fault = victim.root / "fault"
+        hit = victim.root / "hit"
         shutil.rmtree(hit, ignore_errors=True)
         fault.symlink_to(name)
         wait_until(hit.exists, "an impaired system call")

@@ -9,7 +9,8 @@ from html import escape
 
 from support.loads.history_load import TimedAttempt
 
-_ROW_S, _PIXELS_PER_S = 30, 38
+_ROW_S = 30
+_PIXELS_PER_S = 38
 _HEAD = """<!doctype html><html lang="en"><meta charset="utf-8"><title>Real faults</title><style>
 body { font: 15px system-ui; max-width: 1280px; margin: 2em auto; color: #222 }
 pre { white-space: pre-wrap } text { font-size: 11px } line { stroke: #ddd }
@@ -22,7 +23,8 @@ class FaultTimeline:
     """All times are seconds on the monotonic clock."""
 
     def __init__(self, attempts: Sequence[TimedAttempt]) -> None:
-        self._began_s, self._attempts = time.monotonic(), attempts
+        self._began_s = time.monotonic()
+        self._attempts = attempts
         self.faults: list[tuple[float, float, str, str]] = []  # start, end, name, victim
         self.leaders: list[tuple[float, int]] = []  # moment, number of the server
 

@@ -48,7 +48,8 @@ def parse(text: str) -> list[Block]:
             expected.append(line)
         else:
             blocks.append(Block(lines, expected))
-            lines, expected = [], None
+            lines = []
+            expected = None
     if any(lines):
         raise ValueError(f"the transcript ends in commands without {_SEPARATOR}: {lines}")
     return blocks

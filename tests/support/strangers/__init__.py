@@ -74,7 +74,8 @@ def push(connection: socket.socket, data: bytes, *, seconds: float = HOLD_S) -> 
 
 def drain(connection: socket.socket, *, seconds: float = HOLD_S, size_max: int = 1 << 24) -> bytes:
     """Return the data received until the end of the stream, or until the time is over."""
-    received, until = b"", time.monotonic() + seconds
+    received = b""
+    until = time.monotonic() + seconds
     with suppress(OSError):
         while len(received) < size_max and (left := until - time.monotonic()) > 0:
             connection.settimeout(left)

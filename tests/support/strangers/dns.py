@@ -10,7 +10,9 @@ from contextlib import suppress
 from registry.testing.process import AgentProcess
 from support.strangers import HOLD_S, HOME, Stranger, Target, dial, drain, many, push
 
-ANY, TXT, A = 255, 16, 1
+ANY = 255
+TXT = 16
+A = 1
 
 
 def question(name: bytes, kind: int = A, *, edns_bytes: int = 0) -> bytes:

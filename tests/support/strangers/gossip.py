@@ -89,7 +89,8 @@ def mutates(directory: Path) -> Stranger:
 
 def _mutated(target: Target, data: bytes) -> bytes:
     """Return the data with flipped bits, possibly truncated or with a part repeated."""
-    rng, changed = target.rng, bytearray(data)
+    rng = target.rng
+    changed = bytearray(data)
     for _ in range(rng.randrange(1, 4)):
         if changed:
             changed[rng.randrange(len(changed))] ^= 1 << rng.randrange(8)

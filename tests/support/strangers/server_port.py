@@ -249,7 +249,8 @@ def extreme(rng: random.Random, kind: type[msgspec.Struct], *, is_small: bool = 
 
 
 def _drawn(rng: random.Random, is_small: bool, kind: msgspec.inspect.Type, depth: int) -> Any:
-    inspect, drawn = msgspec.inspect, partial(_drawn, rng, is_small)
+    inspect = msgspec.inspect
+    drawn = partial(_drawn, rng, is_small)
     length, keys_max, items_max = (600, 2, 2) if is_small else (100_000, 50, 20)
     if isinstance(kind, inspect.StructType):
         named = {field.encode_name: drawn(field.type, depth + 1) for field in kind.fields}

@@ -17,7 +17,9 @@ def delayed_snapshots() -> Iterator[asyncio.Event]:
 
     A test must not drop a transfer: the core asks once, and then waits for the result.
     """
-    wanted, released, write = asyncio.Event(), asyncio.Event(), LeaderSnapshots._recent_snapshot
+    wanted = asyncio.Event()
+    released = asyncio.Event()
+    write = LeaderSnapshots._recent_snapshot
 
     async def write_later(snapshots: LeaderSnapshots) -> SnapshotMeta:
         wanted.set()

@@ -133,11 +133,14 @@ def _probe(host: str, port: int, pid: int) -> Latencies:
 
     threading.Thread(target=wait_for_end, daemon=True).start()
     tasks = Path(f"/proc/{pid}/task")
-    count, longest_s, slow = 0, 0.0, []
+    count = 0
+    longest_s = 0.0
+    slow = []
     with socket.create_connection((host, port), timeout=60) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while not ended.wait(INTERVAL_S):
-            waited_s, before = _waited_for_processor_s(tasks), time.perf_counter()
+            waited_s = _waited_for_processor_s(tasks)
+            before = time.perf_counter()
             connection.sendall(_REQUEST)
             assert connection.recv(4096), "the agent closed the connection"
             took_s = time.perf_counter() - before
@@ -148,7 +151,8 @@ def _probe(host: str, port: int, pid: int) -> Latencies:
             if took_s > _SLOW_S:
                 slow.append(round(took_s, 4))
             if count == 1:
-                longest_s, slow = 0.0, []
+                longest_s = 0.0
+                slow = []
                 print("ready", flush=True)
     return Latencies(count, longest_s, slow)
 

@@ -12,7 +12,8 @@ async def until(condition: Callable[[], object], what: str = "", *, seconds: flo
     try:
         async with asyncio.timeout(seconds):
             while True:
-                holds, pause_s = condition(), 0.002
+                holds = condition()
+                pause_s = 0.002
                 if inspect.isawaitable(holds):
                     holds, pause_s = await holds, 0.02  # such a condition usually sends a request
                 if holds:

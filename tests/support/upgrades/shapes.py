@@ -77,7 +77,8 @@ OTHER_ROOTS: dict[str, Any] = {
 
 #: The kinds of roots. A struct that several of them reach has the rules of the first.
 _KINDS = ("bytes", "table", "row", "command", "query", "call", "options", "envelope")
-_STORED, _UNCHECKED = ("table", "row"), ("bytes", "envelope")
+_STORED = ("table", "row")
+_UNCHECKED = ("bytes", "envelope")
 
 #: The defaults that `omit_defaults` always leaves out. It compares others by identity.
 _EMPTY = ("None", "False", "True", "0", "''", "b''", "()", "[]", "{}", "UNSET")
@@ -132,7 +133,8 @@ class Shapes:
         return "\n".join(lines) + "\n"
 
     def _describe(self, hint: Any) -> str:
-        origin, arguments = get_origin(hint), get_args(hint)
+        origin = get_origin(hint)
+        arguments = get_args(hint)
         if origin is Annotated:
             # A `Meta` makes the decoder refuse values. A `Bound` is checked only for proposals.
             limits = [repr(each) for each in arguments[1:] if isinstance(each, msgspec.Meta)]
@@ -162,7 +164,8 @@ class Shapes:
         tagged = frozenset(each for each in members if _is_struct(each) and _tag(each))
         parts = [self._describe(each) for each in members if each not in tagged]
         if tagged and tagged not in self._labels:
-            label, kinds = self._label(tagged, "union"), sorted(tagged, key=_tag)
+            label = self._label(tagged, "union")
+            kinds = sorted(tagged, key=_tag)
             self.shapes[label] = Shape("union", {_tag(each): self._struct(each) for each in kinds})
             self.levels |= {(label, _tag(each)): _level(each) for each in kinds}
         parts += [self._labels[tagged]] if tagged else []
@@ -171,7 +174,8 @@ class Shapes:
     def _struct(self, kind: type[msgspec.Struct]) -> str:
         if kind in self._labels:
             return self._labels[kind]
-        label, config = self._label(kind, kind.__name__), kind.__struct_config__
+        label = self._label(kind, kind.__name__)
+        config = kind.__struct_config__
         form = ["array" if config.array_like else "map"]
         form += ["omit_defaults"] * config.omit_defaults
         form += ["forbid_unknown_fields"] * config.forbid_unknown_fields
@@ -261,7 +265,8 @@ class _Comparison:
     seen: set[tuple[str, str]] = field(default_factory=set)
 
     def of_roots(self) -> Iterator[tuple[str, str]]:
-        old, new = self.old.roots, self.new.roots
+        old = self.old.roots
+        new = self.new.roots
         for name in sorted(old | new, key=lambda name: _KINDS.index(name.split()[0])):
             kind = name.split()[0]
             if name not in new:
@@ -285,7 +290,8 @@ class _Comparison:
                 yield from self._of_shapes(place, kind, *labels)
 
     def _of_shapes(self, place: str, kind: str, was: str, label: str) -> Iterator[tuple[str, str]]:
-        old, new = self.old.shapes[was], self.new.shapes[label]
+        old = self.old.shapes[was]
+        new = self.new.shapes[label]
         if old.form != new.form:
             yield place, f"had the form `{old.form}`, and has `{new.form}`: keep the form"
         kept = [name for name in old.fields if name in new.fields]

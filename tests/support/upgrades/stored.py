@@ -74,7 +74,8 @@ class StoredVersion(msgspec.Struct, frozen=True, omit_defaults=True):
         packed = io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w:gz") as tar:
             for name, text in self.snapshot.items():
-                member, content = tarfile.TarInfo(name), unquote_to_bytes(text)
+                member = tarfile.TarInfo(name)
+                content = unquote_to_bytes(text)
                 member.size = len(content)
                 tar.addfile(member, io.BytesIO(content))
         return packed.getvalue()

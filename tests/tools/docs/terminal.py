@@ -122,8 +122,10 @@ class Terminal:
     """A shell, and all that it and its background jobs print."""
 
     def __init__(self, shell: subprocess.Popen[bytes], screen: Path) -> None:
-        self._shell, self._screen = shell, screen
-        self._command, self._start = "", 0
+        self._shell = shell
+        self._screen = screen
+        self._command = ""
+        self._start = 0
 
     def run(self, command: str, shown: list[str], status: int = 0, repeats: bool = False) -> None:
         def has_come_true() -> bool:

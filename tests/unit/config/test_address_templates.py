@@ -39,7 +39,8 @@ MACHINE = [
 
 def test_results_are_those_of_go_sockaddr() -> None:
     lines = Path(__file__).with_name("address_templates.tsv").read_text().splitlines()
-    expected, found = {}, dict[str, str | None]()
+    expected = {}
+    found = dict[str, str | None]()
     for line in (line for line in lines if line and not line.startswith("#")):
         template, *output = (part.encode().decode("unicode_escape") for part in line.split("\t"))
         expected[template] = output[0].removesuffix("$") if output else None

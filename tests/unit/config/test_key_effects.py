@@ -159,7 +159,8 @@ async def test_a_leaving_server_waits_for_the_drain_time(
     server = SimpleNamespace(removed=removed, has_others=True, network=network)
     config = AgentConfig(performance=Performance(leave_drain_time_ns=9_000_000_000))
     role = object.__new__(ServerRole)
-    role.server, role._config = cast("Any", server), config
+    role.server = cast("Any", server)
+    role._config = config
     await role.finish_leave()
     assert slept == [9.0]
 

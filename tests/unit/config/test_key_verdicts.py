@@ -46,7 +46,8 @@ def test_a_key_is_named_with_its_reason_unless_it_is_off(row: Row) -> None:
     assert KEYS[row.path].kind == row.kind
     on, off = ON_AND_OFF[row.kind]
     if row.actual is not None:
-        on, off = (not row.actual if row.kind == "bool" else on), row.actual
+        on = not row.actual if row.kind == "bool" else on
+        off = row.actual
     silent = load(row.path, off)
     assert silent.warnings == ()
     if row.is_refused:

@@ -37,7 +37,8 @@ def _beside_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.chdir(tmp_path)
 
 
-CA, PAIR = 'ca_file = "trusted/ca.pem"', 'cert_file = "0.pem" key_file = "1.pem"'
+CA = 'ca_file = "trusted/ca.pem"'
+PAIR = 'cert_file = "0.pem" key_file = "1.pem"'
 
 
 def load(*files: str) -> LoadedConfig:
@@ -50,7 +51,8 @@ def block(section: str, keys: str) -> str:
     return f"tls {{ {section} {{ {keys} }} }}\n"
 
 
-ON, OFF = "verify_incoming = true", "verify_incoming = false"
+ON = "verify_incoming = true"
+OFF = "verify_incoming = false"
 
 
 @pytest.mark.parametrize(
@@ -78,9 +80,12 @@ def test_precedence(files: list[str], https: bool, rpc: bool) -> None:
 def name_shown_by(context: ssl.SSLContext) -> str:
     """Return the common name in the certificate of a listener. It is not verified."""
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    dialling.check_hostname, dialling.verify_mode = False, ssl.CERT_NONE
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client, server = dialling.wrap_bio(down, up), context.wrap_bio(up, down, server_side=True)
+    dialling.check_hostname = False
+    dialling.verify_mode = ssl.CERT_NONE
+    up = ssl.MemoryBIO()
+    down = ssl.MemoryBIO()
+    client = dialling.wrap_bio(down, up)
+    server = context.wrap_bio(up, down, server_side=True)
     for side in (client, server, client):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
@@ -195,7 +200,8 @@ def test_a_reload_reports_the_listeners_that_change() -> None:
 
 def test_debug_config_has_the_names_of_both_generations() -> None:
     shown = debug_config(load(block("defaults", f"{CA} {PAIR} {ON}"), block("https", OFF)).config)
-    https, rpc = shown["TLS"]["HTTPS"], shown["TLS"]["InternalRPC"]
+    https = shown["TLS"]["HTTPS"]
+    rpc = shown["TLS"]["InternalRPC"]
     assert https["CAFile"] == rpc["CAFile"] == shown["CAFile"] == "trusted/ca.pem"
     assert https["VerifyIncoming"] is shown["VerifyIncomingHTTPS"] is False
     assert rpc["VerifyIncoming"] is shown["VerifyIncomingRPC"] is True

@@ -48,7 +48,8 @@ def pool_of(count: int) -> PoolCore:
         rules=LanRules(name="me", node_id="me", datacenter="dc1"),
         foreign_servers=CONSUL_SERVERS,
     )
-    live, nodes = LiveCore(settings), list(map(node, range(count)))
+    live = LiveCore(settings)
+    nodes = list(map(node, range(count)))
     live.begin(ADDRESS, None, None)
     core = live.running
     receive_stream_request(core, encode_push_pull(PushPull(True, nodes)), now_ms())
@@ -76,7 +77,8 @@ def reply_of(steps: StreamSteps) -> bytes:
 
 
 def python_calls(work: Callable[[], object]) -> int:
-    events, before = list[str](), sys.getprofile()
+    events = list[str]()
+    before = sys.getprofile()
     sys.setprofile(
         lambda frame, event, _: events.append(event + frame.f_globals.get("__name__", ""))
     )
@@ -121,7 +123,8 @@ def test_a_reply_has_each_earlier_change() -> None:
         change()
         reply = ask(core)
         assert reply.nodes == core.swim.nodes != before
-        state, members = messages.decode(reply.user_state), core.serf.members
+        state = messages.decode(reply.user_state)
+        members = core.serf.members
         assert isinstance(state, messages.State)
         assert list(state.status_times) == [each.name for each in members]
         assert list(state.left_members) == [each.name for each in members if each.status.is_gone]
@@ -137,7 +140,8 @@ def test_only_requests_that_wait_together_share_a_reply() -> None:
 
 
 def test_the_confirmation_of_a_join_does_not_repeat_a_large_pool() -> None:
-    core, start_ms = pool_of(0), now_ms()
+    core = pool_of(0)
+    start_ms = now_ms()
     reply = encode_push_pull(PushPull(True, list(map(node, range(40)))))
     stream_reply(core, core.swim.join(node(99).address), reply, start_ms)
     core.take_output()

@@ -92,7 +92,8 @@ def test_a_server_judges_again_ten_seconds_after_a_cut(cut: int) -> None:
 
 
 async def test_a_survey_tells_the_living_from_the_dead() -> None:
-    log, loop = LogInMemory(), asyncio.get_running_loop()
+    log = LogInMemory()
+    loop = asyncio.get_running_loop()
     survey = Survey(LogConnection(AsyncMock(return_value=log), "one", "log", 60), lease_s=1)
     a, b = sides("a b")
 

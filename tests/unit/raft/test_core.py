@@ -869,7 +869,8 @@ def test_a_memory_log_refuses_invalid_operations() -> None:
 
 
 def test_a_driver_that_sleeps_until_the_next_work_misses_no_message() -> None:
-    cores, rng = Cores("a", "b", "c", heartbeat_ticks=5), random.Random(1)
+    cores = Cores("a", "b", "c", heartbeat_ticks=5)
+    rng = random.Random(1)
     leader = cores.elect("a")
     for core in [*[leader] * 30, cores["b"]]:
         if rng.random() < 0.5:

@@ -196,7 +196,8 @@ def test_identity_is_written_once() -> None:
 
 def test_bootstrap_writes_the_same_first_entry_whatever_the_order() -> None:
     servers = (Peer("b", "b:1"), Peer("a", "a:1"), Peer("c", "c:1", VotingRole.LEARNER))
-    first, second = MemoryStore(), MemoryStore()
+    first = MemoryStore()
+    second = MemoryStore()
     bootstrap(first, Configuration(servers), ServerIdentity("a", "x"))
     bootstrap(second, Configuration(servers[::-1]), ServerIdentity("b", "x"))
     assert first.get(entry_key(1)) == second.get(entry_key(1))

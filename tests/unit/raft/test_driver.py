@@ -260,7 +260,8 @@ class TestOneServer:
         async with running(driver), asyncio.timeout(10):
             await driver.wait_for_leader()
             await driver.barrier()
-            before, machine.batches[:] = store.syncs, []
+            before = store.syncs
+            machine.batches[:] = []
             results = await asyncio.gather(*(driver.propose(b"%d" % n) for n in range(1000)))
             assert [data for _, data in results] == [b"%d" % n for n in range(1000)]
             assert store.syncs - before < 20
@@ -611,7 +612,8 @@ async def led_by_a(trio: Trio, now: list[float]) -> AsyncIterator[RaftDriver]:
 class TestThreeServers:
     @pytest.mark.parametrize("seed", range(4))
     async def test_a_lease_ends_in_time_without_a_step(self, trio: Trio, seed: int) -> None:
-        now, rng = [100.0], random.Random(seed)
+        now = [100.0]
+        rng = random.Random(seed)
         async with led_by_a(trio, now) as leader:
             ends_s = now[0] + leader._state.core.config.lease_ticks * STEADY.tick_ms / 1000
             while now[0] < ends_s + 0.1:
@@ -725,7 +727,8 @@ class TestThreeServers:
         async with running(*trio.drivers.values()), asyncio.timeout(20):
             leader = await trio.leader()
             await leader.propose(b"x")
-            last, term = leader.last_index, leader.last_term
+            last = leader.last_index
+            term = leader.last_term
             await until(lambda: all(f.match == last for f in leader.followers().values()))
             others = set(trio.drivers) - {leader.server_id}
             assert set(leader.followers()) == others
@@ -834,7 +837,8 @@ class TestThreeServers:
         self, trio: Trio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """A new last byte, or none: twice on the leader, and then on the follower."""
-        ends, keep = [b"!", b"", None, b"!"], FileSnapshots.keep
+        ends = [b"!", b"", None, b"!"]
+        keep = FileSnapshots.keep
 
         def keep_and_damage(snapshots: FileSnapshots, meta: SnapshotMeta, file: Any) -> None:
             keep(snapshots, meta, file)
@@ -855,7 +859,8 @@ class TestThreeServers:
         driver, source = trio.drivers["a"], WordMachine(store := MemoryStore())
         source.apply([Entry(index=9, term=2, kind=EntryKind.COMMAND, data=b"x")])
         later = msgspec.structs.replace(driver.configuration, segment=Segment(1))
-        snapshots, meta = driver._parts.snapshots, SnapshotMeta("2-9-ab", 9, 2, later)
+        snapshots = driver._parts.snapshots
+        meta = SnapshotMeta("2-9-ab", 9, 2, later)
         meta = write_snapshot(snapshots, meta, source.dump(store.snapshot()))
         async with running(driver):
             await driver._loop.compaction.offer(meta, "b")
@@ -875,7 +880,8 @@ class TestThreeServers:
             trio.build(server_id, machine)
         async with running(*trio.drivers.values()), asyncio.timeout(60):
             behind = await leave_behind(trio)
-            leader, machine = await trio.leader(), machines[behind.server_id]
+            leader = await trio.leader()
+            machine = machines[behind.server_id]
             before = trio.words(behind.server_id)
             trio.network.heal()
             await until(machine.preparing.is_set)

@@ -10,7 +10,9 @@ import pytest
 from registry.raft.election import VoteDecision, Voter, decide
 from registry.raft.messages import VoteRequest
 
-GRANT, REFUSE, IGNORE = VoteDecision.GRANT, VoteDecision.REFUSE, VoteDecision.IGNORE
+GRANT = VoteDecision.GRANT
+REFUSE = VoteDecision.REFUSE
+IGNORE = VoteDecision.IGNORE
 
 REQUEST = VoteRequest(sender="b", receiver="a", term=6, last_index=9, last_term=5)
 VOTER = Voter(term=5, voted_for="", has_newer_log=False, hears_leader=False, sticks_to_leader=True)

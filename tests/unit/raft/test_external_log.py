@@ -42,7 +42,8 @@ from registry.raft.transfer import TransferInProgress
 from support.consensus.memory_log import MemoryLog
 from support.consensus.raft_cores import configuration_of, log_of
 
-T, SEAL = 20, 5
+T = 20
+SEAL = 5
 SEGMENT = Segment(1, "engine", "log", LogPosition(2, SEAL))
 TERM = SEGMENT.first_term + 1
 
@@ -53,7 +54,8 @@ class Bench:
     def __init__(self, name: str = "a", *, quarantined: bool = False) -> None:
         servers = replace(configuration_of(*"abc", learners="d", index=SEAL), segment=SEGMENT)
         self.log = MemoryLog(base=SnapshotMeta("", SEAL, 2, servers))
-        config, state = RaftConfig(id=name, segment=SEGMENT), HardState(SEGMENT.first_term)
+        config = RaftConfig(id=name, segment=SEGMENT)
+        state = HardState(SEGMENT.first_term)
         rng = random.Random(1)
         self.core = ExternalLogCore(
             config, self.log, state, servers, SEAL, rng, quarantined=quarantined
@@ -66,7 +68,8 @@ class Bench:
 
     def step(self, field: str = "now") -> list[Any]:
         """Write, sync and apply everything. Returns one field of the `Ready`s."""
-        core, found = self.core, []
+        core = self.core
+        found = []
         while core.has_ready():
             self.log.write(ready := core.ready())
             core.persisted(ready.token)
@@ -147,7 +150,8 @@ def test_an_entry_is_stored_only_after_its_commit_and_only_once(led: Bench) -> N
 
 
 def test_entries_from_a_peer_are_ignored() -> None:
-    core, entries = Bench().core, tuple(log_of(TERM, first=SEAL + 1))
+    core = Bench().core
+    entries = tuple(log_of(TERM, first=SEAL + 1))
     core.receive(
         AppendRequest(
             sender="b", receiver="a", term=TERM, prev_index=SEAL, prev_term=2, entries=entries
@@ -308,7 +312,8 @@ def test_calls_that_fail_and_succeed_in_turn_do_not_fill_the_log(caplog: Any) ->
 def test_a_restarted_server_applies_its_log_without_the_engine() -> None:
     """A power failure can keep entries but lose the applied state. They may end with a seal."""
     bench = Bench()
-    core, entries = bench.core, log_of(TERM, TERM, first=SEAL + 1)
+    core = bench.core
+    entries = log_of(TERM, TERM, first=SEAL + 1)
     core.extend(entries)
     bench.step()
     bench.core = ExternalLogCore(

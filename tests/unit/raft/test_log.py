@@ -240,7 +240,9 @@ def test_random_histories_agree_with_a_plain_list() -> None:
     """After appends, truncations, saves and applies in any order, the log equals a plain list."""
     rng = random.Random(7)
     for _ in range(50):
-        store, model, term = MemoryLog(), list[int](), 1
+        store = MemoryLog()
+        model = list[int]()
+        term = 1
         log = RaftLog(store, 0)
         for _ in range(60):
             match rng.randrange(5):

@@ -28,12 +28,10 @@ from registry.raft.shell.group_commit import must_sync
 from support.consensus.memory_log import MemoryLog
 from support.consensus.raft_cores import Cores, configuration_of, log_of
 
-FOLLOWER, PRE, CANDIDATE, LEADER = (
-    RaftRole.FOLLOWER,
-    RaftRole.PRE_CANDIDATE,
-    RaftRole.CANDIDATE,
-    RaftRole.LEADER,
-)
+FOLLOWER = RaftRole.FOLLOWER
+PRE = RaftRole.PRE_CANDIDATE
+CANDIDATE = RaftRole.CANDIDATE
+LEADER = RaftRole.LEADER
 T = 20
 
 #: The log that `flush` writes to, for each core.

@@ -6,7 +6,9 @@ import pytest
 
 from registry.raft.progress import Inflight, Progress, ProgressState
 
-PROBE, REPLICATE, SNAPSHOT = ProgressState.PROBE, ProgressState.REPLICATE, ProgressState.SNAPSHOT
+PROBE = ProgressState.PROBE
+REPLICATE = ProgressState.REPLICATE
+SNAPSHOT = ProgressState.SNAPSHOT
 
 
 def progress(state: ProgressState, match: int, next_: int, *, messages_max: int = 3) -> Progress:

@@ -47,7 +47,8 @@ from support.consensus.memory_log import MemoryLog
 from support.consensus.raft_cores import Cores, configuration_of, log_of
 from support.runs.safety_rules import without
 
-LEADER, FOLLOWER = RaftRole.LEADER, RaftRole.FOLLOWER
+LEADER = RaftRole.LEADER
+FOLLOWER = RaftRole.FOLLOWER
 T = 20
 
 #: The log that `flush` writes to, for cores that read entries back.
@@ -1083,7 +1084,8 @@ def test_30_without_silence_the_entry_is_lost() -> None:
 def test_30_it_votes_for_candidates_that_have_all_its_entries() -> None:
     """It has asked the other servers for their positions, so it takes part although a is down."""
     cores, index = lagging()
-    position, term = LogPosition(cores["a"].term, index), cores["a"].term
+    position = LogPosition(cores["a"].term, index)
+    term = cores["a"].term
     cores.crash("a")
     cores.lose_disk("c", last_index=1, quarantined=True)
     cores["c"].resume(term, position)

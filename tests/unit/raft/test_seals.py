@@ -34,7 +34,8 @@ from support.consensus.raft_cores import Cores, configuration_of, log_of
 from support.timing.waiting import until
 
 SEAL = LogPosition(2, 3)
-OWN, LATER = TERMS_PER_SEGMENT, 2 * TERMS_PER_SEGMENT + 1
+OWN = TERMS_PER_SEGMENT
+LATER = 2 * TERMS_PER_SEGMENT + 1
 
 
 @pytest.fixture
@@ -91,10 +92,13 @@ class Receiver:
     """Server a in segment 1."""
 
     def __init__(self, *, quarantined: bool = False) -> None:
-        config, servers = RaftConfig(id="a", segment=Segment(1, seal=SEAL)), configuration_of(*"ab")
-        log, rng = MemoryLog(log_of(1)), random.Random(1)
+        config = RaftConfig(id="a", segment=Segment(1, seal=SEAL))
+        servers = configuration_of(*"ab")
+        log = MemoryLog(log_of(1))
+        rng = random.Random(1)
         self.core = RaftCore(config, log, HardState(OWN), servers, 0, rng, quarantined=quarantined)
-        self.now_s, self.parts = 0.0, Mock(settings=RaftSettings())
+        self.now_s = 0.0
+        self.parts = Mock(settings=RaftSettings())
         self.cross_segment = CrossSegmentMessages(self.parts, Mock(), lambda: self.now_s)
 
     def answers(self, kind: Any, term: int, sender: str = "b", **fields: Any) -> list[Any]:
@@ -136,7 +140,8 @@ def test_only_one_candidate_at_a_time_is_asked_for_a_snapshot() -> None:
 
 
 def test_the_snapshot_of_a_candidate_does_not_make_it_the_leader() -> None:
-    core, meta = Receiver().core, SnapshotMeta("", 3, 2, configuration_of())
+    core = Receiver().core
+    meta = SnapshotMeta("", 3, 2, configuration_of())
     fields: dict[str, Any] = {"meta": meta, "offset": 0, "data": b"", "checksum": 0, "done": True}
     core.receive(SnapshotChunk(sender="b", receiver="a", term=OWN, **fields))
     assert core.leader_id is None

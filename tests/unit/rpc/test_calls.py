@@ -460,7 +460,8 @@ async def test_a_stopping_server_does_not_warn_about_refused_peers(
 @pytest.mark.parametrize("steps", range(6))
 async def test_a_connection_accepted_while_the_server_ends_is_closed(steps: int) -> None:
     """At each stage of the new connection, while a handler of an old one takes long to end."""
-    asked, finish = asyncio.Event(), asyncio.Event()
+    asked = asyncio.Event()
+    finish = asyncio.Event()
 
     async def linger(caller: Caller, body: bytes) -> bytes:
         asked.set()
@@ -566,7 +567,8 @@ async def test_the_number_of_connections_from_one_address_is_limited(handlers: H
     settings = RpcServerSettings(connections_per_address_max=2)
     server, address = make_server(handlers, settings=settings)
     async with running(server):
-        first, second = await dial(address, CLIENT), await dial(address, CLIENT)
+        first = await dial(address, CLIENT)
+        second = await dial(address, CLIENT)
         with pytest.raises(Unreachable):
             await dial(address, CLIENT)
         first.close()
@@ -639,7 +641,8 @@ async def test_the_pool_shares_one_connection_and_one_dial(address: str) -> None
 
 
 async def test_the_pause_grows_while_a_peer_is_down() -> None:
-    dialler, clock = Dialler(), Clock()
+    dialler = Dialler()
+    clock = Clock()
     pool = Pool(CLIENT, dial_peer=dialler, clock=clock, rng=random.Random(1))
     async with running(pool):
         for failures in range(1, 15):
@@ -656,7 +659,8 @@ async def test_the_pause_grows_while_a_peer_is_down() -> None:
 
 
 async def test_the_longest_pause_can_be_configured() -> None:
-    dialler, clock = Dialler(), Clock()
+    dialler = Dialler()
+    clock = Clock()
     pool = Pool(CLIENT, RpcPoolSettings(backoff_max_s=0.5), dial_peer=dialler, clock=clock)
     async with running(pool):
         for _ in range(20):
@@ -688,7 +692,8 @@ async def test_a_revived_peer_can_be_dialled_at_once(address: str) -> None:
 async def test_the_pause_is_short_again_after_a_peer_was_up(
     address: str, sign_of_life: str
 ) -> None:
-    dialler, clock = Dialler(address), Clock()
+    dialler = Dialler(address)
+    clock = Clock()
     pool = Pool(CLIENT, dial_peer=dialler, clock=clock)
     async with running(pool):
         for _ in range(10):
@@ -776,7 +781,8 @@ async def test_a_dial_that_is_cancelled_as_the_hello_arrives_closes_its_connecti
 
 async def test_a_stopping_pool_dials_no_peer() -> None:
     """Not even while its last tasks are ending."""
-    begun, refused = asyncio.Event(), 0
+    begun = asyncio.Event()
+    refused = 0
 
     async def connect(address: str) -> None:
         nonlocal refused

@@ -162,7 +162,8 @@ async def test_the_connection_with_the_most_memory_is_ended(kind: str) -> None:
 
 
 async def test_a_silent_caller_is_ended_unless_it_has_a_call() -> None:
-    has_begun, is_done = asyncio.Event(), asyncio.Event()
+    has_begun = asyncio.Event()
+    is_done = asyncio.Event()
 
     async def wait(connection: ForeignConnection) -> None:
         await connection.establish()

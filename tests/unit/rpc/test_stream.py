@@ -47,7 +47,8 @@ def raw(frame: AnyFrame) -> bytes:
 
 def pair(limits: ConnectionLimits | None = None) -> tuple[Stream, Stream]:
     """Return a dialler and an acceptor that have both said Hello."""
-    dialler, acceptor = Stream(Side.DIALLER, CLIENT, limits), Stream(Side.ACCEPTOR, SERVER, limits)
+    dialler = Stream(Side.DIALLER, CLIENT, limits)
+    acceptor = Stream(Side.ACCEPTOR, SERVER, limits)
     assert acceptor.receive(dialler.data_to_send()) == [CLIENT]
     acceptor.welcome()
     assert dialler.receive(acceptor.data_to_send()) == [SERVER]
@@ -68,7 +69,8 @@ def test_a_frame_is_its_length_and_an_array_that_begins_with_its_kind() -> None:
 
 def test_answers_come_in_any_order() -> None:
     dialler, acceptor = pair()
-    first, second = dialler.request("a", b"1"), dialler.request("b", b"2")
+    first = dialler.request("a", b"1")
+    second = dialler.request("b", b"2")
     frames = acceptor.receive(dialler.data_to_send())
     assert frames == [RpcRequest(first, "a", b"1"), RpcRequest(second, "b", b"2")]
     acceptor.respond(second, b"two")
@@ -129,7 +131,8 @@ def test_after_goodbye_open_requests_are_answered_and_new_ones_rejected() -> Non
 
 
 def test_an_acceptor_may_refuse_with_a_reason() -> None:
-    dialler, acceptor = Stream(Side.DIALLER, CLIENT), Stream(Side.ACCEPTOR, SERVER)
+    dialler = Stream(Side.DIALLER, CLIENT)
+    acceptor = Stream(Side.ACCEPTOR, SERVER)
     acceptor.receive(dialler.data_to_send())
     acceptor.goodbye("this is dc2")
     assert dialler.receive(acceptor.data_to_send()) == [Goodbye("this is dc2")]
@@ -307,7 +310,8 @@ def test_frames_arrive_complete_and_in_order_for_any_chunk_size(
     while place < len(data):
         step = cuts[turn % len(cuts)]
         received += acceptor.receive(data[place : place + step])
-        place, turn = place + step, turn + 1
+        place = place + step
+        turn = turn + 1
     assert received == sent
     assert acceptor.requests_open == dialler.requests_open == asked - len(cancelled)
 

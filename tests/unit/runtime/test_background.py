@@ -30,7 +30,8 @@ async def test_the_result_and_the_error_reach_the_caller() -> None:
 
 
 async def test_a_computation_stops_when_its_caller_is_cancelled() -> None:
-    began, ended = threading.Event(), threading.Event()
+    began = threading.Event()
+    ended = threading.Event()
 
     def compute(throttle: Throttle) -> None:
         began.set()
@@ -49,7 +50,9 @@ async def test_a_computation_stops_when_its_caller_is_cancelled() -> None:
 
 
 async def test_a_file_is_closed_if_its_caller_was_cancelled_after_the_last_step() -> None:
-    file, began, may_end = io.BytesIO(), threading.Event(), threading.Event()
+    file = io.BytesIO()
+    began = threading.Event()
+    may_end = threading.Event()
 
     def write(throttle: Throttle) -> io.BytesIO:
         began.set()
@@ -93,7 +96,8 @@ def test_more_computations_sleep_longer(monkeypatch: pytest.MonkeyPatch) -> None
 def test_a_step_reads_the_cpu_time_only_if_the_slice_may_be_over(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    now_s, looks = 0.0, []
+    now_s = 0.0
+    looks = []
     monkeypatch.setattr(time, "perf_counter", lambda: now_s)
     monkeypatch.setattr(time, "thread_time", lambda: looks.append(now_s) or 0.0)
     throttle = Throttle()
@@ -122,7 +126,8 @@ async def test_a_computation_does_not_wait_behind_a_flood_of_another_kind() -> N
     """The applications of a host have one address. A login must not wait for all their lists."""
     current_caller.set(("127.0.0.1",))
     lanes = running_lanes()  # they last only while something refers to them
-    flood, may_end = 20, threading.Semaphore(lanes.long_reads.share)
+    flood = 20
+    may_end = threading.Semaphore(lanes.long_reads.share)
 
     def list_all(_: Throttle) -> None:
         may_end.acquire()

@@ -17,8 +17,10 @@ class Service:
     """Works in steps of 0.1 s on its own clock."""
 
     def __init__(self) -> None:
-        self.now_s, self.queue = 1.0, FairQueue()
-        self.started, self.refused = Counter[str](), Counter[str]()
+        self.now_s = 1.0
+        self.queue = FairQueue()
+        self.started = Counter[str]()
+        self.refused = Counter[str]()
 
     def add(self, caller: str = "loud", kind: str = "write") -> Ticket:
         start, refuse = (

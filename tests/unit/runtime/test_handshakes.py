@@ -68,7 +68,8 @@ async def arrive(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterato
 @pytest.fixture
 def begun(monkeypatch: pytest.MonkeyPatch) -> list[None]:
     """An item for each handshake of the port. Each takes 0.1 s on the clock of the queue."""
-    begun, wrap = list[None](), ssl.SSLContext.wrap_bio
+    begun = list[None]()
+    wrap = ssl.SSLContext.wrap_bio
 
     def count(*arguments: Any, **options: Any) -> ssl.SSLObject:
         begun.append(None)
@@ -93,7 +94,8 @@ async def test_addresses_take_turns_with_few_in_an_iteration(
 ) -> None:
     arrive(1, 40)
     async with asyncio.TaskGroup() as tasks:
-        answer, counts = tasks.create_task(is_answered(*arrive(2, 1))), [0]
+        answer = tasks.create_task(is_answered(*arrive(2, 1)))
+        counts = [0]
         while not answer.done():
             await asyncio.sleep(0)
             counts.append(len(begun))

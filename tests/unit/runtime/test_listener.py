@@ -40,11 +40,13 @@ async def test_a_port_waits_for_the_files_that_it_takes_from_another(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(open_files, "connections_max", lambda: TOTAL)
-    accepted, open_counts = list[socket.socket](), list[int]()
+    accepted = list[socket.socket]()
+    open_counts = list[int]()
     with ExitStack() as stack:
         for name in ("first", "second"):
             sock = CountingSocket()
-            sock.accepted, sock.open_counts = accepted, open_counts
+            sock.accepted = accepted
+            sock.open_counts = open_counts
             sock.bind(("127.0.0.1", 0))
             stack.enter_context(closing(Listener(name, sock, Silent)))
             expected = len(accepted) + TOTAL

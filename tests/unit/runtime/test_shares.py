@@ -45,7 +45,9 @@ LARGE = 500_000
     ],
 )
 def test_a_full_budget_displaces(claims: list[tuple[str, int]], lost: list[int]) -> None:
-    budget, displaced, made = Budget(100, "things"), list[int](), []
+    budget = Budget(100, "things")
+    displaced = list[int]()
+    made = []
     for number, (address, amount) in enumerate(claims):
         made.append(Claim(budget, caller_at(address), partial(displaced.append, number)))
         made[-1].resize(amount)
@@ -157,7 +159,8 @@ async def test_calls_do_not_wait_for_a_leader_one_after_the_other(
 
 
 async def test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves(calls: Calls) -> None:
-    slots, applied = shares.Slots(4), asyncio.Future[None]()
+    slots = shares.Slots(4)
+    applied = asyncio.Future[None]()
     write = calls.group.create_task(slots.run(("a",), "", 1, lambda: shares.Irrevocable(applied)))
     await asyncio.sleep(0)
     write.cancel()
@@ -173,7 +176,8 @@ async def test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves(calls: C
 async def test_the_newest_call_follows_one_that_started_too_late(
     wait_s_max: float, expected: list[int]
 ) -> None:
-    slots, started = shares.Slots(4, wait_s_max), []
+    slots = shares.Slots(4, wait_s_max)
+    started = []
 
     async def work(number: int) -> None:
         started.append(number)

@@ -35,7 +35,8 @@ async def settle() -> None:
 
 
 async def test_a_client_gets_a_read_that_started_after_its_request() -> None:
-    shared, reads = SingleFlight(), Reads()
+    shared = SingleFlight()
+    reads = Reads()
     async with asyncio.TaskGroup() as group:
 
         def ask(count: int) -> list[asyncio.Task[int]]:
@@ -56,7 +57,8 @@ async def test_a_client_gets_a_read_that_started_after_its_request() -> None:
 
 
 async def test_a_blocking_read_may_be_joined_while_it_blocks() -> None:
-    shared, reads = SingleFlight(), Reads()
+    shared = SingleFlight()
+    reads = Reads()
     async with asyncio.TaskGroup() as group:
         first = group.create_task(shared.join("a", reads.read))
         other = group.create_task(shared.join("b", reads.read))
@@ -70,7 +72,8 @@ async def test_a_blocking_read_may_be_joined_while_it_blocks() -> None:
 
 @pytest.mark.parametrize("how", ["queued", "join", "together"])
 async def test_the_read_continues_if_the_first_client_is_cancelled(how: str) -> None:
-    shared, reads = SingleFlight(), Reads()
+    shared = SingleFlight()
+    reads = Reads()
     ask: Callable[..., Awaitable[int]] = getattr(shared, how)
     async with asyncio.TaskGroup() as group:
 
@@ -105,7 +108,8 @@ async def test_all_clients_get_the_error_of_a_shared_read() -> None:
 
 @pytest.mark.parametrize("end", [0, -1], ids=["oldest first", "newest first"])
 async def test_the_read_ends_with_its_last_client(end: int) -> None:
-    shared, reads = SingleFlight(), Reads()
+    shared = SingleFlight()
+    reads = Reads()
     before = asyncio.all_tasks()
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(shared.join("a", reads.read)) for _ in range(50)]
@@ -130,7 +134,8 @@ async def test_a_newcomer_does_not_join_a_cancelled_read(how: str, iterations: i
 
 
 async def test_a_later_client_does_not_get_a_read_that_has_started() -> None:
-    shared, reads = SingleFlight(), Reads()
+    shared = SingleFlight()
+    reads = Reads()
     async with asyncio.TaskGroup() as group:
         first = [group.create_task(shared.together("a", reads.read)) for _ in range(2)]
         await settle()

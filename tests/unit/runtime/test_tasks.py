@@ -52,7 +52,8 @@ class TestTaskGroup:
     @pytest.mark.parametrize("turns_between", [-2, -1, 0, 1, 2])
     async def test_a_loop_that_retries_ends_when_cancelled(self, turns_between: int) -> None:
         """Even if a child fails in the same turn of the event loop, or one turn before or after."""
-        failing, rounds = asyncio.Event(), 0
+        failing = asyncio.Event()
+        rounds = 0
 
         async def go_on() -> None:
             nonlocal rounds
@@ -193,7 +194,8 @@ async def test_shielded_work_fails_only_for_the_callers_that_still_wait(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     work = asyncio.get_running_loop().create_future()
-    given_up, waiting = shielded(work), shielded(work)
+    given_up = shielded(work)
+    waiting = shielded(work)
     given_up.cancel()
     await _turns()
     work.set_exception(StorageError("late"))

@@ -22,7 +22,8 @@ def test_snapshot_copies_only_the_pages_that_change() -> None:
     put(store, *((b"%06d" % number, b"v") for number in range(10_000)))
     snapshot = store.snapshot()
     put(store, (b"000500", b"changed"))
-    mine, shared = store._open().pages, snapshot._open().pages
+    mine = store._open().pages
+    shared = snapshot._open().pages
     assert sum(own is not other for own, other in zip(mine, shared, strict=True)) == 1
 
 

@@ -50,7 +50,8 @@ UNSYNCED = [(b"%02d" % number, b"unsynced") for number in range(20, 23)]
 def crashed() -> Iterator[tuple[Path, int]]:
     """A directory after a crash, and the synced size of its log."""
     with tempfile.TemporaryDirectory() as temporary:
-        live, copy = Path(temporary, "live"), Path(temporary, "crashed")
+        live = Path(temporary, "live")
+        copy = Path(temporary, "crashed")
         with contextlib.closing(RocksStore.open(live)) as store:
             for pair in SYNCED:
                 put(store, pair)
@@ -89,7 +90,8 @@ def test_tail_torn_at_any_length_is_cut(crashed: tuple[Path, int], tmp_path: Pat
 def test_bad_record_in_the_tail_is_cut_with_the_intact_ones_after_it(
     crashed: tuple[Path, int], victim: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    log, synced = the_log(victim), crashed[1]
+    log = the_log(victim)
+    synced = crashed[1]
     raw = bytearray(log.read_bytes())
     raw[synced + 20] ^= 0x40
     log.write_bytes(raw)
@@ -148,7 +150,8 @@ def record_sizes(raw: bytes) -> list[int]:
 
 @pytest.mark.parametrize("damage", ["no CURRENT", "short manifest", "count of a batch"])
 def test_a_refusal_names_the_file_and_deletes_nothing(tmp_path: Path, damage: str) -> None:
-    live, victim = tmp_path / "live", tmp_path / "victim"
+    live = tmp_path / "live"
+    victim = tmp_path / "victim"
     with contextlib.closing(RocksStore.open(live)) as store:
         before_table = max(live.glob("MANIFEST-*")).read_bytes()
         put(store, SYNCED[0])
@@ -365,7 +368,8 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.mark.slow
 def test_full_disk_is_reported_and_loses_nothing(small_disk: Path) -> None:
-    ballast, directory = small_disk / "ballast", small_disk / "store"
+    ballast = small_disk / "ballast"
+    directory = small_disk / "store"
     ballast.write_bytes(b"b" * (4 << 20))
     store = RocksStore.open(directory)
     acknowledged = 0

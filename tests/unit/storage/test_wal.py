@@ -23,7 +23,10 @@ from registry.storage.wal import (
 )
 from registry.testing.storage import own, put
 
-FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
+FULL = 1
+FIRST = 2
+MIDDLE = 3
+LAST = 4
 
 
 def record(kind: int, payload: bytes) -> bytes:
@@ -34,7 +37,8 @@ def batch(sequence: int, count: int, body: bytes = b"operations") -> bytes:
     return struct.pack("<QI", sequence, count) + body
 
 
-ONE, TWO = record(FULL, batch(1, 2)), record(FULL, batch(3, 1))
+ONE = record(FULL, batch(1, 2))
+TWO = record(FULL, batch(3, 1))
 
 
 @pytest.mark.parametrize(
@@ -110,7 +114,8 @@ def test_batch_header_split_between_two_blocks() -> None:
 @pytest.mark.parametrize("bit", [0x01, 0x02, 0x04, 0x08, 0x80])
 def test_any_flipped_bit_in_a_synced_record_header_is_refused(tmp_path: Path, bit: int) -> None:
     """This includes the bits of the type byte that RocksDB itself misreads."""
-    live, victim = tmp_path / "live", tmp_path / "victim"
+    live = tmp_path / "live"
+    victim = tmp_path / "victim"
     with contextlib.closing(RocksStore.open(live)) as store:
         for number in range(3):
             put(store, (b"%d" % number, b"v"))
@@ -135,7 +140,8 @@ def test_any_flipped_bit_in_a_synced_record_header_is_refused(tmp_path: Path, bi
 def two_logs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A crashed directory with two logs that are both needed, and neither is synced."""
     monkeypatch.setattr(rocks, "_WRITE_BUFFER_BYTES", 64 * 1024)
-    live, copy = tmp_path / "live", tmp_path / "copy"
+    live = tmp_path / "live"
+    copy = tmp_path / "copy"
     with contextlib.closing(RocksStore.open(live)) as store:
         # A background job would write a full memtable to a table and delete its log, so stop these
         # jobs.
@@ -214,7 +220,8 @@ def test_oldest_log_without_any_record_is_a_gap(
 
 
 def test_empty_log_between_the_tables_and_the_next_log_is_no_gap(tmp_path: Path) -> None:
-    live, copy = tmp_path / "live", tmp_path / "copy"
+    live = tmp_path / "live"
+    copy = tmp_path / "copy"
     with contextlib.closing(RocksStore.open(live)) as store:
         put(store, (b"a", b"v"))
         store._database.flush()
@@ -335,7 +342,8 @@ def test_a_power_failure_may_lose_any_unsynced_sectors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr(rocks, "_WRITE_BUFFER_BYTES", 64 * 1024)
-    rng, live = random.Random(seed), tmp_path / "live"
+    rng = random.Random(seed)
+    live = tmp_path / "live"
     sizes = [rng.randrange(rng.choice([40, 40, 2000, 40_000])) for _ in range(20)]
     pairs = [(b"%02d" % number, rng.randbytes(size)) for number, size in enumerate(sizes)]
     synced = rng.randrange(len(pairs))

@@ -43,7 +43,8 @@ class Find(Query[int], frozen=True):
     part: Part
 
 
-OWNED, OWNER = Part(owner="ann"), Need(4, "Part.owner")
+OWNED = Part(owner="ann")
+OWNER = Need(4, "Part.owner")
 
 
 @pytest.mark.parametrize(

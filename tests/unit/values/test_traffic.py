@@ -18,7 +18,8 @@ STATUSES = {"-": "critical", "!": "critical", "~": "warning", "_": "warning"}
 
 
 def instance(word: str, share: str) -> InstanceHealth:
-    place, state = word[0], word[1:]
+    place = word[0]
+    state = word[1:]
     weights = Weights(1, int(state != "_"))
     meta = {"registry-prefer-zone": share} if share else None
     return InstanceHealth(
@@ -57,12 +58,10 @@ def test_preferred(fleet: str, share: str, client: str, expected: str) -> None:
 
 
 def test_the_highest_share_counts_for_all_instances() -> None:
-    a, down, b, far = (
-        instance("a", "0%"),
-        instance("a-", ""),
-        instance("b", "60%"),
-        instance("u", ""),
-    )
+    a = instance("a", "0%")
+    down = instance("a-", "")
+    b = instance("b", "60%")
+    far = instance("u", "")
     assert preferred([a, down, b, far], Locality("eu", "a")) == [a, b]
 
 

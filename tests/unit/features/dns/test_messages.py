@@ -119,7 +119,8 @@ def test_number_of_records_over_tcp() -> None:
 
 
 def test_the_512_byte_limit_applies_to_the_uncompressed_size() -> None:
-    reply, few = services(20), rules(udp_answer_limit=8)
+    reply = services(20)
+    few = rules(udp_answer_limit=8)
     packet = encode_reply(request("SRV"), reply, few)
     uncompressed = encode_reply(
         request("SRV"), reply, rules(udp_answer_limit=8, disable_compression=True)

@@ -121,7 +121,8 @@ async def test_kept_replies_equal_those_of_the_leader(
 ) -> None:
     """Spelling, transport and options differ from question to question."""
     rng = random.Random(1)
-    client, strict = Client(server, **given), Client(server, allow_stale=False, **given)
+    client = Client(server, **given)
+    strict = Client(server, allow_stale=False, **given)
     names = [WEB, f"odd.{WEB}", f"no.{WEB}", "_web._even.consul", "n1.node.consul"]
     questions = list(itertools.product(names, ["A", "AAAA", "SRV"]))
     for status in ("passing", "warning", "critical"):

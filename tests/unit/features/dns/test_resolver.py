@@ -217,7 +217,8 @@ def test_named_ports(replica: Replica, name: str, found: dict[int, int]) -> None
     add_node(replica, "n1", "10.0.0.1", web(name="api", port=8080, ports=both))
     one = (ServicePort("http", 8081, default=True),)
     add_node(replica, "n2", "10.0.0.2", web(name="api", port=8081, ports=one))
-    core, name = DnsCore(replica), f"{name}.service.consul"
+    core = DnsCore(replica)
+    name = f"{name}.service.consul"
     servers = [f"{name}. 0 SRV 1 1 {port} n{node}.node.dc1.consul." for node, port in found.items()]
     assert sorted(core.answer(name, "SRV")) == (servers or ["NXDOMAIN"])
     addresses = [f"{name}. 0 A 10.0.0.{node}" for node in found]
@@ -234,7 +235,8 @@ def test_addresses_are_shuffled_and_distinct(replica: Replica) -> None:
     add_node(replica, "n1", "10.0.0.1", web(id="other", port=81, weights=Weights(10)))
     name = "web.service.consul"
     orders = {tuple(DnsCore(replica, seed=seed).answer(name)) for seed in range(20)}
-    one, two = f"{name}. 0 A 10.0.0.1", f"{name}. 0 A 10.0.0.2"
+    one = f"{name}. 0 A 10.0.0.1"
+    two = f"{name}. 0 A 10.0.0.2"
     assert orders == {(one, two), (two, one)}
     assert len(DnsCore(replica).answer(name, "SRV")) == 3
 
@@ -423,7 +425,8 @@ def test_name_servers(replica: Replica) -> None:
     assert core.authority("consul", "NS") == [SOA]
     servers(replica, 5)
     core.configured(node_ttl_ns=3 * SECOND)
-    answer, glue = core.answer("consul", "NS"), core.additional("consul", "NS")
+    answer = core.answer("consul", "NS")
+    glue = core.additional("consul", "NS")
     assert len(answer) == len(glue) == 3
     for line, address in zip(answer, glue, strict=True):
         target = line.removeprefix("consul. 3 NS ")

@@ -78,7 +78,8 @@ def over_tcp(request: pytest.FixtureRequest) -> bool:
 
 
 async def test_an_agent_knows_its_own_node_before_its_first_sync() -> None:
-    backend, synced = InstantBackend(), list[str]()
+    backend = InstantBackend()
+    synced = list[str]()
 
     async def sync() -> None:
         synced.append(facade.node_name)

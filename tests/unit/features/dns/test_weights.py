@@ -12,8 +12,11 @@ from registry.state.catalog.commands import Register
 from registry.values.catalog import Check, Service, Weights
 from support.agents.dns_core import DnsCore
 
-WEB, QUERY = "web.service.consul", "web.query.consul"
-A, B, C = "10.0.0.1", "10.0.0.2", "10.0.0.3"
+WEB = "web.service.consul"
+QUERY = "web.query.consul"
+A = "10.0.0.1"
+B = "10.0.0.2"
+C = "10.0.0.3"
 
 
 def core_with(*instances: tuple[str, int], query: ServiceQuery | None = None) -> DnsCore:
@@ -57,7 +60,8 @@ def test_clients_that_take_the_first_or_use_all_follow_the_weights(
 ) -> None:
     core = core_with(*weights.items()).configured(a_record_limit=limit)
     found = answers(core, name, rdtype, 300)
-    first, spread = Counter(each[0] for each in found), defaultdict[str, float](float)
+    first = Counter(each[0] for each in found)
+    spread = defaultdict[str, float](float)
     for each in found:
         assert len(each) <= (limit or len(weights))
         for address in each:

@@ -41,7 +41,8 @@ pytestmark = pytest.mark.agent(acl={}, locality={"region": "eu", "zone": "a"}, p
 
 
 async def by_dns(agent: Guarded, name: str, rdtype: str = "A") -> str:
-    question, port = dns.message.make_query(name, rdtype), agent.ports.dns
+    question = dns.message.make_query(name, rdtype)
+    port = agent.ports.dns
     words = str(await dns.asyncquery.tcp(question, "127.0.0.1", port=port)).split()
     return " ".join(node for node, address in ADDRESSES.items() if address in words)
 

@@ -30,7 +30,8 @@ def test_a_clock_moves_past_each_witnessed_time(witnessed: int, after: int) -> N
 
 def test_a_forged_time_does_not_stop_a_pool() -> None:
     """The members still accept each other's times, and so does a member that joins later."""
-    clock, joining = LamportClock(), LamportClock()
+    clock = LamportClock()
+    joining = LamportClock()
     assert clock.witness(TIME_MAX - 1)
     clock.take()
     joining.catch_up(clock.time)

@@ -13,7 +13,8 @@ from registry.membership.serf.messages import (
 )
 from registry.values.members import Member
 
-OURS, THEIRS = b"\x0a\0\0\1", b"\x0a\0\0\2"
+OURS = b"\x0a\0\0\1"
+THEIRS = b"\x0a\0\0\2"
 
 
 def answer(address: bytes, port: int = 7946) -> bytes:

@@ -35,7 +35,8 @@ def test_the_distance_matches_a_recording() -> None:
 
 
 def test_an_adjustment_that_makes_a_distance_negative_is_ignored() -> None:
-    a, b = at(0.0, adjustment=-1.0), at(0.5)
+    a = at(0.0, adjustment=-1.0)
+    b = at(0.5)
     assert a.distance(b) == a.raw_distance(b) == pytest.approx(0.5 + 2 * HEIGHT_MIN)
 
 
@@ -58,7 +59,8 @@ def test_an_invalid_measurement_changes_nothing(peer: Coordinate, rtt_s: float) 
 
 
 def test_one_outlier_does_not_change_the_median() -> None:
-    steady, spiked = client(), client()
+    steady = client()
+    spiked = client()
     for rtt in (0.01, 0.01, 0.01):
         steady.update("beta", at(0.005), rtt)
     for rtt in (0.01, 0.01, 5.0):
@@ -67,7 +69,8 @@ def test_one_outlier_does_not_change_the_median() -> None:
 
 
 def test_an_uncertain_node_moves_more_than_a_certain_one() -> None:
-    unsure, sure = client(), client()
+    unsure = client()
+    sure = client()
     unsure.update("beta", at(0.0, error=0.1), 0.2)
     sure.update("beta", at(0.0, error=ERROR_MAX), 0.2)
     assert math.hypot(*unsure.own.vec) > math.hypot(*sure.own.vec) > 0.0

@@ -11,7 +11,8 @@ from registry.membership.serf.key_queries import encode_truncated, execute, tall
 from registry.membership.serf.messages import JoinIntent, KeyRequest, KeyResponse, decode, encode
 from registry.membership.swim.crypto import Keyring
 
-A, B = b"a" * 16, b"b" * 16
+A = b"a" * 16
+B = b"b" * 16
 
 
 def request(key: bytes = b"") -> bytes:

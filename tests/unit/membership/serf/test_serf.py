@@ -310,7 +310,8 @@ def test_a_leave_intent_also_goes_to_members_that_seem_failed() -> None:
 
 
 def test_a_member_that_refutes_while_it_leaves_counts_as_left() -> None:
-    leaver, other = Alpha(), MemberTable(recent_intent_timeout_ms=1000)
+    leaver = Alpha()
+    other = MemberTable(recent_intent_timeout_ms=1000)
 
     def gossip() -> None:
         for data in leaver.core.broadcasts(1400, 3):

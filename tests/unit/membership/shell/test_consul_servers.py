@@ -175,7 +175,8 @@ async def test_a_client_that_finds_only_consul_servers_says_so(
 
 async def test_a_server_that_has_moved_in_place_enters_its_former_pool(pools: Pools) -> None:
     old = await pools.start("consul-server")
-    client, port = await pools.start("consul-client", old), old.address[1]
+    client = await pools.start("consul-client", old)
+    port = old.address[1]
     await pools.stop(old)
     new = await pools.start("consul-server", client, port=port, has_moved=True)
     assert sorted(alive(new)) == ["consul-client", "consul-server"]

@@ -25,7 +25,8 @@ from registry.membership.shell.files import (
     write_snapshot,
 )
 
-A, B = b"a" * 16, b"b" * 32
+A = b"a" * 16
+B = b"b" * 32
 
 
 def opened_keys(path: Path, *configured: bytes) -> tuple[bytes, ...] | None:

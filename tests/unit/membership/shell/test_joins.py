@@ -59,7 +59,8 @@ async def test_old_events_are_ignored_until_the_last_join_ends() -> None:
 @pytest.mark.parametrize("kind", [OtherCluster, Unavailable])
 async def test_the_type_of_a_failure_does_not_depend_on_its_text(kind: type[Unavailable]) -> None:
     pool: Any = StubPool()
-    joins, text = Joins(pool, pool), "is part of another cluster"
+    joins = Joins(pool, pool)
+    text = "is part of another cluster"
     finished = JoinFinished(1, ("10.0.0.1", 8301), text, kind is OtherCluster)
     asyncio.get_running_loop().call_soon(joins.finished, finished)
     with pytest.raises(Unavailable, match=f"Failed to resolve .*; Failed to join .*{text}") as end:

@@ -18,7 +18,8 @@ from registry.runtime.shares import Budget, Claim
 
 
 def test_long_messages_share_a_memory_limit_and_short_ones_are_free() -> None:
-    budget, ended = Budget(10 * SHORT_BYTES, "messages"), list[str]()
+    budget = Budget(10 * SHORT_BYTES, "messages")
+    ended = list[str]()
     longest = count_received(Claim(budget, ("a",), lambda: ended.append("longest")))
     other = count_received(Claim(budget, ("b",), lambda: ended.append("other")))
     longest(10 * SHORT_BYTES)
@@ -49,8 +50,13 @@ class SteppedThread:
 async def test_push_pulls_beyond_the_capacity_do_not_stop_the_replies(
     messages_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    load, step_s, steps_of_patience, steps = 3, 0.25, 40, 120
-    message, live, stream = bytes(SHORT_BYTES + 1), Mock(), Mock(wait_closed=AsyncMock())
+    load = 3
+    step_s = 0.25
+    steps_of_patience = 40
+    steps = 120
+    message = bytes(SHORT_BYTES + 1)
+    live = Mock()
+    stream = Mock(wait_closed=AsyncMock())
     accepted = Mock(peer=("127.0.0.1", 1))
     live.settings.swim.stream_timeout_ms = 1e9
 
@@ -60,7 +66,9 @@ async def test_push_pulls_beyond_the_capacity_do_not_stop_the_replies(
 
     monkeypatch.setattr(streams, "read_message", read_message)
     monkeypatch.setattr(streams, "LONG_BYTES_MAX", messages_max * len(message))
-    thread, server, tasks = SteppedThread(), Streams(live), list[asyncio.Task[None]]()
+    thread = SteppedThread()
+    server = Streams(live)
+    tasks = list[asyncio.Task[None]]()
     clock = SimpleNamespace(monotonic=lambda: len(tasks) // load * step_s)
     monkeypatch.setattr(fair_queue, "time", clock)
     monkeypatch.setattr(streams, "_thread", thread)

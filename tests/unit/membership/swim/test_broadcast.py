@@ -69,7 +69,9 @@ def test_a_packet_contains_a_broadcast_only_once() -> None:
     assert queue(("a", b"aa"), mult=4).take(1000, 2, 4) == [b"aa"]
 
 
-BOB, CAROL, DAVE = (("10.0.0.2", 1), ("10.0.0.3", 1), ("10.0.0.4", 1))
+BOB = ("10.0.0.2", 1)
+CAROL = ("10.0.0.3", 1)
+DAVE = ("10.0.0.4", 1)
 
 
 def to(address: Address, *hearers: Address) -> Recipient:

@@ -7,7 +7,9 @@ import pytest
 from registry.errors import Rejected, RemoteProtocolError
 from registry.membership.swim.crypto import OVERHEAD_BYTES, PADDED, Keyring, encrypted_length
 
-ONE, TWO, THREE = bytes([1]) * 16, bytes([2]) * 24, bytes([3]) * 32
+ONE = bytes([1]) * 16
+TWO = bytes([2]) * 24
+THREE = bytes([3]) * 32
 
 
 def test_the_first_key_is_the_primary() -> None:
@@ -17,7 +19,8 @@ def test_the_first_key_is_the_primary() -> None:
 
 
 def test_a_key_rotation() -> None:
-    ring, other = Keyring([ONE]), Keyring([ONE])
+    ring = Keyring([ONE])
+    other = Keyring([ONE])
     for each in (ring, other):
         each.install(TWO)
     assert list(ring.keys) == [ONE, TWO]

@@ -18,7 +18,8 @@ def codes(*values: int, width: int = 9) -> bytes:
     return bits.to_bytes((len(values) * width + 7) // 8, "little")
 
 
-CLEAR, END = 256, 257
+CLEAR = 256
+END = 257
 
 
 @pytest.mark.parametrize(
@@ -63,7 +64,9 @@ def test_data_decodes_around_each_change_of_the_code_width(length: int) -> None:
 
 def test_a_full_table_does_not_change() -> None:
     """If a stream never clears the table, it has no codes beyond 4095, and all stay valid."""
-    stream, width, top = 0, 9, 257
+    stream = 0
+    width = 9
+    top = 257
     position = 0
     literals = [value % 251 for value in range(5000)]
     for value in literals:

@@ -88,7 +88,8 @@ def test_fewer_nodes_are_chosen_if_few_fit() -> None:
 
 def test_an_address_belongs_to_the_last_node_that_moved_there() -> None:
     nodes = table(2)
-    first, second = nodes.get("n0"), nodes.get("n1")
+    first = nodes.get("n0")
+    second = nodes.get("n1")
     assert first is not None
     assert second is not None
     nodes.move(second, first.address)
@@ -98,7 +99,8 @@ def test_an_address_belongs_to_the_last_node_that_moved_there() -> None:
 
 
 def test_the_ring_has_all_nodes_in_an_order_independent_of_their_arrival() -> None:
-    nodes, others = table(20), NodeTable(random.Random(2))
+    nodes = table(20)
+    others = NodeTable(random.Random(2))
     for number in reversed(range(20)):
         others.add(entry(number))
     way = walk(nodes)

@@ -11,7 +11,8 @@ from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.packets import GossipEnvelope, OuterLayerError
 from registry.membership.swim.wire import ErrorReply, Nack, decode_stream_message, encode
 
-KEY, OTHER_KEY = bytes(16), bytes(32)
+KEY = bytes(16)
+OTHER_KEY = bytes(32)
 NACK = encode(Nack(7))
 LONG = b"\x08" + b"gossip " * 50
 

@@ -87,12 +87,10 @@ def test_the_score_stays_within_its_bounds() -> None:
 
 
 def test_the_profiles_have_the_documented_values() -> None:
-    lan, wan, local, dev = (
-        SwimConfig(),
-        SERF_WAN.swim,
-        SERF_LOCAL.swim,
-        CONSUL_DEV.swim,
-    )
+    lan = SwimConfig()
+    wan = SERF_WAN.swim
+    local = SERF_LOCAL.swim
+    dev = CONSUL_DEV.swim
 
     def row(name: str) -> list[int]:
         return [getattr(config, name) for config in (lan, wan, local, dev)]

@@ -50,7 +50,8 @@ from support.gossip.gossip_streams import encode_user_stream, receive_stream_req
 from support.gossip.swim import RecordingDelegate, SwimPool
 
 SOMEBODY = ("10.0.0.9", 8301)
-KEY, OTHER_KEY = bytes(16), bytes(32)
+KEY = bytes(16)
+OTHER_KEY = bytes(32)
 QUIET = SwimConfig(compresses=False)
 
 
@@ -454,7 +455,8 @@ def test_large_pools_exchange_states_less_often(node_count: int, scale: int) -> 
     assert interval_scale(node_count) == scale
 
 
-ALIVE, DEAD = NodeState.ALIVE, NodeState.DEAD
+ALIVE = NodeState.ALIVE
+DEAD = NodeState.DEAD
 
 
 @pytest.mark.parametrize(
@@ -488,7 +490,8 @@ def test_all_nodes_must_use_versions_that_live_nodes_understand(
 
 def test_a_refused_joiner_gets_a_reply_and_learns_of_the_refusal_later() -> None:
     pool = SwimPool(1, config=QUIET)
-    ann, bob = pool.add("ann"), pool.add("bob")
+    ann = pool.add("ann")
+    bob = pool.add("bob")
     ann.delegate.refuses = lambda node: "wrong datacenter" if node.name == "bob" else None
     pool.ask(bob, lambda core: core.join(ann.address))
     pool.run(3000)
@@ -502,7 +505,8 @@ def test_a_refused_joiner_gets_a_reply_and_learns_of_the_refusal_later() -> None
 
 def test_a_join_that_our_own_rules_refuse_fails() -> None:
     pool = SwimPool(1, config=QUIET)
-    ann, bob = pool.add("ann"), pool.add("bob")
+    ann = pool.add("ann")
+    bob = pool.add("bob")
     bob.delegate.refuses = lambda node: "wrong datacenter" if node.name == "ann" else None
     pool.ask(bob, lambda core: core.join(ann.address))
     pool.run(1000)

@@ -156,7 +156,8 @@ def wrapped(decoded: dict[str, Any], messages: Iterator[bytes]) -> bytes:
     if layer == "crc":
         return packets.add_crc(inner)
     keyring = Keyring([bytes.fromhex(decoded["key"])])
-    version, nonce = decoded["version"], bytes.fromhex(decoded["nonce"])
+    version = decoded["version"]
+    nonce = bytes.fromhex(decoded["nonce"])
     if layer == "encrypt":
         return keyring.encrypt(inner, version=version, nonce=nonce)
     return packets.encrypt_stream(inner, keyring, version=version, nonce=nonce)

@@ -14,7 +14,8 @@ from support.access.authorities import KEY, OTHER_KEY
 
 def opened() -> tuple[KeyLayer, KeyLayer, bytes]:
     """Return the dialler, the acceptor and the dialler's opening."""
-    dialler, acceptor = KeyLayer(Side.DIALLER, [KEY]), KeyLayer(Side.ACCEPTOR, [OTHER_KEY, KEY])
+    dialler = KeyLayer(Side.DIALLER, [KEY])
+    acceptor = KeyLayer(Side.ACCEPTOR, [OTHER_KEY, KEY])
     opening = dialler.send(b"")[1:]
     for byte in opening:
         acceptor.receive(bytes([byte]))

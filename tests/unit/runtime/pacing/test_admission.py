@@ -15,7 +15,8 @@ async def test_a_flood_of_vital_requests_takes_only_its_share(
 ) -> None:
     ran: list[Urgency] = []  # each takes more than a slice
     monkeypatch.setattr(admission, "time", SimpleNamespace(thread_time=lambda: len(ran)))
-    lanes, loop = admission.running_lanes(), asyncio.get_running_loop()
+    lanes = admission.running_lanes()
+    loop = asyncio.get_running_loop()
     for urgency in Urgency:
         for _ in range(200):
             start = partial(loop.call_soon, ran.append, urgency)
@@ -28,7 +29,9 @@ async def test_a_flood_of_vital_requests_takes_only_its_share(
 async def test_a_limit_lasts_while_it_is_reached_and_requests_succeed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    now_s, lane, flow = 0.0, admission.Lane(1), ("loud",)
+    now_s = 0.0
+    lane = admission.Lane(1)
+    flow = ("loud",)
     clock = SimpleNamespace(monotonic=lambda: now_s, thread_time=lambda: 0)
     monkeypatch.setattr(admission, "time", clock)
     for _ in range(9):

@@ -6,7 +6,8 @@ from registry.runtime.pacing.bursts import STEPS_PER_ITERATION, BurstQueue
 
 
 async def test_a_burst_is_spread_over_iterations_in_order() -> None:
-    bursts, done = BurstQueue(lambda _: None), list[int]()
+    bursts = BurstQueue(lambda _: None)
+    done = list[int]()
     for number in range(3 * STEPS_PER_ITERATION):
         bursts.run(lambda number=number: done.append(number))
     for iteration in (1, 2, 3):
@@ -15,7 +16,8 @@ async def test_a_burst_is_spread_over_iterations_in_order() -> None:
 
 
 async def test_a_light_load_never_waits() -> None:
-    bursts, done = BurstQueue(lambda _: None), list[None]()
+    bursts = BurstQueue(lambda _: None)
+    done = list[None]()
     for iteration in range(1, 50):
         for _ in range(7):
             bursts.run(lambda: done.append(None))

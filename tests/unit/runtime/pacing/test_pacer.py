@@ -42,7 +42,8 @@ class Work:
 
 @pytest.mark.parametrize("cause", ["event", "timeout"])
 async def test_coroutines_that_wake_together_go_on_one_by_one(cause: str) -> None:
-    changed, limits = asyncio.Event(), []
+    changed = asyncio.Event()
+    limits = []
 
     async def watch(number: int) -> int:
         with suppress(TimeoutError):
