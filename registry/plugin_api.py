@@ -235,12 +235,27 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
     retry: bool = False  # offer changes again that were rolled back
 
 
+#: What has become of a release for one application. See `ReleasedApplication`.
+ReleaseState = Literal[
+    "waiting", "running", "applied", "promoted", "untried", "failed", "unconfirmed", "aborted",
+    "replaced",
+]  # fmt: skip
+
+
 class ReleasedApplication(msgspec.Struct, frozen=True):
-    """An application that a release changes, with the state of its rollout."""
+    """An application that a release changes, with the state of its rollout.
+
+    | `state` | the release |
+    |---|---|
+    | "waiting", "running" | waits for approval, or is being tried on some instances |
+    | "applied", "promoted", "untried" | was given to all instances |
+    | "failed", "unconfirmed", "aborted" | was taken back, and `reason` says why |
+    | "replaced" | was overtaken by a later release before it had ended |
+    """
 
     name: str
     release: int  # the release number; in the result of `plan`, 0 means the new release
-    state: str  # such as "waiting", "running", "applied" or "untried"
+    state: ReleaseState
     reason: str
 
 
@@ -676,7 +691,7 @@ class Configurations(Protocol):
 
 
 class Releases(Protocol):
-    """Releases the files of a repository, as `registry release plan` and `apply` do.
+    """Releases secrets, and the files of a repository as `registry release apply` does.
 
     Declare a rule for the keys of each application that the repository claims, before or after the
     release: `config/APP/`, or `config/team-` for the claim `team-*`. `plan` needs "read", and
@@ -693,6 +708,29 @@ class Releases(Protocol):
         """
         ...
 
+    async def set_secrets(
+        self, application: str, values: Mapping[str, str], *, version: str, profile: str = ""
+    ) -> ReleasedApplication:
+        """Release secrets, such as `{"db.password": "…"}`, with the application's rollout and
+        approval. Other secrets stay. It needs "write" on the keys `config/APP/`, and does not wait.
+
+        `version` names these values, and is shown in the release's message. If a stored release
+        has this version for the profile, that release is returned and nothing changes, even if it
+        was rolled back. So the call is safe to repeat, also from two servers at once.
+
+        Raises `InvalidInput` if a value is empty, has over 32 KiB, or makes the configuration
+        invalid, and if access control is off. Raises `SecretUnavailable` if the leader cannot
+        encrypt, and `CommandRefused` if other releases keep coming in between.
+        """
+        ...
+
+    def history(self, application: str) -> Read[Sequence[ReleasedApplication]]:
+        """The stored releases that change an application, the newest first, each with its state.
+
+        It needs "read" on the keys `config/APP/`. For a token without that, the list is empty.
+        """
+        ...
+
     async def plan(self, wanted: ReleaseFiles) -> ReleaseResult:
         """Return what `apply` would do. It changes nothing."""
         ...
@@ -700,7 +738,7 @@ class Releases(Protocol):
     async def apply(self, wanted: ReleaseFiles) -> ReleaseResult:
         """Make a release, unless nothing would change. So it is safe to repeat.
 
-        It does not wait for rollouts or approvals. The timeline tells how they end.
+        It does not wait for rollouts or approvals. `history` tells how they end.
         """
         ...
 

@@ -8,9 +8,9 @@ asks for a plan, and checks the permissions for the applications in that plan.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -18,12 +18,13 @@ from msgspec.structs import replace
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
 from registry.errors import CommandRefused, InvalidInput
-from registry.features.appconfig.files.content import MANIFEST
+from registry.features.appconfig.files.content import MANIFEST, validate_name
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease
 from registry.features.appconfig.releases.branches import RECORDER_PREFIX, RecordCommit, shortened
 from registry.features.appconfig.releases.commit_results import GetReleaseOrigin, ReleaseOrigin
 from registry.features.appconfig.releases.drafting import validate_repository
-from registry.features.appconfig.releases.proposals import Plan, Proposal
+from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
+from registry.features.appconfig.releases.queries import ListReleases, Summary
 from registry.features.appconfig.releases.uploads import Upload, pack
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.queries import may_read_instance
@@ -47,6 +48,8 @@ from registry.plugin_api import (
 from registry.runtime.background import in_background
 from registry.state.base import WriteOrigin
 
+T = TypeVar("T")
+
 #: How often `apply` plans again because another release or a rollout has come in between.
 _RETRIES_MAX: Final = 3
 #: The limits of a recorded commit: characters of a text, different reasons, and earlier commits.
@@ -65,18 +68,59 @@ class AgentReleases(msgspec.Struct, frozen=True):
             raise InvalidInput("invalid argument: the token must be a string")
         return AgentReleases(replace(self._actor, token=token, declared=lambda: ALL_PERMISSIONS))
 
+    async def set_secrets(
+        self, application: str, values: Mapping[str, str], *, version: str, profile: str = ""
+    ) -> ReleasedApplication:
+        if not (values and version):
+            raise InvalidInput("invalid argument: give a version and at least one secret")
+        self._validate_reader(application)
+        with self._actor.explaining_denials():
+            validate_writer(self._actor.declared(), [application])
+        secret = partial(Assignment, application=application, profile=profile, is_secret=True)
+        proposal = Proposal(assignments=tuple(secret(name=it, value=values[it]) for it in values))
+        # Stored releases are recognized by this text, so it must stay the same in later versions.
+        message = f"secrets for {profile or 'all profiles'}: {version}"
+        return await _until_unmoved(partial(self._release_once, application, proposal, message))
+
+    async def _release_once(
+        self, app: str, proposal: Proposal, message: str
+    ) -> ReleasedApplication:
+        """Release a proposal, unless a stored release of the application has this message.
+
+        The plan comes before the search, so its `base` makes the leader refuse the release if
+        another caller has made one since the search.
+        """
+        actor = replace(self._actor, options=replace(self._actor.options, mode="consistent"))
+        planner = replace(actor, origin=replace(actor.origin or WriteOrigin(), is_dry_run=True))
+        command = ApplyRelease(proposal=proposal, message=message)
+        plan = (await planner.write(command)).plan
+        assert plan is not None
+        stored = (await actor.fetch(ListReleases(app=app))).value
+        if earlier := _standings([each for each in stored if each.release.message == message]):
+            return earlier[0]
+        outcome = await actor.write(replace(command, proposal=replace(proposal, base=plan.base)))
+        assert outcome.plan is not None
+        return self._result(outcome.plan, outcome.number).applications[0]
+
+    def history(self, application: str) -> Read[Sequence[ReleasedApplication]]:
+        validate = partial(self._validate_reader, application)
+        actor = replace(self._actor, is_cached=False)
+        return actor.read(ListReleases(app=application), validate, _standings)
+
+    def _validate_reader(self, application: str) -> None:
+        validate_name(application)
+        prefix = claim_prefix(application)
+        self._actor.reaches("path", "/v1/release/")
+        self._actor.reaches("prefix", prefix.decode())
+        with self._actor.explaining_denials():
+            validate_reader(self._actor.declared(), prefix)
+
     async def plan(self, wanted: ReleaseFiles) -> ReleaseResult:
         _, plan = await self._planned(wanted)
         return self._result(plan, 0)
 
     async def apply(self, wanted: ReleaseFiles) -> ReleaseResult:
-        for _ in range(_RETRIES_MAX):
-            try:
-                return await self._apply(wanted)
-            except CommandRefused as error:
-                if str(error) != MOVED.reason:
-                    raise
-        return await self._apply(wanted)
+        return await _until_unmoved(partial(self._apply, wanted))
 
     async def record_head(self, head: BranchHead, *, followed: Sequence[str]) -> None:
         actor = self._actor
@@ -220,3 +264,22 @@ def _concerned(plan: Plan) -> list[str]:
     apps = [each.application for each in plan.applications]
     apps += (each.application for each in plan.stopped)
     return sorted({*plan.claims, *plan.taken_over, *apps})
+
+
+async def _until_unmoved(release: Callable[[], Awaitable[T]]) -> T:
+    """Await `release`, and repeat it if the configuration has changed since its plan."""
+    for _ in range(_RETRIES_MAX):
+        try:
+            return await release()
+        except CommandRefused as error:
+            if str(error) != MOVED.reason:
+                raise
+    return await release()
+
+
+def _standings(stored: Sequence[Summary]) -> Sequence[ReleasedApplication]:
+    return [
+        ReleasedApplication(it.application, each.release.number, it.state.value, it.reason)
+        for each in stored
+        for it in each.applications
+    ]

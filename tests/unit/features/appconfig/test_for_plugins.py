@@ -8,6 +8,7 @@ import re
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -17,6 +18,7 @@ from registry.plugin_api import Api, Configurations, ReleaseFiles, Rule
 from support.access.guarded import Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
+from tools.docs.manual import DOCS
 
 KEYS = Rule("key", "read", prefix="config/")
 SECRET = {"Application": "web", "Profile": "prod", "Name": "pw", "Value": "s3", "Secret": True}
@@ -169,3 +171,56 @@ async def test_a_plugin_releases_only_what_it_declares(
             with pytest.raises(PermissionDenied):
                 await call(wanted)
         assert len(await agent.ok("GET release/list")) == 2
+
+
+async def test_each_version_of_secrets_is_released_once(tmp_path: Path) -> None:
+    async with api_of(tmp_path, Rule("key", "write", prefix="config/web/")) as (agent, api):
+        set_secrets = api.releases.set_secrets
+        calls = (set_secrets("web", {"a": "x", "b": "y"}, version="1") for _ in range(3))
+        assert [each.release for each in await asyncio.gather(*calls)] == [3, 3, 3]
+        assert (await set_secrets("web", {"c": "z"}, version="1", profile="prod")).release == 4
+        assert (await set_secrets("web", {"a": "new"}, version="2")).release == 5
+        assert (await set_secrets("web", {"a": "x"}, version="1")).release == 3
+        assert await agent.ok("GET appconfig/web") == {"a": "new", "b": "y"}
+        assert all(each["Secret"] for each in await agent.ok("GET release/overrides/web"))
+        assert [each.release for each in await api.releases.history("web")] == [5, 4, 3, 2, 1]
+        for values in ({}, {"a": ""}):
+            with pytest.raises(InvalidInput, match="secret"):
+                await set_secrets("web", values, version="3")
+
+
+async def test_secrets_need_the_permission_of_the_plugin_or_of_its_token(tmp_path: Path) -> None:
+    async with api_of(tmp_path, Rule("key", "read", prefix="config/web/")) as (agent, api):
+        reader = api.releases.as_client(await agent.token(key="config/web/:read"))
+        for releases in (api.releases, reader, api.releases.as_client("")):
+            with pytest.raises(PermissionDenied):
+                await releases.set_secrets("web", {"pw": "x"}, version="1")
+        with pytest.raises(PermissionDenied, match="does not declare"):
+            await api.releases.history("other")
+        assert await api.releases.as_client("").history("web") == []
+        assert len(await reader.history("web")) == 2
+
+
+async def test_the_recipe_obeys_approval_and_repeats_no_withdrawn_secret(tmp_path: Path) -> None:
+    page = (DOCS / "plugin-recipes.md").read_text()
+    recipe: dict[str, Any] = {}
+    exec(page.partition("# rotate.py")[2].partition("```")[0], recipe)
+    files = {"web/default.yaml": "a: 1", "registry.yaml": "rollout: {approval: true}"}
+    async with api_of(tmp_path, KEYS) as (agent, api), asyncio.TaskGroup() as tasks:
+        token = await agent.token(key="config/web/:write")
+        await agent.send("PUT /v1/release/apply", token, body={"Files": files})
+        await agent.ok("PUT release/approve/3")
+
+        async def is_waiting() -> bool:
+            return (await api.releases.history("web"))[0].state == "waiting"
+
+        wrong = tasks.create_task(recipe["rotate"](api, token, "1", "wrong"))
+        await until(is_waiting)
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+        assert (await wrong).state == "aborted"
+        assert await recipe["rotate"](api, token, "1", "wrong") == await wrong
+
+        right = tasks.create_task(recipe["rotate"](api, token, "2", "right"))
+        await until(is_waiting)
+        await agent.ok("PUT release/approve/5")
+        assert (await right).state == "applied"
