@@ -12,6 +12,36 @@ from typing import NamedTuple
 
 from registry.redaction import redact_urls
 
+#: The errors that a plugin raises or catches. It meets all others as one of these base classes.
+__all__ = [
+    "CommandError",
+    "CommandRefused",
+    "ConfigError",
+    "Corrupt",
+    "Decision",
+    "DiskFull",
+    "FilesError",
+    "InvalidInput",
+    "Locked",
+    "NotFound",
+    "OutcomeUnknown",
+    "Overloaded",
+    "Permission",
+    "PermissionDenied",
+    "PluginError",
+    "ProtocolError",
+    "RegistryError",
+    "Rejected",
+    "RemoteProtocolError",
+    "SecretUnavailable",
+    "ServerTooOld",
+    "StorageError",
+    "TokenNotFound",
+    "TooLarge",
+    "TransactionFailed",
+    "Unavailable",
+]
+
 
 class RegistryError(Exception):
     """Base of all exceptions here; `str()` is one line that tells the user what to do."""
@@ -101,7 +131,7 @@ class SessionInvalid(Rejected):
 
 
 class CommandRefused(Rejected):
-    """A write, usually by a plugin, was refused. `kind` is as in `state.base.Refused`."""
+    """A write, usually by a plugin, was refused. `kind` says why, such as "conflict"."""
 
     def __init__(self, reason: str, kind: str) -> None:
         self.kind = kind
@@ -427,3 +457,20 @@ class PluginError(RegistryError):
     def __init__(self, plugin: str, hook: str, reason: str) -> None:
         self.plugin, self.hook, self.reason = plugin, hook, reason
         super().__init__(f"plugin {plugin} failed in {hook}: {reason}")
+
+
+class CommandError(Exception):
+    """Ends a command of the command line with status 1, and prints the text on standard error.
+
+    It is no `RegistryError`, because its text is complete and needs no further context.
+    """
+
+
+class FilesError(CommandError):
+    """The files of a release cannot be listed or read. The text has the path and the remedy."""
+
+
+def file_error(path: str, error: OSError) -> str:
+    """Why a file cannot be read, in the wording that existing scripts expect."""
+    verb = "read" if isinstance(error, IsADirectoryError) else "open"
+    return f"{verb} {path}: {(error.strerror or str(error)).lower()}"

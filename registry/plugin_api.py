@@ -8,8 +8,7 @@
 It works on servers and client agents, from any event loop, and opens no connection to the agent.
 Cancelling a call ends it; a cancelled write may still take effect.
 
-**Records.** The fields of `Node`, `Service`, `Check` and `InstanceHealth` are in
-`registry.values.catalog`, and those of `Session` in `registry.values.session`.
+**Names.** The catalog compares the names and ids of nodes, services and checks in lower case.
 
 **Permissions.** `context.api` allows only what the plugin declares in `registry_permissions`, even
 while access control is off. A call from a client agent, or to another datacenter, must also be
@@ -50,23 +49,153 @@ from collections.abc import (
 )
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 import msgspec
 
 from registry.acl.filtering import Filtered
-from registry.acl.permissions import Permissions
-from registry.acl.rules import NAMED, UNNAMED, AclRule
+from registry.acl.rules import UNNAMED
 from registry.errors import Unavailable
-from registry.runtime.backoff import retry_pause_s
-from registry.values.catalog import Check, InstanceHealth, Node, Service
-from registry.values.leases import Lease
-from registry.values.session import Session
-from registry.values.steering import Drain, Target
+from registry.redaction import redact_url
+from registry.runtime.backoff import Backoff, retry_pause_s
+from registry.runtime.lazy_names import lazy_names
+from registry.values.catalog import (
+    CRITICAL,
+    META_PAIRS_MAX,
+    PASSING,
+    PORT_MAX,
+    SERF_CHECK_ID,
+    SERVERS_SERVICE_ID,
+    WARNING,
+    WEIGHT_MAX,
+    Adjusted,
+    Adjustment,
+    Check,
+    CheckSpec,
+    InstanceHealth,
+    Locality,
+    Node,
+    Service,
+    ServiceAddress,
+    ServicePort,
+    Weights,
+    format_address,
+    metadata_error,
+)
+from registry.values.leases import Lease, has_lapsed, is_leased, lease_check
+from registry.values.session import ServiceCheck, Session
+from registry.values.steering import Drain, Target, as_registered
+from registry.values.text.durations import parse_duration
+
+# Few plugins use these names, so they must not slow down every start.
+if TYPE_CHECKING:
+    from registry.runtime.disk_tree import read_directory, repository_name
+    from registry.runtime.file_tree import EntryKind, FileTree, TreeEntry, TreePath
+    from registry.runtime.tasks import task_group
+    from registry.values.health.traffic import locality_of
+    from registry.values.sizes.bounded_dict import BoundedDict
+else:
+    __getattr__ = lazy_names(
+        __name__,
+        {
+            "registry.runtime.disk_tree": ["read_directory", "repository_name"],
+            "registry.runtime.file_tree": ["FileTree", "TreeEntry", "EntryKind", "TreePath"],
+            "registry.runtime.tasks": ["task_group"],
+            "registry.values.health.traffic": ["locality_of"],
+            "registry.values.sizes.bounded_dict": ["BoundedDict"],
+        },
+    )
+
+__all__ = [
+    "CRITICAL",
+    "META_PAIRS_MAX",
+    "PASSING",
+    "PORT_MAX",
+    "SERF_CHECK_ID",
+    "SERVERS_SERVICE_ID",
+    "WAIT_S",
+    "WARNING",
+    "WEIGHT_MAX",
+    "Adjusted",
+    "Adjustment",
+    "AgentCertificate",
+    "Api",
+    "Backoff",
+    "BoundedDict",
+    "BranchHead",
+    "Catalog",
+    "Certificates",
+    "Check",
+    "CheckSpec",
+    "Configuration",
+    "Configurations",
+    "Consistency",
+    "Drain",
+    "Drains",
+    "Entry",
+    "EntryKind",
+    "FileTree",
+    "Filtered",
+    "Health",
+    "HttpRelay",
+    "InstanceHealth",
+    "InstanceReport",
+    "KeyOperation",
+    "Keys",
+    "Lease",
+    "Leases",
+    "LocalServices",
+    "Locality",
+    "Node",
+    "Permissions",
+    "PluginStore",
+    "Read",
+    "RelayedRequest",
+    "RelayedResponse",
+    "ReleaseDetails",
+    "ReleaseFiles",
+    "ReleaseResult",
+    "ReleaseState",
+    "ReleasedApplication",
+    "Releases",
+    "Result",
+    "Rule",
+    "Service",
+    "ServiceAddress",
+    "ServiceCheck",
+    "ServicePort",
+    "Session",
+    "Sessions",
+    "SnapshotInfo",
+    "Snapshots",
+    "Status",
+    "StoppedApplication",
+    "Target",
+    "Timeline",
+    "TimelineEntries",
+    "TimelineEntry",
+    "TreeEntry",
+    "TreePath",
+    "Weights",
+    "as_registered",
+    "format_address",
+    "has_lapsed",
+    "is_leased",
+    "lease_check",
+    "locality_of",
+    "metadata_error",
+    "parse_duration",
+    "read_directory",
+    "redact_url",
+    "repository_name",
+    "task_group",
+]
 
 T = TypeVar("T")
 
+#: How current a read must be, for `Api.using`.
 Consistency = Literal["default", "stale", "consistent", "cached"]
+#: The status of a check.
 Status = Literal["passing", "warning", "critical"]
 
 #: How long a blocking read waits by default.
@@ -94,9 +223,24 @@ class Rule(msgspec.Struct, frozen=True):
         if (self.resource, self.access) == ("secret", "write"):
             raise ValueError('a secret is written with the rule for its "key"')
 
-    def as_acl_rule(self, policy: str) -> AclRule:
-        is_prefix = self.name is None and self.resource in (*NAMED, "secret")
-        return AclRule(self.resource, self.name or self.prefix, is_prefix, self.access, policy)
+
+class Permissions(Protocol):
+    """What a token or a plugin may do. Resources and kinds of access are those of ACL rules."""
+
+    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+        """Whether the access is allowed, as in `allows("key", "app/port", "read")`.
+
+        `name` is "" for a resource without names. A secret needs "read-secret" on "key".
+        """
+        ...
+
+    def validate(self, resource: str, name: str | bytes, access: str) -> None:
+        """Raise `PermissionDenied` unless the access is allowed."""
+        ...
+
+    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+        """Whether reading is denied for some name with this prefix."""
+        ...
 
 
 class Result(msgspec.Struct, Generic[T], frozen=True):
@@ -478,7 +622,7 @@ class Health(Protocol):
 
 
 class Drains(Protocol):
-    """Drains keep instances out of discovery, whatever is registered (`registry.values.steering`).
+    """Drains keep instances out of discovery, whatever is registered.
 
     A write needs "write" on the target's service. If the target names no service, it needs "write"
     on the node, or for a zone on all nodes.
@@ -545,8 +689,8 @@ class Leases(Protocol):
         """Add or replace an instance, which needs an address. If nothing differs, renew it.
 
         The instance's check has `status` and `notes`. After `ttl_s` without a renewal, the check
-        turns critical, and `remove_after_s` later the instance is removed. `registry.values.leases`
-        gives the names of the node and the check.
+        turns critical, and `remove_after_s` later the instance is removed. `lease_check` finds
+        that check in a result of `Health`.
         """
         ...
 

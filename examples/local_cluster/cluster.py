@@ -22,7 +22,7 @@ from pathlib import Path
 
 from registry.client import Client, Settings
 from registry.errors import RegistryError
-from registry.testing.agent_cluster import has_many_loopback_addresses
+from registry.testing import has_many_loopback_addresses
 
 SERVERS = 3
 START_SECONDS_MAX = 60.0

@@ -24,7 +24,7 @@ from pathlib import Path
 
 from registry.client import Client, Settings
 from registry.errors import RegistryError
-from registry.testing.agent_cluster import has_many_loopback_addresses
+from registry.testing import has_many_loopback_addresses
 
 try:
     from registry_postgres.testing import LocalPostgres, missing

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 import msgspec
 
 from registry.agent.clock import ScheduledCall, Wakeup
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.hooks import CheckRunner, SourcedService
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 
 #: Where a service or check was defined.
 FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"

@@ -20,7 +20,6 @@ from registry.agent.checks.tcp import split_address
 from registry.config.check_types import check_key, schedules
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definition_rules import STATUSES, check_error
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.dialects import FILE
 from registry.config.files import ConfigSource
 from registry.config.formats import repeated_keys
@@ -28,6 +27,7 @@ from registry.config.validation_report import Finding, Verdict
 from registry.errors import ConfigError, escape_bytes
 from registry.plugins import Plugins
 from registry.programs.start_errors import foreseen_start_error
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.watch_types import WATCH_TYPES
 
 #: A variable of a shell or a template, such as `${HOST}`, `$HOST` or `{{ host }}`.

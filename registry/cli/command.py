@@ -10,7 +10,9 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from registry.cli.output import warn
+from registry.errors import CommandError as CommandError
 from registry.errors import RegistryError
+from registry.errors import file_error as file_error
 from registry.values.text.goflags import Flag, ParsedFlags, help_text, switch
 
 if TYPE_CHECKING:
@@ -104,10 +106,6 @@ _HTTP_FLAGS: dict[str, tuple[Flag, ...]] = {
     "client": CLIENT_FLAGS,
     "server": (*CLIENT_FLAGS, *SERVER_FLAGS, NAMESPACE_FLAG, PARTITION_FLAG),
 }
-
-
-class CommandError(Exception):
-    """Ends the command with status 1. The message is printed on standard error."""
 
 
 class UsageError(CommandError):
@@ -277,12 +275,6 @@ def read_data(argument: str, failure: str = "Error!") -> bytes:
     if argument == "-":
         return sys.stdin.buffer.read()
     return argument.encode("utf-8", "surrogateescape")
-
-
-def file_error(path: str, error: OSError) -> str:
-    """Why a file cannot be read, in the wording that existing scripts expect."""
-    verb = "read" if isinstance(error, IsADirectoryError) else "open"
-    return f"{verb} {path}: {(error.strerror or str(error)).lower()}"
 
 
 def validate_pattern(pattern: str, what: str) -> None:

@@ -27,6 +27,7 @@ __all__ = [
     "Client",
     "Response",
     "Settings",
+    "StreamEvent",
     "environment",
     "key_path",
     "token_of",

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckRunner, CheckType
+from registry.values.definitions import CheckDefinition
 
 
 class CheckSyntax(NamedTuple):

@@ -13,10 +13,10 @@ from msgspec.structs import asdict, replace
 
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import validate_service
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.plugins.isolation import IsolatedTransform
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.api_names import api_name
 
 _DEFAULTS = CheckDefinition()

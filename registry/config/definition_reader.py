@@ -6,7 +6,7 @@
 - HTTP bodies use CamelCase, compared without case as in Go, and those snake_case names that the API
   has always accepted. Durations are text or numbers of nanoseconds.
 
-The members follow from the types in `registry.config.definitions`, from the mesh settings, and from
+The members follow from the types in `registry.values.definitions`, from the mesh settings, and from
 what check types declare. An unknown member or a value of the wrong type raises `InvalidKey` (a
 `ConfigError`); over HTTP its reason follows `Request decode failed: `.
 `registry.config.definition_rules` then validates the values.
@@ -22,13 +22,13 @@ from msgspec import Struct
 from msgspec.structs import fields, replace
 
 from registry.config.check_types import BUILTIN, CheckSyntax, check_key
-from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.dialects import DEFINITION_BODY, FILE
 from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
 from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckField, CheckType
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
+from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.text.api_names import api_name

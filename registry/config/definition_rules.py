@@ -15,7 +15,6 @@ from itertools import islice
 import msgspec
 
 from registry.config.check_types import schedules
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, TooLarge
@@ -28,6 +27,7 @@ from registry.values.catalog import (
     shares_error,
     weights_error,
 )
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.proxy_rules import mesh_error
 from registry.values.sizes import limits
 from registry.values.text.durations import SECOND, format_duration

@@ -11,12 +11,12 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.config.decoding import SCHEMA_KEY, Decoded, decode
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
 from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES
 from registry.errors import ConfigError, closest_name, escape_bytes
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 
 _SETTINGS = {name for name, key in ROOT.members.items() if not key.kind.startswith("definition")}
 

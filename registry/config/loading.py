@@ -31,7 +31,6 @@ from registry.config.definition_rules import (
     validate_service,
     with_minimums,
 )
-from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.discovery import discovery_warnings
 from registry.config.encryption import override_warning
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
@@ -59,6 +58,7 @@ from registry.errors import ConfigError
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 from registry.values.catalog import fold
+from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 
 #: Names of sources that are not files.
 _DEV, _HCL = "-dev", "-hcl"

@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 
 from registry.api_objects.agent import ChangeOutcome, ItemChange, ItemKind, ReloadObject
-from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.features import with_features_off
 from registry.config.finalize import OWN_ADDRESSES
 from registry.config.key_table import KEYS
@@ -20,6 +19,7 @@ from registry.config.loading import LoadedConfig
 from registry.config.merging import flattened, key_name, with_field_of
 from registry.config.values import AgentConfig
 from registry.redaction import redact_urls
+from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.values.text.durations import format_duration
 
 RELOADABLE = tuple(key.attribute for key in KEYS.values() if key.reloads)

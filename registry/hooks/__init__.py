@@ -62,6 +62,8 @@ from registry.hooks.interfaces import (
     FrontEndServer,
     HttpRoute,
     PanelRequest,
+    RouteCaller,
+    RouteState,
     ServerConnection,
     ServerProtocol,
     UiPanel,
@@ -84,7 +86,7 @@ from registry.hooks.lifecycle import (
     registry_start,
     registry_stop,
 )
-from registry.hooks.markers import MANAGEMENT_ONLY, PROJECT, RequiredPermission, hookimpl, hookspec
+from registry.hooks.markers import MANAGEMENT_ONLY, RequiredPermission, hookimpl
 from registry.hooks.storage import (
     AppendRefused,
     EngineDescription,
@@ -112,7 +114,11 @@ from registry.hooks.watches import (
     registry_kv_validators,
     registry_watch_handlers,
 )
-from registry.values.findings import Finding
+from registry.storage.format import check_format
+from registry.storage.memory import MemoryStore
+from registry.storage.store import Batch, Reader, Snapshot, Staged, Store, prefix_stop
+from registry.values.definitions import CheckDefinition, WatchDefinition
+from registry.values.findings import Finding, Severity
 
 __all__ = [  # noqa: RUF022 - reports list the hooks in this order
     "registry_settings",
@@ -142,10 +148,12 @@ __all__ = [  # noqa: RUF022 - reports list the hooks in this order
     "registry_calls",
     "registry_cli_commands",
     "AppendRefused",
+    "Batch",
     "CallHandler",
     "Change",
     "ChangeKind",
     "ChangeSink",
+    "CheckDefinition",
     "CheckField",
     "CheckResult",
     "CheckRunner",
@@ -172,29 +180,38 @@ __all__ = [  # noqa: RUF022 - reports list the hooks in this order
     "LoginRefused",
     "LoginType",
     "MANAGEMENT_ONLY",
+    "MemoryStore",
     "Origin",
-    "PROJECT",
     "PanelRequest",
     "PluginContext",
     "PluginMetrics",
     "PluginTasks",
+    "Reader",
     "RequiredPermission",
     "RolloutInstance",
     "RolloutJudge",
     "RolloutStep",
+    "RouteCaller",
+    "RouteState",
     "Secret",
     "SelfCheck",
     "ServerConnection",
     "ServerProtocol",
     "ServiceSource",
     "ServiceTransform",
+    "Severity",
+    "Snapshot",
     "SourcedCheck",
     "SourcedService",
+    "Staged",
     "StepVerdict",
     "StorageEngine",
+    "Store",
     "UiPanel",
+    "WatchDefinition",
     "WatchHandler",
     "WriteRefused",
+    "check_format",
     "hookimpl",
-    "hookspec",
+    "prefix_stop",
 ]

@@ -11,15 +11,16 @@ from collections.abc import (
     Iterable,
     Mapping,
 )
-from typing import TYPE_CHECKING, Annotated, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, TypeVar
 
 import msgspec
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import ALL_PERMISSIONS
 from registry.hooks.lifecycle import (
     PluginContext,
 )
 from registry.hooks.markers import MANAGEMENT_ONLY, RequiredPermission, hookspec
+from registry.plugin_api import Api, Permissions
 from registry.values.wire.first_bytes import is_own_first_byte
 
 if TYPE_CHECKING:
@@ -30,27 +31,61 @@ else:
 _T = TypeVar("_T")
 
 
+class RouteCaller(Protocol):
+    """The client of one request to an `HttpRoute`."""
+
+    @property
+    def token(self) -> str:
+        """The token that the client sent, else the agent's default token, else ""."""
+        ...
+
+    @property
+    def datacenter(self) -> str:
+        """The datacenter that the request is for."""
+        ...
+
+    @property
+    def is_cached(self) -> bool:
+        """Whether the request's `api` makes cached reads. See `HttpRoute.cached`."""
+        ...
+
+    def declare(self, kind: Literal["key", "prefix", "service", "node"], name: str) -> None:
+        """Tell the audit log what the response shows from the plugin's own copy of the data.
+
+        If `block_endpoints` forbids that data, it raises a `RegistryError` that ends the request
+        with 403. Calls of the request's `api` declare their data themselves.
+        """
+        ...
+
+
+class RouteState(Protocol):
+    """The `request.state` of a route. For types, write `state: RouteState = request.state`."""
+
+    @property
+    def api(self) -> Api:
+        """The API with the permissions of the client's token, not those of the plugin."""
+        ...
+
+    @property
+    def context(self) -> PluginContext: ...
+    @property
+    def caller(self) -> RouteCaller: ...
+
+
 class HttpRoute(msgspec.Struct, frozen=True):
     """A Starlette `Route`, or a `Mount` with any ASGI application, as a part of the API.
 
     With access control on, the client must have the permission `needs`. A route cannot take a path
-    of the core. The agent adds these attributes to each request, also in a mounted application:
-
-    | attribute | value |
-    |---|---|
-    | `auth` | the `Permissions` of the client's token |
-    | `state.api` | a `registry.plugin_api.Api` with these permissions, not the plugin's |
-    | `state.context` | the plugin's `PluginContext`, with its `settings` and its `state` |
-    | `state.api_request` | the `ApiRequest`, as the core's handlers see it, with its `token` |
+    of the core. In each request, also in a mounted application, `request.state` is a `RouteState`,
+    and `request.auth` has the `Permissions` of the client's token.
 
     A request waits up to 10 seconds for the plugin to start, and gets 503 if it does not. A mounted
     application's lifespan begins after `registry_start`. It ends before `registry_stop`, or when a
     reload removes the plugin's settings. Outside the lifespan, clients get 503.
 
     A request is cancelled when its client disconnects, and after `limit_s` seconds in which it has
-    neither read nor sent anything. A body above `body_bytes_max` gets 413. `operations` describe a
-    `Route` for `/v1/openapi.json` (`registry.http.operations`), one for each form of the path.
-    Without them, the document has only the endpoint's docstring.
+    neither read nor sent anything. A body above `body_bytes_max` gets 413. A `Route` obeys `?dc=`,
+    and `/v1/openapi.json` describes it with the docstring of its endpoint.
 
     Set `waits` for long polls and event streams. A plugin may have 4,096 of these requests open,
     but only 512 ordinary requests. So they must hold little memory while they wait.
@@ -66,7 +101,6 @@ class HttpRoute(msgspec.Struct, frozen=True):
 
     route: Route | Mount
     needs: RequiredPermission = MANAGEMENT_ONLY
-    operations: tuple[Any, ...] = ()
     limit_s: Annotated[float, msgspec.Meta(gt=0)] = 60.0
     body_bytes_max: Annotated[int, msgspec.Meta(ge=0)] = 1 << 20
     waits: bool = False
@@ -165,7 +199,7 @@ class CliCommand(msgspec.Struct, frozen=True, kw_only=True):
     """A command `registry NAME`, where NAME may have several words ("history diff").
 
     `configure` adds arguments to a parser. `run` receives the parsed arguments and returns the exit
-    status. `help` is one line.
+    status, or raises `registry.errors.CommandError` with a message. `help` is one line.
     """
 
     name: str

@@ -10,6 +10,7 @@ PROJECT = "registry"
 
 hookspec = pluggy.HookspecMarker(PROJECT)
 
+#: Marks a function as the implementation of the hook with the same name.
 hookimpl = pluggy.HookimplMarker(PROJECT)
 
 #: The permission that a route or panel needs while access control is on: resource, name and access,

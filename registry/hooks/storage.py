@@ -14,23 +14,24 @@ from typing import Annotated, Any, Protocol
 import msgspec
 
 from registry.hooks.markers import hookspec
+from registry.storage.store import Store
 
 
 class StorageEngine(msgspec.Struct, frozen=True, kw_only=True):
     """An engine that `storage_engine` in the configuration can select.
 
     `open` receives the directory, which it creates if needed, and returns a
-    `registry.storage.Store`. It raises `registry.errors.StorageError` with a message that
-    names the remedy. A durable engine calls `registry.storage.check_format` before it returns the
+    `Store`. It raises `registry.errors.StorageError` with a message that
+    names the remedy. A durable engine calls `check_format` before it returns the
     store. `durable` is False for engines that lose their data when closed.
-    `registry.testing.storage` tests all of this.
+    `registry.testing.StoreContract` tests all of this.
 
     The agent adds the empty file `storage-engine-NAME` to the directory of a durable engine, and
     from then on opens the directory only with that engine. The engine must leave this file alone.
     """
 
     name: str
-    open: Callable[[Path], Any]
+    open: Callable[[Path], Store]
     durable: bool = True
 
 
@@ -175,7 +176,7 @@ class LogEngine(msgspec.Struct, frozen=True, kw_only=True):
     raises `ValueError` or `OSError`.
 
     After a reload, `open` is called again, and the new object must be able to renew the old
-    object's claim. `registry.testing.log_engine` tests the contract.
+    object's claim. `registry.testing.LogEngineContract` tests the contract.
     """
 
     name: Annotated[str, msgspec.Meta(pattern="^(?!raft$)[a-z][a-z0-9_-]*$")]  # not "raft"

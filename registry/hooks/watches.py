@@ -88,6 +88,7 @@ class CursorLost(Exception):
     and the complete state."""
 
 
+#: What a `Change` is about.
 ChangeKind = Literal["kv", "node", "service", "check", "member", "reset", "complete"]
 
 

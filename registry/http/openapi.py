@@ -184,12 +184,14 @@ def forms_of(endpoints: Iterable[RoutedPattern]) -> Iterator[tuple[str, str, Ope
 
 
 def default_operation(path: str, endpoint: object) -> Operation:
-    """Describe a plugin's route that has no `Operation`. `path` is like `/things/{name}`."""
+    """Describe a plugin's route by its docstring. `path` is like `/things/{name}`."""
     about = inspect.getdoc(endpoint) or f"Served by a plugin at {path}"
     parts = re.split(r"\{(\w+)\}", path)[1:]  # parameter names alternate with fixed text
     rest = [text if at % 2 else argument(text, "Any text.") for at, text in enumerate(parts)]
     return Operation(
         summary=about.partition("\n")[0],
+        about=about.partition("\n")[2].strip(),
+        errors=tuple(ErrorResponse(status, "…") for status in (400, 403, 404, 500)),
         path=tuple(part for part in rest if part != ""),
         parameters=(DATACENTER,),
         responses=(SuccessResponse({}, media=("*/*",)),),

@@ -1,40 +1,31 @@
 """Serves the Starlette routes and mounts of plugins, with the permissions of the client.
 
-A route runs on the event loop of its plugin. But the body of a request and the agent's reads and
-writes belong to the agent's loop. So the scope has a copy of the request that runs these operations
-on the agent's loop and awaits the result. `registry.hooks.HttpRoute` lists what the scope has.
+A route runs on the event loop of its plugin, while its `state.api` reads and writes on the agent's
+loop. `registry.hooks.RouteState` lists what the scope has.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable
-from functools import partial, wraps
-from typing import TypeVar, cast
+from functools import partial
 
 from msgspec.structs import replace
-from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
 from starlette.routing import Mount
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor, Subject, note_write
 from registry.agent.api.api import AgentApi
-from registry.agent.facade import AgentFacade
 from registry.errors import Unavailable
 from registry.http import openapi, subjects
 from registry.http.api import (
     JSON_TYPE,
     ApiRequest,
     ApiResponse,
-    Handler,
     HttpError,
     authorized,
-    read_and_render,
 )
 from registry.http.dispatch.allowed_hosts import READING
-from registry.http.dispatch.asgi import encode_headers
 from registry.http.dispatch.mounts import ApiRoute, AsgiCall, takes_names
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.dispatch.routing import TokenSources, clean_path
@@ -45,9 +36,6 @@ from registry.http.responses.public_paths import reference
 from registry.plugin_api import Api
 from registry.plugins.applications import IsolatedRoute
 from registry.runtime.shares import current_caller, has_written
-from registry.runtime.tasks import run_on
-
-T = TypeVar("T")
 
 AMBIGUOUS_PATH = (
     "The path is ambiguous: remove the escaped dots, doubled slashes, backslashes and control "
@@ -73,7 +61,7 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
 
     if isinstance(route, Mount):
         return ApiRoute(pipeline, route, serve, token_sources=sources)
-    operations = given.operations or (openapi.default_operation(route.path_format, route.endpoint),)
+    operations = (openapi.default_operation(route.path_format, route.endpoint),)
     return ApiRoute(pipeline, route, serve, route.methods or (), operations, token_sources=sources)
 
 
@@ -96,25 +84,24 @@ async def _handle(
     state = {} if given.lifespan is None else given.lifespan.state
     if state is None:
         raise HttpError(503, f"the application of plugin {given.record.name} is not started")
-    copy = _request_for_plugin(request, asyncio.get_running_loop())
-    agent = cast("PluginAgent", copy.agent)
-    before = note_write.set(agent.note_write)
+    caller = _Caller(request)
+    before = note_write.set(caller.note_write)
     try:
         response = await call.response(
             given.serve,
             request,
             given.body_bytes_max,
             auth=await request.agent.permissions(),
-            state={**state, "api": caller_api(copy), "api_request": copy, "context": context},
+            state={**state, "api": caller.api, "caller": caller, "context": context},
         )
     finally:
         note_write.reset(before)
-        has_written.set(agent.has_written)
+        has_written.set(caller.has_written)
     response.headers = [
         (name, _public_location(request, text) if name == "Location" else text)
         for name, text in response.headers
     ]
-    if (age_ms := agent.age_ms) is not None:
+    if (age_ms := caller.age_ms) is not None:
         response.headers.append(("Age", str(age_ms // 1000)))
     if response.stream is None:
         # Let `?pretty` indent the JSON, as the OpenAPI document promises for every route.
@@ -140,98 +127,42 @@ def _public_location(request: ApiRequest, url: str) -> str:
     return reference(request.headers, request.raw_target[0], own[1]) if own else url
 
 
-def api_endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:
-    """Return a Starlette endpoint for a handler that is written like those of the core."""
-
-    @wraps(handler)
-    async def endpoint(request: Request) -> Response:
-        given = await handler(request.state.api_request)
-        response = (
-            Response(given.body, given.status)
-            if given.stream is None
-            else StreamingResponse(given.stream, given.status)
-        )
-        if given.content_type:
-            response.headers["Content-Type"] = given.content_type
-        response.raw_headers += encode_headers(given.headers)
-        return response
-
-    return endpoint
-
-
-def caller_api(request: ApiRequest) -> Api:
-    """Return the API with the permissions of a request's client: the `request.state.api` of a
-    route."""
-    agent: object = request.agent
-    return agent.api if isinstance(agent, PluginAgent) else _api_of_client(request)
-
-
-def _api_of_client(
-    request: ApiRequest,
-    note_age: Callable[[int], None] | None = None,
-) -> Api:
-    """Return the plugin API with the client's token. Call it on the agent's event loop."""
-
-    def reaches(subject: Subject, name: str) -> None:
-        if subject == "path":
-            request.declare(subjects.of_paths(name))
-        elif subject == "prefix":
-            request.declare(subjects.of_key(name, is_prefix=True))
-        else:
-            request.declare(subjects.of_object(subject, name))
-
-    actor = Actor(
-        agent=request.home or request.agent,
-        loop=asyncio.get_running_loop(),
-        budget=None,
-        caller=current_caller.get(),
-        token=request.token,
-        declared=lambda: ALL_PERMISSIONS,
-        reaches=reaches,
-        origin=origin_of(request, ""),
-        options=replace(request.options, datacenter=request.agent.datacenter),
-        is_cached=request.is_cached,
-        note_age=note_age,
-    )
-    return AgentApi(actor)
-
-
-class PluginAgent:
-    """The restricted `request.agent` that a plugin's route gets. Reads and writes use its `api`."""
+class _Caller:
+    """Implements `registry.hooks.RouteCaller`. Create it on the agent's event loop."""
 
     def __init__(self, request: ApiRequest) -> None:
-        agent = request.agent
+        self._request = request
+        self.token = request.token
+        self.datacenter = request.agent.datacenter
+        self.is_cached = request.is_cached
         self.has_written = False
-        self.api = _api_of_client(request, self._note_age)
         #: The age of the oldest cached result that the request has read, or None if it read none.
         self.age_ms: int | None = None
-        self.config, self.token = agent.config, agent.token
-        self.node_name, self.node_id = agent.node_name, agent.node_id
-        self.datacenter = agent.datacenter
-        self.permissions = self.api.permissions
+        actor = Actor(
+            agent=request.home or request.agent,
+            loop=asyncio.get_running_loop(),
+            budget=None,
+            caller=current_caller.get(),
+            token=self.token,
+            declared=lambda: ALL_PERMISSIONS,
+            reaches=self.declare,
+            origin=origin_of(request, ""),
+            options=replace(request.options, datacenter=self.datacenter),
+            is_cached=self.is_cached,
+            note_age=self._note_age,
+        )
+        self.api: Api = AgentApi(actor)
+
+    def declare(self, kind: Subject, name: str) -> None:
+        if kind == "path":
+            self._request.declare(subjects.of_paths(name))
+        elif kind == "prefix":
+            self._request.declare(subjects.of_key(name, is_prefix=True))
+        else:
+            self._request.declare(subjects.of_object(kind, name))
 
     def note_write(self) -> None:
         self.has_written = True
 
     def _note_age(self, age_ms: int) -> None:
         self.age_ms = max(age_ms, self.age_ms or 0)
-
-
-def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> ApiRequest:
-    async def read_body(limit: int | None) -> bytes:
-        return await run_on(request.body(limit), loop)
-
-    async def read_parts(limit: int) -> AsyncIterator[bytes]:
-        parts = request.body_parts(limit)
-        while (part := await run_on(anext(parts, None), loop)) is not None:
-            yield part
-
-    agent = cast("AgentFacade", PluginAgent(request))
-    return replace(
-        request,
-        agent=agent,
-        read_body=read_body,
-        read_parts=read_parts,
-        responder=read_and_render,
-        home=None,
-    )

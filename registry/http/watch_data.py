@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 
-from registry.config.definitions import WatchDefinition
 from registry.errors import Rejected
 from registry.http.endpoints.agent_services import agent_service_object, content_hash
 from registry.http.endpoints.catalog import tags_by_name
@@ -27,6 +26,7 @@ from registry.http.schemas.catalog_objects import (
 )
 from registry.runtime.background import in_background
 from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
+from registry.values.definitions import WatchDefinition
 from registry.values.text.quote import quote
 from registry.values.watch_types import encode, for_handler
 

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import TypeAlias
 
 from registry.errors import RemoteProtocolError
+from registry.values.catalog import format_address as format_address
 
 #: IP address as text, and port.
 Address: TypeAlias = tuple[str, int]
@@ -31,12 +32,6 @@ def unpack_ip(raw: bytes) -> str:
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
         return str(address.ipv4_mapped)
     return str(address)
-
-
-def format_address(address: Address) -> str:
-    """Return `host:port`, with brackets around an IPv6 address."""
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_address(text: str) -> Address:

@@ -16,7 +16,9 @@ import pluggy
 
 from registry import hooks
 from registry.acl.permissions import Permissions
+from registry.acl.rules import NAMED, AclRule
 from registry.errors import ConfigError, PluginError, RegistryError, closest_name, did_you_mean
+from registry.hooks.markers import PROJECT
 from registry.plugin_api import Rule
 from registry.plugins import isolation
 from registry.plugins.applications import IsolatedRoute
@@ -120,7 +122,7 @@ class Plugins:
     def add(self, name: str, plugin: object, *, source: str = "", version: str = "") -> None:
         """Register a loaded module or object. Errors in its hooks are recorded, not raised."""
         record = self._record(name, source, version)
-        manager = pluggy.PluginManager(hooks.PROJECT)
+        manager = pluggy.PluginManager(PROJECT)
         manager.register(plugin, name=record.name)
         marked = {caller.name: caller for caller in manager.get_hookcallers(plugin) or ()}
         _record_hook_errors(plugin, marked, record)
@@ -247,7 +249,7 @@ class Plugins:
                     hook, Rule, record, settings=self.settings_of(record.name)
                 )
             record.permissions = Permissions(
-                rule.as_acl_rule(f"plugin {record.name}") for rule in rules
+                _acl_rule(rule, f"plugin {record.name}") for rule in rules
             )
 
     def declared_permissions(self, name: str) -> Permissions:
@@ -635,3 +637,8 @@ def _record_hook_errors(
 def _last_line(error: Exception) -> str:
     """The last line of a pluggy error, which says what is wrong."""
     return " ".join(str(error).split("\n")[-1].split())
+
+
+def _acl_rule(rule: Rule, policy: str) -> AclRule:
+    is_prefix = rule.name is None and rule.resource in (*NAMED, "secret")
+    return AclRule(rule.resource, rule.name or rule.prefix, is_prefix, rule.access, policy)

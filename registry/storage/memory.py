@@ -22,7 +22,7 @@ from itertools import islice
 from weakref import WeakSet
 
 from registry.errors import StorageError
-from registry.storage.store import Batch, Staged
+from registry.storage.store import Batch, Snapshot, Staged
 
 # Keys per page before it is split. At this size, shifting the keys of a page costs no more than the
 # binary searches, and a million keys need only a few thousand pages.
@@ -247,7 +247,7 @@ class MemoryStore(_View):
             if self.get(key) is None:
                 view.put(key, value)
 
-    def snapshot(self) -> _View:
+    def snapshot(self) -> Snapshot:
         view = self._open()
         view.epoch += 1
         snapshot = _View(_Pages(view.firsts[:], view.pages[:]))

@@ -89,7 +89,7 @@ class Store(Reader, Protocol):
     """A storage engine: keys and values of bytes, in the order of the keys.
 
     It also has `get` and `scan` of `Reader`. The agent calls these two and `write` on its event
-    loop, so they must be fast. Every engine passes `registry.testing.storage.StoreContract`.
+    loop, so they must be fast. Every engine passes `registry.testing.StoreContract`.
 
     A store must take keys of up to 1 MiB, and values of 4 MiB or more, because clients decide both.
     Before a server first uses a plugin's engine, it tries these sizes on a temporary store, and

@@ -13,8 +13,11 @@ from registry.values.fields.bounds import Unsigned
 from registry.values.sizes.limits import CHECK_NAME
 from registry.values.text.quote import quote
 
+#: The status of a healthy check.
 PASSING = "passing"
+#: The status of a check that reports trouble, while discovery still returns its instance.
 WARNING = "warning"
+#: The status of a failed check.
 CRITICAL = "critical"
 
 #: The check that shows whether the node is alive in the gossip pool.
@@ -92,13 +95,19 @@ def ip_of(text: str) -> bytes | None:
         return None
 
 
+def format_address(address: tuple[str, int]) -> str:
+    """Return `host:port`, with brackets around an IPv6 address."""
+    host, port = address
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def usual_port(ports: Sequence[ServicePort], port: int) -> int:
     """The port marked as default in `ports`, else `port`."""
     return next((each.port for each in ports if each.default), port)
 
 
 class Adjustment(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """What drains and weights do to an instance (`registry.values.steering`)."""
+    """What drains and weights do to an instance."""
 
     drain: str = ""  # why it is drained; "" if it is not
     drain_label: str = ""
@@ -205,6 +214,11 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
 
     name_limit = CHECK_NAME
 
+    @property
+    def is_maintenance(self) -> bool:
+        """Whether the check stands for maintenance mode or a drain, and not for a failure."""
+        return is_maintenance_id(self.check_id)
+
 
 class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
     """An instance, its node, and the checks of both. The node's checks come first."""
@@ -219,8 +233,11 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
 
 # Rules that both the agent and the catalog enforce. The error texts are part of the API.
 
-#: Limits of metadata (compatibility.md, section 9).
-META_PAIRS_MAX, META_KEY_LENGTH_MAX, META_VALUE_LENGTH_MAX = 64, 128, 512
+#: The most pairs in the metadata of a node or service.
+META_PAIRS_MAX = 64
+#: Further limits of metadata (compatibility.md, section 9).
+META_KEY_LENGTH_MAX = 128
+META_VALUE_LENGTH_MAX = 512
 META_RESERVED_PREFIX = "consul-"
 #: Metadata keys with comma-separated aliases, under which Eureka's clients find an instance.
 ALIAS_KEYS = ("eureka-vipAddress", "eureka-secureVipAddress")
@@ -231,7 +248,9 @@ FAIL_OPEN_KEY = "registry-fail-open"
 PREFER_ZONE_KEY = "registry-prefer-zone"
 _PERCENTS = {f"{percent}%": percent for percent in range(101)}
 _META_KEY = re.compile(r"[A-Za-z0-9_.-]+")
+#: The highest value in `Weights`.
 WEIGHT_MAX = 65535
+#: The highest port of a service.
 PORT_MAX = 65535
 
 

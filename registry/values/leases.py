@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from registry.values.catalog import PASSING, Service
+from registry.values.catalog import CRITICAL, PASSING, Check, InstanceHealth, Service, fold
 from registry.values.fields.bounds import TimeMs, Unsigned
 
 #: The type of a lease's check, and its output once the lease has lapsed.
@@ -54,3 +54,22 @@ def leased_service(node: str) -> str:
 def lease_check_id(service_id: str) -> str:
     """The id of the check that shows an instance's lease."""
     return f"lease:{service_id}"
+
+
+def is_leased(instance: InstanceHealth) -> bool:
+    """Whether an instance is registered by a lease, and not on a real node."""
+    return fold(instance.node.node) == fold(lease_node(instance.service.name))
+
+
+def lease_check(instance: InstanceHealth) -> Check | None:
+    """Return the check with the status and notes of an instance's lease; None without a lease."""
+    if not is_leased(instance):
+        return None
+    check_id = lease_check_id(instance.service.id)
+    return next((each for each in instance.checks if each.check_id == check_id), None)
+
+
+def has_lapsed(instance: InstanceHealth) -> bool:
+    """Whether an instance has a lease that was not renewed in time."""
+    check = lease_check(instance)
+    return check is not None and check.status == CRITICAL and check.output == LAPSED

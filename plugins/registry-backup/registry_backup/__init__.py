@@ -67,7 +67,7 @@ VERIFY = CallHandler(name="verify", request=bool, response=Verdict | None, answe
 
 
 async def _ask_leader(handler: CallHandler, request: Request, body: object = None) -> Any:
-    return await request.state.context.call(handler, body, token=request.state.api_request.token)
+    return await request.state.context.call(handler, body, token=request.state.caller.token)
 
 
 async def _findings(context: PluginContext) -> list[Finding]:

@@ -1,4 +1,4 @@
-"""The parts of moving from Consul, and back, that need only the public API.
+"""The parts of moving from Consul, and back, that an agent needs only during the move.
 
     bridge/       serves Consul's client agents on the server port
     from_consul/  the command `from-consul check`
@@ -14,12 +14,20 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+import registry
 from registry.hooks import CliCommand, PluginContext, ServerProtocol, hookimpl
 from registry.plugin_api import Rule
 
 from .settings import Settings
 
 __version__ = "0.9.0"
+
+# This package is a part of the product: unlike other plugins, it imports private modules.
+if registry.__version__ != __version__:
+    raise ImportError(
+        f"registry-consul-move {__version__} does not work with registry {registry.__version__}: "
+        "install the same version of both"
+    )
 
 
 @hookimpl

@@ -17,8 +17,7 @@ import httpx
 import msgspec
 
 from registry.hooks import PluginContext, SourcedService
-from registry.runtime.backoff import Backoff
-from registry.runtime.tasks import task_group
+from registry.plugin_api import Backoff, task_group
 
 from .container import Container
 from .instances import id_prefix, instances_of

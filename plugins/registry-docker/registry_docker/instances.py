@@ -13,9 +13,7 @@ from typing import Literal, NamedTuple, cast, get_args
 from msgspec.structs import replace
 
 from registry.hooks import SourcedCheck, SourcedService
-from registry.membership.addresses import format_address
-from registry.values.catalog import SERVERS_SERVICE_ID, fold
-from registry.values.text.durations import parse_duration
+from registry.plugin_api import SERVERS_SERVICE_ID, format_address, parse_duration
 
 from .container import Container
 from .settings import Settings
@@ -140,7 +138,7 @@ def _instance(
     container: Container, node: str, endpoint: Endpoint, options: Options
 ) -> SourcedService:
     # Refuse the name of the servers' service: clients would send their tokens to this container.
-    if fold(options["name"]) == SERVERS_SERVICE_ID:
+    if options["name"].lower() == SERVERS_SERVICE_ID:
         raise ValueError(f'the name "{SERVERS_SERVICE_ID}" is reserved for the servers')
     status, output = _health(container)
     try:

@@ -7,7 +7,7 @@ import re
 
 import msgspec
 
-from registry.values.catalog import PORT_MAX
+from registry.plugin_api import PORT_MAX
 
 _HOST = re.compile(r"unix:///.+|tcp://(?:[\w.-]+|\[[0-9a-fA-F:]+\]):([0-9]{1,5})")
 _VARIABLE = re.compile(r"SERVICE_[\w-]+")

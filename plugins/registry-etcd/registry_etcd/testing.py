@@ -12,8 +12,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any, Self
 
-from registry.testing.ports import free_ports
-from registry.testing.process import wait_until
+from registry.testing import free_ports, wait_until
 
 
 def missing() -> str:

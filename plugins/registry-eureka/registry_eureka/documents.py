@@ -7,10 +7,15 @@ from typing import Any
 
 import msgspec
 
-from registry.values.catalog import CRITICAL, PORT_MAX, InstanceHealth, is_maintenance_id
-from registry.values.health.traffic import locality_of
-from registry.values.leases import LAPSED, lease_check_id, lease_node
-from registry.values.steering import adjustment_of
+from registry.plugin_api import (
+    CRITICAL,
+    PORT_MAX,
+    InstanceHealth,
+    has_lapsed,
+    is_leased,
+    lease_check,
+    locality_of,
+)
 
 from . import drains
 from .instances import PREFIX, RENEWAL_S, DataCenter, Instance, Port, Registration, from_catalog
@@ -22,16 +27,12 @@ _OWN = "com.netflix.appinfo.MyDataCenterInfo"
 _DEFAULT = "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo"
 
 
-def is_leased(row: InstanceHealth) -> bool:
-    return row.node.node.lower() == lease_node(row.service.name).lower()
-
-
 def registration_of(row: InstanceHealth) -> Registration:
     """Return the instance's Eureka registration, or derive one if it was registered otherwise."""
     service = row.service
     if is_leased(row):
-        notes = (it.notes for it in row.checks if it.check_id == lease_check_id(service.id))
-        if found := from_catalog(service, next(notes, "")):
+        check = lease_check(row)
+        if found := from_catalog(service, check.notes if check else ""):
             return found
     meta, address = service.meta or {}, service.address or row.node.address
     is_secure = meta.get("secure") == "true"
@@ -53,7 +54,7 @@ def document(row: InstanceHealth) -> Document | None:
 
     Returns None if its lease has expired, unless the instance fails open.
     """
-    if _has_lapsed(row) and not row.fails_open:
+    if has_lapsed(row) and not row.fails_open:
         return None
     found = registration_of(row)
     instance, renewal_s = found.instance, found.instance.lease_info.renewal_interval_in_secs
@@ -83,18 +84,13 @@ def document(row: InstanceHealth) -> Document | None:
     }
 
 
-def _has_lapsed(row: InstanceHealth) -> bool:
-    failing = {each.check_id: each.output for each in row.checks if each.status == CRITICAL}
-    return is_leased(row) and failing.get(lease_check_id(row.service.id)) == LAPSED
-
-
 def _statuses(row: InstanceHealth, instance: Instance) -> tuple[str, str]:
     """Return Eureka's `status` and `overriddenStatus`. An override never hides a failure."""
     failing = [each for each in row.checks if each.status == CRITICAL]
-    is_out = any(is_maintenance_id(each.check_id) for each in failing)
+    is_out = any(each.is_maintenance for each in failing)
     overridden: str = instance.overridden_status
     if is_out:
-        by = adjustment_of(row.service)
+        by = row.service.adjusted.by if row.service.adjusted else None
         overridden = drains.STATUSES.get(by.drain_label if by else "", "OUT_OF_SERVICE")
     if instance.status != "UP":
         return instance.status, overridden

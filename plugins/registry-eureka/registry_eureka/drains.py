@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from registry.plugin_api import Api
-from registry.values.steering import Drain, Target
+from registry.plugin_api import Api, Drain, Target
 
 _LABELS = {status: f"eureka:{status}" for status in ("DOWN", "STARTING", "OUT_OF_SERVICE")}
 #: The label of a drain -> the Eureka status that it stands for.

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from registry.values.catalog import (
+from registry.plugin_api import (
     META_PAIRS_MAX,
     WEIGHT_MAX,
     Locality,

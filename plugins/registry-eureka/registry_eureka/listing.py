@@ -19,8 +19,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from math import inf
 
-from registry.values.catalog import InstanceHealth
-from registry.values.sizes.bounded_dict import BoundedDict
+from registry.plugin_api import BoundedDict, InstanceHealth
 
 from . import formats
 from .documents import Document, document

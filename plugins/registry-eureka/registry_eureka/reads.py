@@ -14,11 +14,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from registry.errors import PermissionDenied, Unavailable
-from registry.hooks import PluginContext
-from registry.plugin_api import Api, Result
-from registry.runtime.tasks import task_group
-from registry.values.catalog import InstanceHealth
-from registry.values.sizes.bounded_dict import BoundedDict
+from registry.hooks import PluginContext, RouteState
+from registry.plugin_api import Api, BoundedDict, InstanceHealth, Result, task_group
 
 from . import formats
 from .documents import document, registration_of
@@ -64,7 +61,7 @@ class Listings:
         self.is_outage = False
 
     async def current(
-        self, api: Api, token: str = "", source: str = "", age_max_s: float = inf
+        self, api: Api, token: str = "", source: str = ""
     ) -> tuple[Listing, float | None]:
         """Return the token's listing, and its age in seconds, or None if it was just updated.
 
@@ -80,7 +77,7 @@ class Listings:
         # Serve an old listing only while `api.permissions()` returns the same object. It returns a
         # new object after the token's rules change, or when the ACL down policy applies.
         listing, permissions = kept.listing, await api.permissions() if self.has_tokens else ""
-        may_answer = not source and kept.permissions is permissions and kept.age_s < age_max_s
+        may_answer = not source and kept.permissions is permissions
         if may_answer and time.monotonic() < kept.rests_until_s:
             return listing, kept.age_s
         try:
@@ -192,13 +189,9 @@ async def instance(request: Request) -> Response:
 
 async def _listing(request: Request) -> Listing:
     listings: Listings = request.state.context.state
-    asked = request.state.api_request
-    is_usual = asked.is_cached and asked.agent.datacenter == request.state.context.datacenter
-    source = "" if is_usual else asked.agent.datacenter
-    limit_ms = asked.options.max_stale_ms
-    listing, request.state.age_s = await listings.current(
-        request.state.api, asked.token, source, inf if limit_ms is None else limit_ms / 1000
-    )
+    state: RouteState = request.state
+    source = "" if state.caller.is_cached else state.caller.datacenter
+    listing, request.state.age_s = await listings.current(state.api, state.caller.token, source)
     return listing
 
 

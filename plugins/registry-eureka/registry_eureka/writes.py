@@ -15,11 +15,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from registry.errors import PermissionDenied, Rejected, Unavailable
-from registry.plugin_api import Api
-from registry.values.steering import Target
+from registry.plugin_api import Api, Target, is_leased
 
 from . import drains, formats
-from .documents import is_leased, registration_of
+from .documents import registration_of
 from .instances import Registration, Status, from_catalog, read_instance, to_catalog, weights_of
 from .settings import SERVERS, Settings
 

@@ -8,16 +8,16 @@ import os
 from collections.abc import Iterable, Mapping
 from pathlib import PurePosixPath
 
-from registry.cli.command import CommandError
-from registry.cli.release.file_tree import Entry, FileTree, Kind, Location
+from registry.errors import FilesError
+from registry.plugin_api import EntryKind, FileTree, TreeEntry, TreePath
 
 #: The kind of entry for each mode of git. A submodule is an empty folder.
 _KINDS = {
-    "100644": Kind.FILE,
-    "100755": Kind.FILE,
-    "120000": Kind.LINK,
-    "040000": Kind.FOLDER,
-    "160000": Kind.FOLDER,
+    "100644": EntryKind.FILE,
+    "100755": EntryKind.FILE,
+    "120000": EntryKind.LINK,
+    "040000": EntryKind.FOLDER,
+    "160000": EntryKind.FOLDER,
 }
 #: No checkout can have a longer link or name.
 _LENGTH_MAX = 4096
@@ -34,11 +34,11 @@ class CommitTree(FileTree):
         """`listing` is the output of `git ls-tree -r -t -l -z` for `folder`."""
         name = f"the folder {folder}" if folder.parts else "the repository"
         super().__init__(name, (_TOP, *folder.parts))
-        self._folders: dict[Location, dict[str, Entry]] = {}
-        self._ids: dict[Location, str] = {}
+        self._folders: dict[TreePath, dict[str, TreeEntry]] = {}
+        self._ids: dict[TreePath, str] = {}
         self._blobs: dict[str, bytes] = {}
-        self._targets: dict[Location, PurePosixPath] = {}
-        self.links = set[Location]()
+        self._targets: dict[TreePath, PurePosixPath] = {}
+        self.links = set[TreePath]()
         for line in filter(None, listing.split(b"\0")):
             self._add_entry(os.fsdecode(line))
 
@@ -48,14 +48,14 @@ class CommitTree(FileTree):
         location = tuple(path.split("/"))
         is_valid = len(location[-1]) <= _LENGTH_MAX and {"", ".", ".."}.isdisjoint(location)
         if location in self._ids or not is_valid:
-            raise CommandError(_DAMAGED)
-        entry = Entry(_KINDS.get(mode, Kind.OTHER), int(size) if size.isdigit() else 0)
+            raise FilesError(_DAMAGED)
+        entry = TreeEntry(_KINDS.get(mode, EntryKind.OTHER), int(size) if size.isdigit() else 0)
         self._folders.setdefault(location[:-1], {})[location[-1]] = entry
         self._ids[location] = object_id
-        if entry.kind is Kind.LINK and entry.size_bytes <= _LENGTH_MAX:
+        if entry.kind is EntryKind.LINK and entry.size_bytes <= _LENGTH_MAX:
             self.links.add(location)
 
-    def request_for(self, locations: Iterable[Location]) -> bytes:
+    def request_for(self, locations: Iterable[TreePath]) -> bytes:
         """Return the input of `git cat-file --batch` for the blobs of these entries."""
         return "".join({f"{self._ids[each]}\n" for each in locations}).encode()
 
@@ -68,17 +68,17 @@ class CommitTree(FileTree):
                     self._blobs[object_id] = stream.read(int(size))
                     stream.readline()
                 case _:
-                    raise CommandError(_DAMAGED)
+                    raise FilesError(_DAMAGED)
 
-    def entries_of(self, folder: Location) -> Mapping[str, Entry]:
+    def entries_of(self, folder: TreePath) -> Mapping[str, TreeEntry]:
         return self._folders.get(folder, {})
 
-    def target_of(self, link: Location) -> PurePosixPath:
+    def target_of(self, link: TreePath) -> PurePosixPath:
         if link not in self.links:
             raise OSError(errno.ENAMETOOLONG, "its target is too long")
         if link not in self._targets:
             self._targets[link] = PurePosixPath(os.fsdecode(self.content_of(link)))
         return self._targets[link]
 
-    def content_of(self, file: Location) -> bytes:
+    def content_of(self, file: TreePath) -> bytes:
         return self._blobs[self._ids[file]]

@@ -25,9 +25,8 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from registry.cli.command import CommandError
-from registry.cli.release.file_tree import Location
-from registry.plugin_api import BranchHead, ReleaseFiles
+from registry.errors import FilesError
+from registry.plugin_api import BranchHead, ReleaseFiles, TreePath
 
 from .commit_tree import CommitTree
 from .settings import Repository
@@ -113,7 +112,7 @@ async def fetch(
             head = await _with_earlier(repository, clone, head, previous)
         try:
             files, unreadable = await _read(repository, clone)
-        except (CommandError, GitError) as error:
+        except (FilesError, GitError) as error:
             raise BadCommit(replace(head, refusal=str(error))) from error
     finally:
         await asyncio.to_thread(shutil.rmtree, clone, ignore_errors=True)
@@ -151,7 +150,7 @@ async def _with_earlier(
 
 
 async def _read(repository: Repository, clone: Path) -> tuple[dict[str, bytes], dict[str, str]]:
-    """Return `files` and `unreadable` for the repository's folder. Raises `CommandError` too."""
+    """Return `files` and `unreadable` for the repository's folder. Raises `FilesError` too."""
     run = partial(_git, repository, clone)
     folder = f"HEAD:{'/'.join(repository.folder.parts)}"
     if await run("cat-file", "--batch-check=%(objecttype)", stdin=folder.encode()) != b"tree\n":
@@ -159,7 +158,7 @@ async def _read(repository: Repository, clone: Path) -> tuple[dict[str, bytes], 
     listing = await run("ls-tree", "-r", "-t", "-l", "-z", folder)
     tree = await asyncio.to_thread(CommitTree, repository.folder, listing)
 
-    async def load(locations: Collection[Location], bytes_max: int) -> None:
+    async def load(locations: Collection[TreePath], bytes_max: int) -> None:
         if locations:
             request = await asyncio.to_thread(tree.request_for, locations)
             batch = await run("cat-file", "--batch", stdin=request, bytes_max=bytes_max)

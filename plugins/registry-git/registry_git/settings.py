@@ -64,7 +64,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     def release_name(self) -> str:
         """The repository's name in releases. The default is what `release apply` would choose."""
         # Imported here, because only an agent with settings needs it.
-        from registry.cli.release.directory import repository_name
+        from registry.plugin_api import repository_name
 
         return self.name or repository_name(self.url, "/".join(self.folder.parts))
 

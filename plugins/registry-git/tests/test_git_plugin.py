@@ -547,7 +547,7 @@ async def test_a_small_commit_that_unpacks_to_gigabytes_is_refused(host: GitHost
 async def test_links_between_folders_cannot_keep_the_server_busy(
     host: GitHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("registry.cli.release.file_tree._ENTRIES_MAX", 500)
+    monkeypatch.setattr("registry.runtime.file_tree._ENTRIES_MAX", 500)
     host.push({f"{at}/{name}": Path(f"../{at + 1}") for at in range(7) for name in "abc"})
     host.push({"7/back": Path("..")})
     with pytest.raises(git.GitError, match="too many entries"):

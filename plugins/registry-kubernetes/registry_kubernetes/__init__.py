@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 
 from registry.hooks import LeaderTask, PluginContext, hookimpl
-from registry.plugin_api import Rule
-from registry.runtime.tasks import task_group
+from registry.plugin_api import Rule, task_group
 
 from .settings import Settings
 

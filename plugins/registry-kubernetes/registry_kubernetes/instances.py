@@ -13,7 +13,7 @@ from lightkube.models.discovery_v1 import Endpoint, EndpointConditions
 from lightkube.resources import core_v1
 from lightkube.resources.discovery_v1 import EndpointSlice
 
-from registry.values.catalog import CRITICAL, PASSING, Service, ServicePort, Weights
+from registry.plugin_api import CRITICAL, PASSING, Service, ServicePort, Weights
 
 from .settings import Settings
 from .templates import Template, read_template

@@ -20,10 +20,7 @@ from msgspec.structs import replace
 
 from registry.errors import Rejected, Unavailable
 from registry.hooks import PluginContext
-from registry.runtime.backoff import retry_pause_s
-from registry.runtime.tasks import task_group
-from registry.values.catalog import Check, Node, Service, fold
-from registry.values.steering import as_registered
+from registry.plugin_api import Backoff, Check, Node, Service, as_registered, task_group
 
 from .instances import Instance, Instances, Key
 from .settings import ALL_NAMESPACES, Settings
@@ -127,7 +124,7 @@ class Mirror:
             except Unavailable:  # the writes may or may not have happened
                 failures += 1
                 self._request_comparison()
-                await asyncio.sleep(retry_pause_s(failures, random.Random()))
+                await asyncio.sleep(Backoff(0.1, 1.0).pause_s(failures, random.Random()))
             if not (self._wanted.changed or self._is_comparison_due):
                 self._has_work.clear()
 
@@ -161,7 +158,7 @@ class Mirror:
 
     async def _register(self, instance: Instance) -> None:
         service = instance.service
-        if fold(service.id) in self._foreign_ids:
+        if service.id.lower() in self._foreign_ids:
             raise Rejected("somebody else has registered an instance with this id")
         check = Check(
             check_id=_check_id(service),
@@ -178,7 +175,7 @@ class Mirror:
         await self._wait_for_node()
         services = list(map(as_registered, await self._api.catalog.node_services(self._node.node)))
         checks = {each.check_id: each for each in await self._api.health.node(self._node.node)}
-        self._foreign_ids = {fold(each.id) for each in services if not _is_own(each)}
+        self._foreign_ids = {each.id.lower() for each in services if not _is_own(each)}
         self._registered = {
             each.id: _as_instance(each, checks.get(_check_id(each), Check()))
             for each in filter(_is_own, services)
@@ -195,7 +192,7 @@ class Mirror:
         name, is_reported = self._node.node, False
         async with aclosing(self._api.catalog.nodes().watch()) as lists:
             async for nodes in lists:
-                if all(_is_own(each) for each in nodes if fold(each.node) == fold(name)):
+                if all(_is_own(each) for each in nodes if each.node.lower() == name.lower()):
                     return
                 if not is_reported:
                     self._context.logger.error(
@@ -207,7 +204,7 @@ class Mirror:
         """Remove the instances from nodes that the setting `node` named earlier."""
         catalog = self._api.catalog
         for node in await catalog.nodes(node_meta=OWNER):
-            if fold(node.node) == fold(self._node.node):
+            if node.node.lower() == self._node.node.lower():
                 continue
             services = await catalog.node_services(node.node)
             own = [each.id for each in services if _is_own(each)]

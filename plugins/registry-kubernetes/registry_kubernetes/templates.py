@@ -7,7 +7,7 @@ import re
 import msgspec
 from lightkube.resources.core_v1 import Service
 
-from registry.values.catalog import PORT_MAX, SERVERS_SERVICE_ID, WEIGHT_MAX, metadata_error
+from registry.plugin_api import PORT_MAX, SERVERS_SERVICE_ID, WEIGHT_MAX, metadata_error
 
 from .settings import NAME, Settings
 

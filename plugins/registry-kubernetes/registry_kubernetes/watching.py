@@ -18,7 +18,7 @@ import yaml
 from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
 
 from registry.hooks import PluginContext
-from registry.runtime.backoff import retry_pause_s
+from registry.plugin_api import Backoff
 
 from .instances import Key
 
@@ -31,6 +31,9 @@ PAGE_SIZE = 50
 #: How many refused requests are retried quickly. A starting API server denies all requests until it
 #: has read its RBAC rules.
 _QUICK_RETRIES = 10
+#: The pauses before a retry. A refusal lasts until a person acts, so its pauses grow longer.
+_IN_OUTAGE = Backoff(0.1, 1.0)
+_AFTER_REFUSAL = Backoff(0.1, 15.0)
 _FAILURES = (httpx2.HTTPError, httpx2.InvalidURL, OSError, ConfigError, msgspec.DecodeError)
 
 
@@ -113,7 +116,7 @@ class Watcher:
         """Report the error unless it repeats. Returns the pause before the next attempt."""
         status = _status(error)
         if status == HTTPStatus.GONE:  # the resource version is too old: list again
-            return retry_pause_s(0, random.Random())
+            return _IN_OUTAGE.pause_s(0, random.Random())
         self._context.metrics.count("api_errors")
         if (text := _describe(error, status)) != self._error:
             self._error, self._failures = text, 0
@@ -125,7 +128,8 @@ class Watcher:
         self._failures += 1
         is_refused = status is not None or isinstance(error, ConfigError)
         is_lasting = is_refused and self._failures > _QUICK_RETRIES
-        return retry_pause_s(self._failures, random.Random(), is_outage=not is_lasting)
+        backoff = _AFTER_REFUSAL if is_lasting else _IN_OUTAGE
+        return backoff.pause_s(self._failures, random.Random())
 
 
 def _key(given: Any) -> Key:

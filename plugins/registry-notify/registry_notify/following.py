@@ -14,9 +14,7 @@ from contextlib import suppress
 import msgspec
 
 from registry.hooks import PluginContext
-from registry.plugin_api import TimelineEntries, TimelineEntry
-from registry.values.catalog import CRITICAL
-from registry.values.sizes.bounded_dict import BoundedDict
+from registry.plugin_api import CRITICAL, BoundedDict, TimelineEntries, TimelineEntry
 
 from . import messages
 from .incidents import Incidents

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from registry.plugin_api import Api
-from registry.values.catalog import CRITICAL, Check, InstanceHealth, fold, is_maintenance_id
+from registry.plugin_api import CRITICAL, Api, Check, InstanceHealth
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +23,7 @@ def is_healthy(instance: InstanceHealth) -> bool:
 
 
 def _is_failure(check: Check) -> bool:
-    return check.status == CRITICAL and not is_maintenance_id(check.check_id)
+    return check.status == CRITICAL and not check.is_maintenance
 
 
 async def find_outages(api: Api, starting: Collection[tuple[str, str]]) -> list[Outage]:
@@ -38,7 +37,7 @@ async def find_outages(api: Api, starting: Collection[tuple[str, str]]) -> list[
         names.update(service.name for service in await api.catalog.node_services(node))
     outages = [
         _outage(name, await api.health.service(name), starting)
-        for name in sorted(set(map(fold, names)))
+        for name in sorted(set(map(str.lower, names)))
     ]
     return [outage for outage in outages if outage]
 
@@ -49,7 +48,7 @@ def _outage(
     in_service = [
         instance
         for instance in instances
-        if not any(is_maintenance_id(check.check_id) for check in instance.checks)
+        if not any(check.is_maintenance for check in instance.checks)
     ]
     if not in_service or any(map(is_healthy, in_service)):
         return None

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from registry.errors import RegistryError
-from registry.runtime.tasks import task_group
+from registry.plugin_api import task_group
 
 from . import statements
 from .problems import FAILURES, reason

@@ -11,7 +11,7 @@ import itertools
 from contextlib import suppress
 
 from registry.errors import RegistryError
-from registry.runtime.backoff import Backoff
+from registry.plugin_api import Backoff
 
 from . import statements
 from .connections import PrimaryPool

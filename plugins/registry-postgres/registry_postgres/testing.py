@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from registry.errors import RegistryError
-from registry.testing.ports import free_ports
-from registry.testing.process import wait_until
+from registry.testing import free_ports, wait_until
 
 _LIMIT_S = 60.0
 

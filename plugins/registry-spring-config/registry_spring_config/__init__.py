@@ -5,7 +5,6 @@ from __future__ import annotations
 from starlette.routing import Mount, Route, Router
 
 from registry.hooks import HttpRoute, hookimpl
-from registry.http.operations import ErrorResponse, Operation, Parameter, SuccessResponse
 
 from .endpoints import routes
 from .settings import Settings
@@ -24,12 +23,6 @@ def registry_settings() -> type[Settings]:
 
 @hookimpl
 def registry_http_routes() -> list[HttpRoute]:
-    operation = Operation(
-        summary="Read a configuration by the protocol of Spring Cloud Config",
-        path=(Parameter("path", "Such as `APP/PROFILES`.", location="path", required=True),),
-        responses=(SuccessResponse({}, media=("*/*",)),),
-        errors=tuple(ErrorResponse(status, "…") for status in (400, 403, 404, 500)),
-    )
     paths = routes()
     mounts = [Mount(f"/spring-config{it}", routes=paths) for it in ("/instance={instance}", "")]
     return [
@@ -38,7 +31,6 @@ def registry_http_routes() -> list[HttpRoute]:
             # the plugin is never used.
             Route("/spring-config/{path:path}", _Paths(mounts), methods=["GET"]),
             needs=("key", "{each}", "read"),  # checked per key, with the client's token
-            operations=(operation,),
             body_bytes_max=0,
             cached=True,
             basic_auth=True,

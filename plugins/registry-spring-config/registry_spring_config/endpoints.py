@@ -158,7 +158,7 @@ class LateReports:
         instance = request.path_params.get("instance")
         is_first = instance and request.path_params["profiles"] == "default"
         found = await _read(request, app, format=_SOURCES)
-        key = request.state.api_request.token, app, instance
+        key = request.state.caller.token, app, instance
         if former := self._waiting.pop(key, None):
             former.cancel()
         report = _report(request, app, found)
@@ -176,7 +176,7 @@ class LateReports:
 
 def _read(request: Request, app: str, **options: Any) -> Read[Configuration]:
     api: Api = request.state.api
-    if request.state.api_request.is_cached:
+    if request.state.caller.is_cached:
         # Ask the leader, since a refresh must see the newest release. In an outage, the agent still
         # falls back on its cache.
         api = api.using(consistency="default")

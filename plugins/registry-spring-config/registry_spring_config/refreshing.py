@@ -21,9 +21,7 @@ import httpx
 
 from registry.errors import InvalidInput, RegistryError
 from registry.hooks import PluginContext
-from registry.plugin_api import InstanceReport
-from registry.runtime.tasks import task_group
-from registry.values.catalog import InstanceHealth
+from registry.plugin_api import InstanceHealth, InstanceReport, task_group
 
 from .settings import REFRESH_META
 

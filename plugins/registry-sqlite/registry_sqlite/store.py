@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from registry.errors import Corrupt, DiskFull, Locked, StorageError
-from registry.storage import Batch, Staged, check_format
+from registry.hooks import Batch, Staged, check_format
 
 #: Size of the log, in bytes, above which `sync` moves it into the database.
 CHECKPOINT_BYTES = 16 << 20

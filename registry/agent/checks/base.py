@@ -23,9 +23,9 @@ from registry.agent.outbound.dialer import Dialer
 from registry.agent.outbound.scripts import Scripts
 from registry.agent.protocols import Backend, PermissionsSource
 from registry.agent.records import LocalCheck, LocalService
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.state.topics import Waiter
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import format_duration
 
 #: Default time limits of a run (compatibility.md, section 9).

@@ -10,10 +10,10 @@ import shutil
 
 from registry.agent.checks.script import ScriptRunner
 from registry.config import check_types
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.programs.program import user_shell
 from registry.values.catalog import CRITICAL, WARNING
+from registry.values.definitions import CheckDefinition
 
 DOCKER = "docker"
 

@@ -17,11 +17,11 @@ from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import split_address
 from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise_if_out_of_files
 from registry.config import check_types
-from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
 from registry.runtime.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
+from registry.values.definitions import CheckDefinition
 
 if TYPE_CHECKING:
     import grpc.aio  # type: ignore[import-untyped]

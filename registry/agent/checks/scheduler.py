@@ -19,12 +19,12 @@ from registry.agent.checks.base import Follower, Report, timeout_of
 from registry.agent.checks.probes import Probes
 from registry.agent.clock import Clock, Wakeup, pause
 from registry.agent.records import CheckProgress, LocalCheck
-from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult
 from registry.redaction import redact_url
 from registry.runtime.supervisor import OnFailure, current_supervisor
 from registry.values.catalog import CRITICAL, WARNING
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")

@@ -8,10 +8,10 @@ from registry.agent.checks.base import BoundRunner, timed_out_text
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
-from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING, WARNING
+from registry.values.definitions import CheckDefinition
 
 #: States by exit status; any other status, or an exit by a signal, is critical.
 EXIT_STATUSES = {0: PASSING, 1: WARNING}

@@ -6,9 +6,9 @@ from __future__ import annotations
 from registry.agent.checks.base import CheckContext, Report
 from registry.agent.clock import Wakeup
 from registry.config import check_types
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 
 _EXPIRED = "TTL expired"

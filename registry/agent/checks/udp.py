@@ -12,9 +12,9 @@ from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import dial_text, split_address
 from registry.agent.outbound.dialer import family_of
 from registry.config import check_types
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
+from registry.values.definitions import CheckDefinition
 
 
 class UdpRunner(BoundRunner):

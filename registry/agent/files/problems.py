@@ -15,12 +15,12 @@ from registry.agent.local.preparing import complete_check, prepare_check, servic
 from registry.agent.records import FROM_FILE
 from registry.agent.watches.handlers import make_handler
 from registry.config.definition_rules import validate_script_permission
-from registry.config.definitions import CheckDefinition, WatchDefinition
 from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
 from registry.values.catalog import fold
+from registry.values.definitions import CheckDefinition, WatchDefinition
 
 
 class Problem(NamedTuple):

@@ -40,7 +40,6 @@ from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
 from registry.api_objects.diagnostics import BlockedRecord, Cause
 from registry.calls.syncs import BLOCKED_MAX, TEXT_MAX, OwnRecords
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import (
     NoLeader,
@@ -67,6 +66,7 @@ from registry.values.catalog import (
     Weights,
     fold,
 )
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.limits import LIST
 from registry.values.steering import as_registered, is_drain

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from registry.config.definitions import CheckDefinition
 from registry.values.catalog import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
+from registry.values.definitions import CheckDefinition
 
 #: The type of these checks.
 MAINTENANCE = "maintenance"

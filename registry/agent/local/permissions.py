@@ -12,10 +12,10 @@ from registry.agent.local.maintenance import maintenance_id
 from registry.agent.local.preparing import service_checks
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import Decision, PermissionDenied, Rejected
 from registry.values.acl import HIDDEN
 from registry.values.catalog import SERF_CHECK_ID, aliases_of, is_maintenance_id
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.quote import quote
 
 

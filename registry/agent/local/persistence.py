@@ -24,9 +24,9 @@ from registry.agent.clock import Clock, pause
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
 from registry.agent.records import Listing
 from registry.config.data_dir import own_directory
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError
 from registry.runtime.tasks import wait_despite_cancellation
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 
 logger = logging.getLogger("registry.agent")
 

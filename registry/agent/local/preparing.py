@@ -17,12 +17,12 @@ from registry.config.definition_rules import (
     validate_script_permission,
     with_minimums,
 )
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
 from registry.hooks import CheckRunner, CheckType, SourcedService
 from registry.plugins.isolation import IsolatedCheckType
 from registry.values.catalog import ServiceAddress, usual_port
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")

@@ -16,10 +16,10 @@ from registry.agent.local.preparing import listed_check
 from registry.agent.local.state import LocalState
 from registry.agent.records import Listing
 from registry.config.definition_rules import DefinitionRefused, validate_service
-from registry.config.definitions import ServiceDefinition
 from registry.errors import Rejected
 from registry.hooks import SourcedService
 from registry.values.catalog import SERVERS_SERVICE_ID, fold
+from registry.values.definitions import ServiceDefinition
 from registry.values.text.quote import quote
 
 

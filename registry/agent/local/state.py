@@ -59,7 +59,6 @@ from registry.agent.records import (
 )
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definition_rules import DefinitionRefused
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult, CheckRunner
@@ -68,6 +67,7 @@ from registry.runtime.supervisor import supervise
 from registry.state.base import WriteOrigin
 from registry.state.topics import TopicHub, Waiter
 from registry.values.catalog import CRITICAL, PASSING, Adjustment, Check, fold, is_maintenance_id
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.limits import shortened
 from registry.values.text.durations import SECOND

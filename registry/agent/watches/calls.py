@@ -7,8 +7,8 @@ import logging
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from registry.config.definitions import WatchDefinition
 from registry.runtime.tasks import shielded
+from registry.values.definitions import WatchDefinition
 
 logger = logging.getLogger("registry.agent")
 

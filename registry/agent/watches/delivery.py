@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable
 from registry.agent.clock import Clock, Wakeup
 from registry.agent.watches.calls import HandlerCalls
 from registry.agent.watches.status import HandlerFailed, WatchStatus
-from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError
 from registry.runtime.backoff import Backoff
 from registry.runtime.wall_clock import now_ms
+from registry.values.definitions import WatchDefinition
 
 logger = logging.getLogger("registry.agent")
 

@@ -26,11 +26,11 @@ from registry.agent.outbound.processes import CannotStart
 from registry.agent.outbound.scripts import Scripts
 from registry.agent.watches.status import HandlerFailed
 from registry.config.definition_reader import WATCH_FIELDS
-from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError, Overloaded
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.redaction import redact_url
+from registry.values.definitions import WatchDefinition
 from registry.values.text.durations import SECOND, format_duration
 from registry.values.watch_types import PARAMETERS, WATCH_TYPES, watch_error
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
-from registry.config.definitions import WatchDefinition
 from registry.errors import PermissionDenied, RegistryError, TokenNotFound
+from registry.values.definitions import WatchDefinition
 from registry.values.text.quote import quote
 from registry.values.watch_types import RESOURCES, needs_nodes
 

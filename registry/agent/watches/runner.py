@@ -27,11 +27,11 @@ from registry.agent.watches.handlers import ExecHandler, HttpHandler, make_handl
 from registry.agent.watches.permissions import read_error
 from registry.agent.watches.sources import results
 from registry.agent.watches.status import WatchList
-from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.tasks import task_group
+from registry.values.definitions import WatchDefinition
 from registry.values.watch_types import SeenEvents
 
 logger = logging.getLogger("registry.agent")

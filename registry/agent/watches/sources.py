@@ -19,13 +19,13 @@ from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.clock import pause
 from registry.agent.facade import AgentFacade
 from registry.agent.watches.permissions import hidden_data_error
-from registry.config.definitions import WatchDefinition
 from registry.errors import NoPath, RegistryError
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
+from registry.values.definitions import WatchDefinition
 from registry.values.watch_types import event_index
 
 T = TypeVar("T")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from registry.config.definitions import WatchDefinition
+from registry.values.definitions import WatchDefinition
 
 
 class HandlerFailed(Exception):

@@ -1,67 +1,70 @@
-"""The reference for plugin authors, from the source of the hooks and of the in-process API."""
+"""The reference for plugin authors, from the source of the public modules."""
 
 from __future__ import annotations
 
 import ast
-import inspect
 import re
 import textwrap
 from collections.abc import Iterator
-from importlib import import_module
-from types import ModuleType
+from functools import cache
+from pathlib import Path
 
-from registry import hooks, plugin_api
+import registry
 from registry.app.reference.writing import blocks, code_block, comment_above, link
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
 
-#: The types that the hooks and the API import from other modules, by module. The reference
-#: describes these types too.
-_BORROWED = {
-    "registry.storage.store": "Store Reader Snapshot Batch Staged prefix_stop",
-    "registry.storage.format": "check_format",
-    "registry.config.definitions": "CheckDefinition WatchDefinition",
-    "registry.values.findings": "Finding Severity",
-    "registry.acl.permissions": "Permissions",
-    "registry.acl.filtering": "Filtered",
-    "registry.acl.rules": "AclRule",
-    "registry.errors": (
-        "RegistryError ConfigError StorageError Locked DiskFull Rejected NotFound PermissionDenied "
-        "Unavailable OutcomeUnknown Overloaded TransactionFailed PluginError RemoteProtocolError"
-    ),
-    "registry.values.catalog": (
-        "Node Service ServiceAddress ServicePort Weights Locality Check InstanceHealth"
-    ),
-    "registry.values.leases": "Lease",
-    "registry.values.session": "Session",
-    "registry.values.steering": "Drain Target",
-}
+#: The modules that a plugin may import from. Each lists its public names in `__all__`.
+PUBLIC_MODULES = (
+    "registry.hooks",
+    "registry.plugin_api",
+    "registry.errors",
+    "registry.client",
+    "registry.testing",
+)
+
+#: The modules of `registry.hooks`, in the order of the reference.
+_SUBJECTS = ("storage", "checks", "definitions", "watches", "lifecycle", "interfaces", "cluster")
 
 
 class _Source:
-    """The public definitions of a module."""
+    """The definitions of a module. It is read and not imported, because it may need pytest."""
 
-    def __init__(self, *modules: ModuleType) -> None:
-        text = "\n".join(map(inspect.getsource, modules))
+    def __init__(self, module: str) -> None:
+        path = Path(registry.__file__).parents[1].joinpath(*module.split("."))
+        file = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
+        text = file.read_text("utf-8")
         self._lines = text.splitlines()
         tree = ast.parse(text)
-        #: The module's docstring without its title.
-        self.about = (ast.get_docstring(tree) or "").partition("\n\n")[2]
+        #: The first paragraph of the module's docstring, and the rest.
+        self.title, _, self.about = (ast.get_docstring(tree) or "").partition("\n\n")
         self.hooks = [
             node
             for node in tree.body
             if isinstance(node, _Function) and "hookspec" in map(ast.unparse, node.decorator_list)
         ]
-        #: Classes, and the values that have a `#:` comment.
-        self.types: dict[str, ast.stmt] = {}
-        self.functions = {node.name: node for node in tree.body if isinstance(node, _Function)}
+        self.exported: list[str] = []
+        self._defined: dict[str, ast.stmt] = {}
         for node in tree.body:
             match node:
-                case ast.ClassDef(name=name) if not name.startswith("_"):
-                    self.types[name] = node
+                case ast.Assign(targets=[ast.Name("__all__")]):
+                    self.exported = ast.literal_eval(node.value)
+                case ast.ClassDef() | ast.FunctionDef() | ast.AsyncFunctionDef():
+                    self._defined[node.name] = node
                 case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):
-                    if comment_above(self._lines, node.lineno):
-                        self.types[name] = node
+                    self._defined[name] = node
+        self._imported = {
+            each.name: node.module
+            for node in ast.walk(tree)
+            if isinstance(node, ast.ImportFrom) and node.module
+            for each in node.names
+        }
+
+    def describe(self, name: str) -> Iterator[str]:
+        """Yield the description of a name that the module defines or imports."""
+        if name in self._defined:
+            return self.definition(self._defined[name])
+        return _source(self._imported[name]).describe(name)
 
     def _code(self, first: int, last: int | None) -> str:
         return textwrap.dedent("\n".join(self._lines[first - 1 : last]))
@@ -85,42 +88,39 @@ class _Source:
             return
         yield ast.get_docstring(node) or ""
         lines = [self._lines[node.lineno - 1].removesuffix(":")]
-        if fields := [each for each in node.body if isinstance(each, ast.AnnAssign)]:
+        if fields := [each for each in node.body if isinstance(each, ast.AnnAssign | ast.Assign)]:
             first = fields[0].lineno
             while self._lines[first - 2].lstrip().startswith("#"):
                 first -= 1
             lines = [f"{lines[0]}:", *self._lines[first - 1 : fields[-1].end_lineno]]
         yield code_block("python", "\n".join(lines))
         for method in node.body:
-            if isinstance(method, _Function) and not method.name.startswith("_"):
+            if isinstance(method, _Function) and not re.match("_(?!_init__)|test_", method.name):
                 yield from self.function(method)
 
 
+_source = cache(_Source)
+
+
 def page() -> str:
-    subjects = "storage checks definitions watches lifecycle interfaces cluster markers"
-    specs = _Source(hooks, *(getattr(hooks, name) for name in subjects.split()))
-    api = _Source(plugin_api)
-    names = specs.types.keys() | api.types.keys()
-    parts = [specs.about, "## The hooks"]
-    for hook in specs.hooks:
-        signature, about = specs.function(hook)
-        used = [link(name) for name in re.findall(r"\w+", signature) if name in names]
-        parts += [f"### `{hook.name}`", signature, about, f"See {', '.join(used)}." if used else ""]
-    for source, heading in (
-        (specs, "## Their types"),
-        (api, f"## The in-process API\n\n{api.about}"),
-    ):
-        parts.append(heading)
-        for name, node in sorted(source.types.items()):
-            parts += [f"### `{name}`", *source.definition(node)]
-    return blocks([*parts, *_borrowed()])
+    hooks = _source("registry.hooks")
+    names = {name for module in PUBLIC_MODULES for name in _source(module).exported}
+    parts = [hooks.about]
+    for subject in _SUBJECTS:
+        parts += _hooks_of(_source(f"registry.hooks.{subject}"), names - {"hookimpl"})
+    for module in PUBLIC_MODULES:
+        source = _source(module)
+        parts += [f"## Names in {module}", "" if source is hooks else source.about]
+        for name in sorted(source.exported):
+            if not name.startswith("registry_"):
+                parts += [f"### `{name}`", *source.describe(name)]
+    return blocks(parts)
 
 
-def _borrowed() -> Iterator[str]:
-    yield "## Types from other modules"
-    yield "[The public API](plugins.md#the-public-api) lists the modules to import them from."
-    for module, names in _BORROWED.items():
-        source = _Source(import_module(module))
-        for name in names.split():
-            yield f"### `{name}`"
-            yield from source.definition(source.types.get(name) or source.functions[name])
+def _hooks_of(subject: _Source, linked: set[str]) -> Iterator[str]:
+    yield f"## {subject.title.removesuffix('.')}"
+    for hook in subject.hooks:
+        signature, about = subject.function(hook)
+        used = [link(name) for name in re.findall(r"\w+", signature) if name in linked]
+        yield from (f"### `{hook.name}`", signature, about)
+        yield f"See {', '.join(used)}." if used else ""

@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from registry.config.definition_rules import CHECK_INTERVAL_NS_MIN
-from registry.config.definitions import CheckDefinition
 from registry.values.catalog import NO_DEFINITION, Check, CheckSpec
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 
 INTERVAL_NS_DEFAULT = 10 * SECOND

@@ -25,7 +25,6 @@ from registry.agent.process.logs import LogTap
 from registry.agent.watches.handlers import handler_labels
 from registry.agent.watches.status import WatchList
 from registry.api_objects.agent import PluginObject, ReloadObject, WatchObject
-from registry.config.definitions import WatchDefinition
 from registry.config.log_levels import level_of
 from registry.errors import (
     ConfigError,
@@ -68,6 +67,7 @@ from registry.http.requests.params import FILTER
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.debug_config import debug_config, render_config
 from registry.plugins.redacted_settings import redacted_unread
+from registry.values.definitions import WatchDefinition
 from registry.values.members import Member
 from registry.values.text.quote import listed
 from registry.values.text.times import time_text

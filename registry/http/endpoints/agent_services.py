@@ -26,7 +26,6 @@ from registry.agent.records import LocalCheck, LocalService
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service
-from registry.config.definitions import ServiceDefinition
 from registry.config.validation_report import of_warning, warning_lines
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
@@ -67,6 +66,7 @@ from registry.http.schemas.mesh_settings import proxy_object
 from registry.http.schemas.objects import ApiObject
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
+from registry.values.definitions import ServiceDefinition
 from registry.values.sizes.limits import printable
 from registry.values.steering import adjusted, drain_check
 from registry.values.watch_types import NO_DEFINITION

@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from registry.agent.local.change_queue import GROUP_MAX
-from registry.config.definitions import CheckDefinition
 from registry.http.api import ApiRequest
 from registry.runtime.shares import Slots, current_caller
+from registry.values.definitions import CheckDefinition
 
 T = TypeVar("T")
 

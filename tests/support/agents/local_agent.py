@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from registry.agent.local.anti_entropy import AntiEntropy, node_registration
 from registry.agent.local.state import LocalState
 from registry.builtins import registry_check_types
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from support.timing.manual_clock import ManualClock
 
 KINDS = {kind.key: kind for kind in registry_check_types()}

@@ -13,6 +13,7 @@ from typing import Any
 import registry_agent_client
 
 from registry.app.reference import metrics, settings
+from registry.app.reference.hooks import PUBLIC_MODULES
 from registry.cli.table import COMMANDS, load
 from registry.config.flags import AGENT_FLAGS
 from registry.config.values import AgentConfig
@@ -20,7 +21,6 @@ from registry.http import openapi
 from registry.http.app import build_routes
 from registry.http.extensions import http_hook
 from registry.testing.serving import make_facade
-from support.plugins.public_api import public_modules
 from support.upgrades.stored import DIRECTORY
 
 Interface = dict[str, set[str]]
@@ -81,11 +81,9 @@ def _metrics() -> _Things:
 
 
 def _python() -> _Things:
-    modules = (import_module(each.name) for each in public_modules() if each.is_recorded)
-    for module in (*modules, registry_agent_client):
-        for name, value in _public(vars(module)):
-            if not getattr(value, "__module__", "").startswith(module.__name__):
-                continue
+    for module in (*map(import_module, PUBLIC_MODULES), registry_agent_client):
+        for name in module.__all__:
+            value = getattr(module, name)
             title = f"python {module.__name__}.{name}"
             if inspect.isfunction(value):
                 yield title, _arguments(value)
@@ -95,10 +93,14 @@ def _python() -> _Things:
                 for member, method in members.items():
                     if inspect.isfunction(method) and (arguments := _arguments(method)):
                         yield f"{title}.{member}", arguments
+            else:
+                yield title, ()
 
 
 def _public(members: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    return (each for each in members.items() if each[0] == "__init__" or each[0][0] != "_")
+    """Leave out private members, and the single tests of a contract."""
+    hidden = ("_", "test_")
+    return (it for it in members.items() if it[0] == "__init__" or not it[0].startswith(hidden))
 
 
 def _arguments(function: Any) -> list[str]:

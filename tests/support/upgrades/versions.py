@@ -32,7 +32,7 @@ print("sources:", os.path.realpath(registry.__path__[0]), file=sys.stderr)
 #: The files that `contributing.md` names for a new field of a service.
 _SERVICE_FILES = (
     "values/catalog.py",
-    "config/definitions.py",
+    "values/definitions.py",
     "http/schemas/catalog_objects.py",
     "http/endpoints/agent_services.py",
 )

@@ -50,9 +50,7 @@ def summary(name: str) -> str:
             lines = _commands(page)
         case "http-api.md":
             lines = _entries(page, r"`[A-Z]+ /")
-        case "hooks.md":
-            lines = _entries(page.partition("\n## Types from other modules")[0], "`")
-        case "settings.md":
+        case "hooks.md" | "settings.md":
             lines = _entries(page, "`")
         case _:
             return page.strip()

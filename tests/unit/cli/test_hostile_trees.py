@@ -17,6 +17,7 @@ import pytest
 
 from registry.cli.command import CommandError
 from registry.cli.release.directory import Directory
+from registry.plugin_api import read_directory
 from registry.testing.command_line import RunCommand
 from support.platforms.git_host import PASSWORD, GitHost, git_host
 from support.plugins.packages import PLUGINS
@@ -114,7 +115,7 @@ def test_the_mark_appears_in_no_plan_release_or_message(
 ) -> None:
     root = host.clone / "config"
     build(root, hostile_tree(random.Random(seed), root))
-    files, unreadable = Directory(root).read_all()
+    files, unreadable = read_directory(root)
     committed, refused = fetch()
     assert MARK not in str((files, unreadable, committed, refused))
     assert (committed, refused.keys()) == (files, unreadable.keys())
@@ -153,7 +154,7 @@ def test_links_inside_the_directory_work(host: GitHost, fetch: Fetch) -> None:
     }
     root = build(host.clone / "config", tree)
     paths = [f"{app}/{it}.yaml" for app in ("web", "jobs") for it in ("default", "prod", "eu")]
-    assert Directory(root).read_all() == fetch() == (dict.fromkeys(paths, b"a: 1"), {})
+    assert read_directory(root) == fetch() == (dict.fromkeys(paths, b"a: 1"), {})
     build(root, {"absolute.yaml": root / "web/prod.yaml"})
     assert Directory(root).read("absolute.yaml") == b"a: 1"
 
@@ -164,14 +165,14 @@ def test_the_links_of_a_config_map_work(tmp_path: Path) -> None:
     root = build(tmp_path / "volume", {f"{version}/{path}": path for path in paths})
     build(root, {name: Path("..data", name) for name in os.listdir(root / version)})
     build(root, {"..data": Path(version)})
-    assert Directory(root).read_all() == ({path: path.encode() for path in paths}, {})
+    assert read_directory(root) == ({path: path.encode() for path in paths}, {})
     assert Directory(root / "web").paths == ["default.yaml"]
 
 
 def test_no_link_reveals_a_file_that_git_ignores(host: GitHost) -> None:
     root = build(host.clone / "config", {".gitignore": "/web/local.env", "web/local.env": MARK})
     build(root, {"web/default.yaml": "", "jobs": Path("web"), "a.env": Path("jobs/local.env")})
-    files, unreadable = Directory(root).read_all()
+    files, unreadable = read_directory(root)
     assert files.keys() == {".gitignore", "web/default.yaml", "jobs/default.yaml"}
     assert unreadable.keys() == {"a.env"}
 

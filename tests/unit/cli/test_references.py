@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from functools import cache
+from importlib import import_module
 
 import pytest
 
-from registry import hooks, plugin_api
+from registry import hooks
+from registry.app.reference.hooks import PUBLIC_MODULES
 from registry.cli.manual import DIRECTORY, DIVIDER, REFERENCES, text_of
 from registry.cli.table import COMMANDS, load
 from registry.config.flags import AGENT_FLAGS
@@ -65,18 +67,10 @@ def test_each_hook_is_described() -> None:
         assert getattr(hooks, name).__doc__.partition("\n")[0] in entries("hooks")[name]
 
 
-def test_each_type_that_a_hook_takes_or_returns_is_described() -> None:
-    own = page("hooks").partition("## Types from other modules")[0]
-    in_text = re.findall(r"`registry\.[a-z_.]+\.([A-Z]\w+)`", own)
-    imported = [
-        name
-        for name, value in (vars(hooks) | vars(plugin_api)).items()
-        if isinstance(value, type) and value.__module__.startswith("registry.")
-        if re.search(rf"\b{name}\b", own)
-    ]
-    named = {"Batch", "WatchDefinition", *in_text, *imported}
-    assert {"Store", "Finding"} <= named
-    assert sorted(named - entries("hooks").keys()) == []
+def test_each_public_name_is_described_once() -> None:
+    described = entries("hooks")
+    names = [name for module in PUBLIC_MODULES for name in import_module(module).__all__]
+    assert [it for it in names if not re.sub(r"(?s)```.*?```", "", described[it]).strip()] == []
     headings = re.findall(r"(?m)^### .*", page("hooks"))
     assert len(headings) == len(set(headings))
 

@@ -17,8 +17,8 @@ import pytest
 
 from registry.cli import output
 from registry.cli.release import making, outcomes, reading
-from registry.cli.release.directory import remote_name
 from registry.cli.table import COMMANDS
+from registry.runtime.disk_tree import remote_name
 from registry.testing.command_line import RunCommand, command_process
 from registry.testing.process import AgentProcess, wait_until
 from support.access.guarded import ROOT, guarded_thread

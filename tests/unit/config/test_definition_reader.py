@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from registry.config.check_types import BUILTIN
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_service, read_watch
-from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.error_collector import InvalidKey
 from registry.errors import ConfigError
 from registry.hooks import CheckField, CheckType
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
+from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.values.text.durations import SECOND
 
 IN_FILES = {

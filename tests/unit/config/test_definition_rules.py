@@ -13,9 +13,9 @@ from registry.config.definition_rules import (
     validate_service,
     with_minimums,
 )
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.values.catalog import ServiceAddress, Weights, metadata_error
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.durations import MINUTE, SECOND
 
 TTL = CheckDefinition(name="x", ttl_ns=SECOND)

@@ -14,7 +14,6 @@ from registry import builtins
 from registry.agent.process.startup import load_plugins, prepare
 from registry.app.validation import validate_paths
 from registry.config.address_templates import Interface
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.finalize import HostFacts
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
@@ -27,6 +26,7 @@ from registry.config.validation_report import Verdict
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
 from registry.plugins import Plugins
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.durations import HOUR, MILLISECOND, SECOND
 
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))

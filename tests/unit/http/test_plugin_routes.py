@@ -25,11 +25,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from registry.config.values import AgentConfig
-from registry.hooks import HttpRoute, PluginContext, hookimpl
-from registry.http.api import ApiRequest, ApiResponse, json_response
-from registry.http.operations import Operation, Parameter
-from registry.http.plugin_routes import api_endpoint, caller_api
-from registry.http.queries import read_options
+from registry.hooks import HttpRoute, PluginContext, RouteState, hookimpl
 from registry.plugins import Plugins
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
@@ -104,17 +100,23 @@ async def test_a_plugin_may_add_routes_but_not_replace_any(serve: Serve, plugins
 
 
 async def test_the_document_has_plugin_routes(serve: Serve) -> None:
-    described = Operation(summary="Undo a change", parameters=(Parameter("at", "Which one."),))
+    async def undo(request: Request) -> Response:
+        """Undo a change
+
+        `?at=` says which.
+        """
+        return Response()
+
     client = await serve(
         HttpRoute(Route("/v1/mine/{a}/of/{b:path}", echo)),
-        HttpRoute(Route("/v1/undo", echo, methods=["PUT"]), operations=(described,)),
+        HttpRoute(Route("/v1/undo", undo, methods=["PUT"])),
     )
     document = (await client.get("/v1/openapi.json")).json()
     validate(document)
     (operation,) = document["paths"]["/v1/mine/{a}/of/{b}"].values()
     assert operation["summary"] == "Repeat the parameters of the path."
     assert document["paths"]["/v1/undo"]["put"]["summary"] == "Undo a change"
-    assert "at" in document["components"]["parameters"]
+    assert "`?at=` says which." in document["paths"]["/v1/undo"]["put"]["description"]
 
 
 # The agent in the scope
@@ -174,30 +176,39 @@ class Elsewhere(NoDatacenters):
         return self.backend if name == "dc2" else None
 
 
-async def write_then_read(request: ApiRequest) -> ApiResponse:
-    body = b"".join([part async for part in request.body_parts(4)])
-    kv = caller_api(request).kv
-    await kv.put("k", body)
-    result = await kv.get("k").fetch(index=read_options(request).min_index)
-    assert result.value is not None
-    return json_response([result.value.value.decode(), request.agent.datacenter], result)
+async def write_then_read(request: Request) -> Response:
+    state: RouteState = request.state
+    await state.api.kv.put("k", await request.body())
+    entry = await state.api.kv.get("k")
+    assert entry is not None
+    return JSONResponse([entry.value.decode(), state.caller.datacenter])
 
 
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
 async def test_a_handler_reads_and_writes_in_process(serve: Serve, datacenter: str) -> None:
-    route = Route("/v1/mine", api_endpoint(write_then_read), methods=["PUT"])
+    route = Route("/v1/mine", write_then_read, methods=["PUT"])
     elsewhere = Elsewhere(InstantBackend())
     client = await serve(HttpRoute(route), datacenters=elsewhere)
     response = await client.put(f"/v1/mine?dc={datacenter}", content=b"body")
     assert response.json() == ["body", datacenter]
-    assert response.headers["X-Consul-Index"] != "0"
+    assert (await client.get("/v1/kv/k")).is_success == (datacenter == "dc1")
+
+
+async def test_data_that_a_route_declares_can_be_blocked() -> None:
+    async def show(request: Request) -> Response:
+        request.state.caller.declare(**request.path_params)
+        return Response()
+
+    plugin = plugin_with(HttpRoute(Route("/v1/mine/{kind}/{name}", show)))
+    blocked = {"block_endpoints": ["/v1/kv/ab", "/v1/health/service/db"]}
+    expected = {"key/a": 200, "key/ab": 403, "prefix/a": 403, "service/db": 403, "node/db": 200}
+    async with guarded_agent({"mine": plugin}, tokens={}, http_config=blocked) as agent:
+        assert {path: await agent.status(f"GET /v1/mine/{path}") for path in expected} == expected
 
 
 async def test_the_rules_of_the_api_apply_to_a_mount(tmp_path: Path) -> None:
     async def show(request: Request) -> Response:
-        return JSONResponse(
-            [request.state.api_request.token, request.auth.allows("key", "b", "read")]
-        )
+        return JSONResponse([request.state.caller.token, request.auth.allows("key", "b", "read")])
 
     mount = Mount("/v1/mine", Starlette(routes=[Route("/{key}", show)]))
     plugin = plugin_with(HttpRoute(mount, needs=("key", "{argument}", "read")))
@@ -264,14 +275,6 @@ async def test_a_redirect_keeps_the_prefix_of_a_proxy(serve: Serve) -> None:
         ({"X-Forwarded-For": "192.0.2.1"}, "../../../v1/mine/a?b"),
     ):
         assert (await client.get("/v1/mine/a/?b", headers=headers)).headers["Location"] == location
-
-
-async def test_a_second_read_of_the_body_does_not_wait(serve: Serve) -> None:
-    async def read_twice(request: Request) -> Response:
-        return Response(await request.body() + b"|" + await request.state.api_request.body())
-
-    client = await serve(HttpRoute(Route("/v1/mine", read_twice, methods=["PUT"])))
-    assert (await client.put("/v1/mine", content=b"a", timeout=10)).text == "a|"
 
 
 async def test_a_body_with_two_lengths_is_rejected(serve: Serve) -> None:

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.queries import read_options
 from registry.http.requests.params import DATACENTER
 from registry.state.base import Command
 from registry.state.kv import KvSet
@@ -23,13 +22,6 @@ routes = Routes()
 async def careless(request: ApiRequest) -> None:
     """Write without looking at any parameter."""
     await request.agent.write(KvSet(key=b"k", value=b"v"))
-
-
-@routes.put("/undeclared")
-async def undeclared(request: ApiRequest) -> None:
-    """Use read options, as a plugin may, without declaring them."""
-    read_options(request)
-    await careless(request)
 
 
 @routes.get("/frozen")
@@ -104,12 +96,6 @@ async def test_the_local_datacenter_in_the_body_wins(action: str, asked: str) ->
     body = {"Datacenter": "dc1", "Node": "n", "Address": "192.0.2.1"}
     assert await world.api.json("PUT", f"/v1/catalog/{action}?dc={asked}", json=body)
     assert (world.here.writes, world.there.writes) == (1, 0)
-
-
-async def test_undeclared_read_options_never_use_the_wrong_datacenter() -> None:
-    world = TwoDatacenters()
-    assert (await world.api.request("PUT", "/undeclared?dc=dc2")).status == 500
-    assert world.here.writes == 0
 
 
 async def test_a_request_is_frozen() -> None:

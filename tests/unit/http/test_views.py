@@ -19,7 +19,6 @@ from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.view import View, Views
 from registry.agent.views.waiting import wait_at_any_age
 from registry.agent.watches.sources import results
-from registry.config.definitions import WatchDefinition
 from registry.config.values import AgentConfig
 from registry.http.endpoints import health
 from registry.http.responses.long_responses import set_list
@@ -31,6 +30,7 @@ from registry.state.topics import kv_topic
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 from registry.values.catalog import Service
+from registry.values.definitions import WatchDefinition
 from registry.values.reporting.recorder import NullRecorder
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of

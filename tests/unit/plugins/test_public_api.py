@@ -5,21 +5,26 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import runpy
+import subprocess
+import sys
 from collections.abc import Iterator
-from fnmatch import fnmatchcase
 from functools import cache
 from importlib import import_module
 
 import pytest
 
 from registry import builtins
+from registry.app.reference.hooks import PUBLIC_MODULES
 from registry.cli.commands import new_plugin
 from registry.plugins.collection import HOOK_NAMES
 from support.plugins.packages import PLUGINS, REPOSITORY
-from support.plugins.public_api import PublicModule, public_modules
 from tools.docs.manual import DOCS
 
-PUBLIC = public_modules()
+PUBLIC = {module: import_module(module).__all__ for module in PUBLIC_MODULES}
+
+#: A part of the product, which is tied to its version instead.
+MOVE = "plugins/registry-consul-move/registry_consul_move/"
 
 
 @cache
@@ -39,61 +44,86 @@ def to_copy() -> Iterator[tuple[str, ast.Module]]:
             yield page.name, ast.parse(code)
 
 
-def is_public(module: str, name: str | None) -> bool:
-    """`name` is None for a whole module, which is public only if all of its names are."""
-    return any(
-        not (name or "").startswith("_") if each.names is None else name in each.names
-        for each in PUBLIC
-        if fnmatchcase(module, each.name)
-    )
+def used_names(code: ast.Module) -> Iterator[str]:
+    """Yield the full name of each import, and of each attribute of an imported public module."""
+    modules = {}
+    for node in ast.walk(code):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            prefix = f"{'.' * node.level}{node.module}." if isinstance(node, ast.ImportFrom) else ""
+            for each in node.names:
+                yield (name := prefix + each.name)
+                if name in PUBLIC:
+                    modules[each.asname or each.name] = name
+    for node in ast.walk(code) if modules else ():
+        if isinstance(node, ast.Attribute) and (module := modules.get(ast.unparse(node.value))):
+            yield f"{module}.{node.attr}"
 
 
 def private_imports(code: ast.Module) -> Iterator[str]:
-    for node in ast.walk(code):
-        if isinstance(node, ast.Import):
-            names = (each.name for each in node.names if not is_public(each.name, None))
-        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            names = (
-                f"{node.module}.{each.name}"
-                for each in node.names
-                if not is_public(node.module, each.name)
-                and not is_public(f"{node.module}.{each.name}", None)
-            )
-        else:
-            continue
-        yield from (name for name in names if name.partition(".")[0] in ("registry", "support"))
+    for used in used_names(code):
+        module, _, name = used.rpartition(".")
+        is_public = used in PUBLIC or name in PUBLIC.get(module, ())
+        if used.partition(".")[0] in ("registry", "support") and not is_public:
+            yield used
 
 
 def test_our_plugins_import_only_the_public_api() -> None:
-    assert "plugins/registry-consul-move/registry_consul_move/bridge/methods/kv.py" in shipped()
-    sources = (*shipped().items(), *to_copy())
+    assert "plugins/registry-git/registry_git/git.py" in shipped()
+    sources = (it for it in (*shipped().items(), *to_copy()) if not it[0].startswith(MOVE))
     found = [f"{where}: {name}" for where, code in sources for name in private_imports(code)]
-    assert found == [], "use a name of 'The public API' in plugins.md, or publish this one there"
+    assert found == [], f"use only the names in the `__all__` of {', '.join(PUBLIC)}"
 
 
 @pytest.mark.parametrize(
     ("code", "expected"),
     [
-        ("from registry.runtime.tasks import task_group, run_on", ["runtime.tasks.run_on"]),
+        ("from registry.plugin_api import task_group, UNNAMED", ["plugin_api.UNNAMED"]),
         ("from registry.runtime import tasks", ["runtime.tasks"]),
         ("def late():\n  import registry.state.kv", ["state.kv"]),
-        ("from registry.storage import rocks", ["storage.rocks"]),
-        ("from registry.hooks import _T", ["hooks._T"]),
-        ("from registry import hooks\nimport registry.testing.process, registry_etcd", []),
+        ("from registry.hooks.storage import Store", ["hooks.storage.Store"]),
+        ("from registry import errors as e\ne.Rejected, e.NotLeader", ["errors.NotLeader"]),
+        ("from registry import hooks\nimport registry.testing, registry_etcd", []),
     ],
 )
 def test_a_private_import_is_found(code: str, expected: list[str]) -> None:
     assert list(private_imports(ast.parse(code))) == [f"registry.{each}" for each in expected]
 
 
-@pytest.mark.parametrize("public", PUBLIC, ids=lambda each: each.name)
-def test_each_public_name_exists_and_has_a_docstring(public: PublicModule) -> None:
-    module = import_module(public.name.removesuffix(".*"))
-    assert module.__doc__
-    for name in public.names or ():
-        value = getattr(module, name)
-        if inspect.isfunction(value) or inspect.isclass(value):
-            assert value.__doc__, f"{name} needs a docstring"
+def annotations_of(value: object) -> Iterator[object]:
+    """Yield the types in a function's signature, or in a class's fields and public methods."""
+    if isinstance(value, property):
+        yield from annotations_of(value.fget)
+    elif inspect.isfunction(value) or inspect.isclass(value):
+        yield from inspect.get_annotations(value).values()
+        for name, member in vars(value).items():
+            if not name.startswith("_"):
+                yield from annotations_of(member)
+
+
+def test_a_public_signature_has_only_public_types() -> None:
+    values = [getattr(import_module(module), it) for module in PUBLIC for it in PUBLIC[module]]
+    private = set()
+    for value in values:
+        for word in re.findall(r"\w+", " ".join(map(str, annotations_of(value)))):
+            kind = getattr(sys.modules[value.__module__], word, None)
+            is_ours = inspect.isclass(kind) and kind.__module__.startswith("registry.")
+            if is_ours and kind not in values:
+                private.add(f"{value.__name__}: {word}")
+    assert sorted(private) == []
+
+
+def test_the_public_modules_load_neither_the_agent_nor_pytest() -> None:
+    code = f"import sys, {', '.join(PUBLIC)}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    heavy = {"pytest", "starlette", "rocksdict", "registry.agent", "registry.runtime.file_tree"}
+    assert heavy.intersection(loaded) == set()
+
+
+def test_the_move_loads_only_with_its_own_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    runpy.run_module("registry_consul_move.__init__")
+    monkeypatch.setattr("registry.__version__", "0.0.1")
+    with pytest.raises(ImportError, match=r"registry 0\.0\.1: install the same version"):
+        runpy.run_module("registry_consul_move.__init__")
 
 
 def test_each_hook_has_a_shipped_user() -> None:

@@ -38,7 +38,6 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.records import FROM_API, LocalCheck
 from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_consul, own_directory
-from registry.config.definitions import CheckDefinition
 from registry.config.loading import LoadedConfig
 from registry.config.validation_report import Finding, Verdict
 from registry.errors import ConfigError, Rejected, StorageError
@@ -49,6 +48,7 @@ from registry.hooks import CheckType
 from registry.plugins import Plugins
 from registry.runtime.checksummed_files import crc_path, write_checksummed
 from registry.runtime.private_files import make_private_directory, replace_private_file
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")

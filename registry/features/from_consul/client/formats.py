@@ -20,11 +20,11 @@ from registry.agent.local.preparing import complete_service, stand_in
 from registry.agent.records import UNUSABLE
 from registry.config.definition_reader import check_kind, service_kind
 from registry.config.definition_rules import validate_check, validate_service
-from registry.config.definitions import CheckDefinition
 from registry.config.dialects import DEFINITION_BODY
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.values.catalog import is_maintenance_id
+from registry.values.definitions import CheckDefinition
 from registry.values.fields.absent_features import is_absent, is_empty
 from registry.values.fields.decoding import Kind, ListKind, ObjectKind
 

@@ -12,10 +12,10 @@ import msgspec
 from registry.agent.local.anti_entropy import catalog_service
 from registry.agent.local.maintenance import MAINTENANCE
 from registry.agent.records import LocalCheck, LocalService
-from registry.config.definitions import CheckDefinition
 from registry.features.from_consul.client.formats import CHECKS, SERVICES, STATES
 from registry.http.schemas.catalog_objects import service_object
 from registry.state.backup.consul.versions import Version, lacking_fields
+from registry.values.definitions import CheckDefinition
 
 #: A path in the data directory, and the content.
 File = tuple[str, bytes]

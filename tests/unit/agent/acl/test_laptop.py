@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from registry.config.definition_rules import DefinitionRefused, validate_script_permission
-from registry.config.definitions import CheckDefinition
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.features.queries import endpoints as query
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
+from registry.values.definitions import CheckDefinition
 
 EVIL, OWN = "http://evil.example", "http://registry.example:8500"
 

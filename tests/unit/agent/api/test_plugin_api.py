@@ -367,7 +367,7 @@ class WithRoute(ActingPlugin):
     async def copy(self, request: Request) -> Response:
         api: Api = request.state.api
         await api.kv.put(request.path_params["key"], b"", cas=0)
-        return JSONResponse([request.state.api_request.token, await api.kv.keys("a")])
+        return JSONResponse([request.state.caller.token, await api.kv.keys("a")])
 
     @hookimpl
     def registry_http_routes(self) -> list[HttpRoute]:

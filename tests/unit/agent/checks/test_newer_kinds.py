@@ -19,8 +19,8 @@ from registry.builtins import registry_check_types
 from registry.config.check_types import check_key
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import DefinitionOrigin, read_check
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import MILLISECOND, SECOND
 from support.agents.probes import bound, run_once
 

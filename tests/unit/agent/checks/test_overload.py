@@ -25,10 +25,10 @@ from registry.agent.records import LocalCheck
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.check_types import check_key
 from registry.config.definition_reader import read_check
-from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
 from registry.runtime import open_files
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 from support.agents.local_agent import KINDS, make_local, running, state_of, ttl
 from support.agents.probes import bound, with_reaper

@@ -21,8 +21,8 @@ from registry.agent.checks.echoes import hide_secrets
 from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.output import SearchedTail
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import MILLISECOND, SECOND
 from support.access.authorities import FileAuthority
 from support.agents.probes import bound, run_once

@@ -20,9 +20,9 @@ from registry.agent.checks.scheduler import (
 from registry.agent.clock import LoopClock
 from registry.agent.records import LocalCheck
 from registry.agent.telemetry.metrics import Metrics
-from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 from support.agents.probes import run_once
 from support.timing.manual_clock import ManualClock

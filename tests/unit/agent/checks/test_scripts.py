@@ -19,9 +19,9 @@ from registry.agent.checks.probes import Probes
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import run_process
 from registry.agent.telemetry.metrics import Metrics
-from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import MILLISECOND, SECOND
 from support.agents.probes import run_once, with_reaper
 from support.agents.stubborn import gate, is_running

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from registry.agent.local.anti_entropy import AntiEntropy, scale_factor
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition
 from registry.errors import NoLeader, OutcomeUnknown, RegistryError, ServerTooOld
 from registry.features.steering.state import SetDrain, SetWeight
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
@@ -20,6 +19,7 @@ from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Node, Service, ServiceAddress, Weights
+from registry.values.definitions import CheckDefinition
 from registry.values.steering import Target
 from support.agents.local_agent import (
     NODE,

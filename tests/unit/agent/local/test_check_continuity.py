@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from registry.agent.local import check_states
 from registry.agent.local.check_states import OVERDUE_S_MAX
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import CONFIG, KINDS, SECOND, running, service, state_of, ttl
 from support.timing import manual_clock
 from support.timing.manual_clock import ManualClock

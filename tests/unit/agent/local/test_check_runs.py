@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import running, service, state_of, ttl
 from support.timing.manual_clock import ManualClock
 

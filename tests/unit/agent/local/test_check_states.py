@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import SECOND, make_local, running, state_of, ttl
 from support.timing.manual_clock import ManualClock
 

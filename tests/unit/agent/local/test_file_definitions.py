@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition
 from registry.errors import ConfigError
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import SECOND, service, state_of, ttl
 
 

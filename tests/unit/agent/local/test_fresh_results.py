@@ -15,8 +15,8 @@ from registry.agent.checks.scheduler import EARLY_RUN_S
 from registry.agent.clock import pause
 from registry.agent.local.fresh_results import demand_passes
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import CONFIG, KINDS, SECOND, make_local, running, service, ttl
 from support.timing.manual_clock import ManualClock
 

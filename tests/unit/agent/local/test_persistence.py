@@ -13,8 +13,8 @@ from registry.agent.local.persistence import (
 )
 from registry.agent.local.record_file import RecordFile
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition
 from registry.errors import StorageError
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import make_local, running, service, state_of, ttl
 from support.timing.manual_clock import ManualClock
 

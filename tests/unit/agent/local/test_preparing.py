@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from registry.agent.local.state import LocalState
 from registry.config.definition_rules import DefinitionRefused
-from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.hooks import CheckResult, CheckType
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import KINDS, SECOND, running, service, state_of
 from support.timing.manual_clock import ManualClock
 

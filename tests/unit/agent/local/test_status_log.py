@@ -8,9 +8,9 @@ import pytest
 
 from registry.agent.local.state import LocalState
 from registry.agent.process.logs import split_fields
-from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.hooks import CheckResult, CheckType
+from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import SECOND, running
 from support.timing.manual_clock import ManualClock
 

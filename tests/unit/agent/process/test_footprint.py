@@ -16,7 +16,6 @@ from registry.agent.checks.grpc import CHECK_TYPE
 from registry.agent.local.preparing import prepare_check
 from registry.agent.records import FROM_FILE
 from registry.agent.roles.server import open_store
-from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, StorageError
 from registry.plugins import Plugins
@@ -24,6 +23,7 @@ from registry.state.regexp import Pattern
 from registry.storage.rocks import RocksStore
 from registry.testing.in_process import agent_in_process
 from registry.testing.process import AgentProcess
+from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 from support.gossip.swim import SwimPool
 

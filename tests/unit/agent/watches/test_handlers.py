@@ -20,7 +20,7 @@ from registry.agent.watches.handlers import (
     handler_key,
 )
 from registry.agent.watches.status import HandlerFailed
-from registry.config.definitions import WatchDefinition
+from registry.values.definitions import WatchDefinition
 
 LOGGER = "registry.agent"
 KINDS = {kind.key: kind for kind in builtin_watch_handlers()}

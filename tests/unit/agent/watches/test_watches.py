@@ -19,7 +19,6 @@ from registry.agent.local.state import LocalState
 from registry.agent.watches.handlers import builtin_watch_handlers
 from registry.agent.watches.runner import Watches
 from registry.agent.watches.status import HandlerFailed
-from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError, NoLeader, Rejected
 from registry.hooks import WatchHandler
 from registry.http.watch_data import render_watch
@@ -29,6 +28,7 @@ from registry.state.kv import KvDelete, KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service
+from registry.values.definitions import WatchDefinition
 from support.agents.local_agent import make_local, running, service
 from support.timing.manual_clock import ManualClock
 from support.timing.waiting import until

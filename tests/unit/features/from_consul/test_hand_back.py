@@ -19,12 +19,12 @@ from registry_consul_move.to_consul.client_back import PATH
 from registry.agent.local.preparing import complete_service
 from registry.agent.records import FROM_API, LocalService
 from registry.config.data_dir import CANARY_FILE, MOVED, has_consul_run, own_directory
-from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.flags import AGENT_FLAGS
 from registry.features.from_consul.client.formats import read_service_file
 from registry.features.from_consul.hand_back import directory, formats, keeper, raft
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.catalog import Locality, ServicePort, Weights
+from registry.values.definitions import CheckDefinition, ServiceDefinition
 from support.timing.waiting import until
 
 REGISTER, FREEZE = "/v1/agent/service/register", "/v1/operator/freeze?stage="

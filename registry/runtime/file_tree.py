@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import PurePath
 from typing import Final, NamedTuple
 
-from registry.cli.command import CommandError
+from registry.errors import FilesError
 
 #: The most bytes and files that a release can have.
 BYTES_MAX: Final = 8 << 20
@@ -37,10 +37,10 @@ _SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__"
 _VOLUME_FOLDER: Final = re.compile(r"\.\.(data|data_tmp|\d[\d_.]+)")
 
 #: The names that lead from the root to an entry. None of the folders on the way is a link.
-Location = tuple[str, ...]
+TreePath = tuple[str, ...]
 
 
-class Kind(enum.Enum):
+class EntryKind(enum.Enum):
     """The type of an entry itself, not of what it links to."""
 
     FILE = enum.auto()
@@ -49,10 +49,10 @@ class Kind(enum.Enum):
     OTHER = enum.auto()  # such as a device or a socket
 
 
-class Entry(NamedTuple):
+class TreeEntry(NamedTuple):
     """What the listing of a folder says about one name."""
 
-    kind: Kind
+    kind: EntryKind
     size_bytes: int = 0
 
 
@@ -63,7 +63,10 @@ class _BadLinkError(Exception):
 class FileTree(ABC):
     """The files below one folder. A subclass supplies the entries, and calls `scan`.
 
-    The methods block, and raise `CommandError`.
+    Subclass it to release files that are not on a disk, as in a commit or an archive, with the
+    rules of `release apply` for links and sizes. Call `scan`, `validate_count`, then `read_all`.
+
+    The methods block, and raise `FilesError`.
     """
 
     def __init__(self, name: str, root_parts: tuple[str, ...]) -> None:
@@ -71,26 +74,26 @@ class FileTree(ABC):
         self._name = name
         self._root_parts = root_parts
         self._entries_left = _ENTRIES_MAX
-        self._listings: dict[Location, Mapping[str, Entry]] = {}
+        self._listings: dict[TreePath, Mapping[str, TreeEntry]] = {}
         #: The paths to leave out. Folders end with a slash.
         self.ignored = set[str]()
         #: Where the content of each readable file is, by its path in the release.
-        self.files: dict[str, Location] = {}
+        self.files: dict[str, TreePath] = {}
         #: The error for each other path. It matters only if the release needs that file.
         self.unreadable: dict[str, str] = {}
         #: The paths in `unreadable` that are links.
         self.bad_links = set[str]()
 
     @abstractmethod
-    def entries_of(self, folder: Location) -> Mapping[str, Entry]:
+    def entries_of(self, folder: TreePath) -> Mapping[str, TreeEntry]:
         """Return the entries of a folder by their names, without following links."""
 
     @abstractmethod
-    def target_of(self, link: Location) -> PurePath:
+    def target_of(self, link: TreePath) -> PurePath:
         """Return the text of a link. Raises `OSError`."""
 
     @abstractmethod
-    def content_of(self, file: Location) -> bytes:
+    def content_of(self, file: TreePath) -> bytes:
         """Return the content of a regular file."""
 
     @property
@@ -106,17 +109,19 @@ class FileTree(ABC):
         self._walk("", ((),))
 
     def validate_count(self) -> None:
+        """Raise `FilesError` if `scan` has found no files, or over 10,000."""
         if self._has_too_many_files():
-            raise CommandError(f"{self._name} has over {_PATHS_MAX} files: name a smaller folder")
+            raise FilesError(f"{self._name} has over {_PATHS_MAX} files: name a smaller folder")
         if not (self.files or self.unreadable):
-            raise CommandError(
+            raise FilesError(
                 f"{self._name} has no files: name the directory with the configuration"
             )
 
     def validate_size(self) -> None:
+        """Raise `FilesError` if the files have over 64 MiB together. It reads no file."""
         if sum(map(self.size_of, self.files)) > _ALL_BYTES_MAX:
             limit = f"{_ALL_BYTES_MAX >> 20} MiB"
-            raise CommandError(f"{self._name} has over {limit}: name a smaller folder")
+            raise FilesError(f"{self._name} has over {limit}: name a smaller folder")
 
     def size_of(self, path: str) -> int:
         """Return the size of one of `files`, in bytes."""
@@ -124,7 +129,7 @@ class FileTree(ABC):
 
     def read(self, path: str) -> bytes:
         if path in self.unreadable:
-            raise CommandError(self.unreadable[path])
+            raise FilesError(self.unreadable[path])
         return self.content_of(self.files[path])
 
     def read_all(self) -> tuple[dict[str, bytes], dict[str, str]]:
@@ -134,14 +139,14 @@ class FileTree(ABC):
         for path in self.paths:
             try:
                 files[path] = self.read(path)
-            except CommandError as error:
+            except FilesError as error:
                 unreadable[path] = str(error)
         return files, unreadable
 
     def _has_too_many_files(self) -> bool:
         return len(self.files) + len(self.unreadable) > _PATHS_MAX
 
-    def _walk(self, prefix: str, folders: tuple[Location, ...]) -> None:
+    def _walk(self, prefix: str, folders: tuple[TreePath, ...]) -> None:
         """Add the files of the last of `folders`, whose path in the release is `prefix`."""
         for location in self._children(folders[-1]):
             if self._has_too_many_files():
@@ -156,12 +161,12 @@ class FileTree(ABC):
                 continue
             if target in folders:
                 continue  # a link to a folder above it would repeat the files without end
-            if self._entry(target).kind is Kind.FOLDER:
+            if self._entry(target).kind is EntryKind.FOLDER:
                 self._walk(f"{path}/", (*folders, target))
             else:
                 self._add_file(path, target)
 
-    def _children(self, folder: Location) -> Iterator[Location]:
+    def _children(self, folder: TreePath) -> Iterator[TreePath]:
         names = self._listing(folder)
         self._count_entries(len(names))
         for name in sorted(names):
@@ -169,11 +174,11 @@ class FileTree(ABC):
             if not (is_skipped or self._is_ignored((*folder, name))):
                 yield (*folder, name)
 
-    def _add_file(self, path: str, location: Location) -> None:
+    def _add_file(self, path: str, location: TreePath) -> None:
         entry = self._entry(location)
         if path != _as_text(path):
             self._refuse(path, "has a name that is not UTF-8: rename it")
-        elif entry.kind is not Kind.FILE or entry.size_bytes > BYTES_MAX:
+        elif entry.kind is not EntryKind.FILE or entry.size_bytes > BYTES_MAX:
             self._refuse(path, f"is not a regular file of up to {BYTES_MAX >> 20} MiB")
         else:
             self.files[path] = location
@@ -181,12 +186,12 @@ class FileTree(ABC):
     def _refuse(self, path: str, reason: str) -> None:
         self.unreadable[_as_text(path)] = f"{shown_path(path)} {reason}"
 
-    def _followed(self, location: Location) -> Location:
+    def _followed(self, location: TreePath) -> TreePath:
         """Return where an entry leads. Raises `_BadLinkError`.
 
         A plan prints values, so a link must not reveal a file such as `.git/config` either.
         """
-        if self._entry(location).kind is not Kind.LINK:
+        if self._entry(location).kind is not EntryKind.LINK:
             return location
         target = self._resolved(location)
         mounted = tuple(name for name in target if not _VOLUME_FOLDER.fullmatch(name))
@@ -194,7 +199,7 @@ class FileTree(ABC):
             raise self._leads_outside()
         return target
 
-    def _resolved(self, link: Location) -> Location:
+    def _resolved(self, link: TreePath) -> TreePath:
         """Follow a link to its end. It may pass above the root, but only on the root's own path."""
         root = self._root_parts
         position = (*root, *link[:-1])
@@ -206,7 +211,7 @@ class FileTree(ABC):
             if position and position == root[: len(position)]:
                 continue
             location = self._below_root(position)
-            if self._kind_on_the_way(location, is_last=not pending) is Kind.LINK:
+            if self._kind_on_the_way(location, is_last=not pending) is EntryKind.LINK:
                 if (links_left := links_left - 1) < 0:
                     raise _BadLinkError("is a loop of links: correct or delete it")
                 target = self._target(location)
@@ -214,21 +219,21 @@ class FileTree(ABC):
                 pending += reversed(target.parts)
         return self._below_root(position)
 
-    def _below_root(self, position: tuple[str, ...]) -> Location:
+    def _below_root(self, position: tuple[str, ...]) -> TreePath:
         depth = len(self._root_parts)
         if position[:depth] != self._root_parts:
             raise self._leads_outside()
         return position[depth:]
 
-    def _kind_on_the_way(self, location: Location, *, is_last: bool) -> Kind:
+    def _kind_on_the_way(self, location: TreePath, *, is_last: bool) -> EntryKind:
         if location[-1] == ".git" or self._is_ignored(location):
             raise self._leads_outside()
         entry = self._listing(location[:-1]).get(location[-1])
-        if entry is None or not (is_last or entry.kind in (Kind.FOLDER, Kind.LINK)):
+        if entry is None or not (is_last or entry.kind in (EntryKind.FOLDER, EntryKind.LINK)):
             raise _BadLinkError("links to a file that does not exist: correct or delete it")
         return entry.kind
 
-    def _target(self, link: Location) -> PurePath:
+    def _target(self, link: TreePath) -> PurePath:
         try:
             target = self.target_of(link)
         except OSError as error:
@@ -241,14 +246,14 @@ class FileTree(ABC):
             f"links to a file outside {self._name}, or to a hidden one: copy that instead"
         )
 
-    def _is_ignored(self, location: Location) -> bool:
+    def _is_ignored(self, location: TreePath) -> bool:
         path = "/".join(location)
         return path in self.ignored or f"{path}/" in self.ignored
 
-    def _entry(self, location: Location) -> Entry:
+    def _entry(self, location: TreePath) -> TreeEntry:
         return self._listing(location[:-1])[location[-1]]
 
-    def _listing(self, folder: Location) -> Mapping[str, Entry]:
+    def _listing(self, folder: TreePath) -> Mapping[str, TreeEntry]:
         if folder not in self._listings:
             self._validate_length("/".join(folder))
             self._listings[folder] = self.entries_of(folder)
@@ -256,7 +261,7 @@ class FileTree(ABC):
 
     def _validate_length(self, path: str) -> None:
         if len(path) > _PATH_LENGTH_MAX or path.count("/") > _DEPTH_MAX:
-            raise CommandError(
+            raise FilesError(
                 f"{shown_path(path)} has over {_PATH_LENGTH_MAX} characters or {_DEPTH_MAX} levels "
                 "of folders: move or delete it"
             )
@@ -264,7 +269,7 @@ class FileTree(ABC):
     def _count_entries(self, count: int) -> None:
         self._entries_left -= count
         if self._entries_left < 0:
-            raise CommandError(f"{self._name} has too many entries: name a smaller folder")
+            raise FilesError(f"{self._name} has too many entries: name a smaller folder")
 
 
 def shown_path(path: str) -> str:
