@@ -12,14 +12,13 @@ import asyncio
 import socket
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Any
 
 import msgspec
 
-from registry.hooks import CheckResult, CheckType, hookimpl
+from registry.hooks import CheckDefinition, CheckResult, CheckType, hookimpl
 
 
-class Settings(msgspec.Struct, forbid_unknown_fields=True):
+class Settings(msgspec.Struct):
     name: str
     expect: list[str] = []
 
@@ -43,12 +42,11 @@ class DnsCheck:
         return CheckResult("passing", answer)
 
 
-def create(definition: Any) -> DnsCheck:
-    """Raises ValueError for invalid settings; the agent then rejects the definition."""
-    settings = msgspec.convert(dict(definition.plugin_settings), Settings)
+def create(settings: Settings, definition: CheckDefinition) -> DnsCheck:
+    """Raises ValueError for an invalid address; the agent then rejects the definition."""
     return DnsCheck(settings.name, {str(ip_address(each)) for each in settings.expect})
 
 
 @hookimpl
-def registry_check_types() -> list[CheckType]:
-    return [CheckType(key="dns", type_name="dns", create=create)]
+def registry_check_types() -> list[CheckType[Settings]]:
+    return [CheckType(key="dns", type_name="dns", settings=Settings, create=create)]

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from registry.agent.checks.tcp import split_address
-from registry.config.check_types import check_key, schedules
+from registry.config.check_types import check_key, schedules, syntax_of
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definition_rules import STATUSES, check_error
 from registry.config.dialects import FILE
@@ -111,7 +111,8 @@ class Linter:
     def _unused_keys(self, check: CheckDefinition, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         """Yield the keys that belong to another type of check than the one that will run."""
         fields = {
-            kind.key: {kind.key, *(field.name for field in kind.fields)} for kind in self._types
+            kind.key: {kind.key, *(field.name for field in syntax_of(kind).fields)}
+            for kind in self._types
         }
         key = check_key(check)
         unused = set[str]().union(*fields.values()) - fields.get(key, set())

@@ -6,22 +6,70 @@ Their runners are in `registry.agent.checks`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
-from registry.hooks import CheckField, CheckRunner, CheckType
+import msgspec
+
+from registry.hooks import CheckRunner, CheckType
 from registry.values.definitions import CheckDefinition
 
 
+class CheckField(msgspec.Struct, frozen=True):
+    """A field of check definitions that belongs to a built-in type of check.
+
+    `name` is the field's name in files, in lower case with underscores, such as "max_age". HTTP
+    clients write it without underscores: "MaxAge". They may also keep the underscores, unless
+    `CheckDefinition` itself has the field. Case never matters.
+
+    A duration arrives as nanoseconds. A field that a definition omits is absent from
+    `plugin_settings`, so read it with `get`.
+    """
+
+    name: str
+    kind: Literal[
+        "string", "bool", "int", "duration", "strings", "map", "header", "any", "ints"
+    ] = "string"
+    file_names: tuple[str, ...] = ()  # aliases in configuration files, in lower case
+    http_names: tuple[str, ...] = ()  # aliases in HTTP requests, in lower case
+    api_name: str = ""  # the spelling in the OpenAPI document; by default derived from `name`
+
+
 class CheckSyntax(NamedTuple):
-    """The part of a `CheckType` that reading and validating a definition needs."""
+    """What reading and validating a definition needs to know about a type of check.
+
+    Consul spreads a check's settings over several `fields` of the definition. A plugin's type has
+    no `fields`, because all its settings are the value of its `key`.
+
+    `selected_by` lists the attributes of `CheckDefinition` that select the type, if they are not
+    named like the key. `schedule` says whether a definition needs an interval, a TTL, or neither.
+    """
 
     key: str
     fields: tuple[CheckField, ...]
     selected_by: tuple[str, ...] = ()
     schedule: Literal["interval", "ttl", "none"] = "interval"
 
-    def run_by(self, create: Callable[[Any], CheckRunner], *, type_name: str) -> CheckType:
-        return CheckType(type_name=type_name, create=create, **self._asdict())
+    def run_by(
+        self, create: Callable[[CheckDefinition], CheckRunner], *, type_name: str
+    ) -> CheckType[object]:
+        return _BuiltinType(
+            key=self.key,
+            type_name=type_name,
+            settings=object,
+            create=lambda _, definition: create(definition),
+            syntax=self,
+        )
+
+
+class _BuiltinType(CheckType[object], frozen=True, kw_only=True):
+    syntax: CheckSyntax
+
+
+def syntax_of(kind: CheckType | CheckSyntax) -> CheckSyntax:
+    """Return how definitions write this type of check."""
+    if isinstance(kind, CheckSyntax):
+        return kind
+    return kind.syntax if isinstance(kind, _BuiltinType) else CheckSyntax(kind.key, fields=())
 
 
 #: Fields of all types that can use TLS.

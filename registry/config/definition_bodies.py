@@ -11,6 +11,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from registry.config.check_types import syntax_of
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import validate_service
 from registry.errors import ConfigError
@@ -50,7 +51,7 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
         name = "CheckID" if field == "id" else api_name(field)
         body[name] = f"{value}ns" if field.endswith("_ns") else value
     key, settings = check.plugin_type, check.plugin_settings
-    declares = not key or any(kind.key == key and kind.fields for kind in check_types)
+    declares = not key or any(kind.key == key and syntax_of(kind).fields for kind in check_types)
     # Add the settings of a plugin's check type. Declared fields and a plain `{key: value}` go at
     # the top level; any other object goes back under the type's key.
     return body | (settings if declares or settings.keys() == {key} else {key: settings})

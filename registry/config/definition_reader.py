@@ -21,14 +21,19 @@ from typing import Any, Literal, cast
 from msgspec import Struct
 from msgspec.structs import fields, replace
 
-from registry.config.check_types import BUILTIN, CheckSyntax, check_key
+from registry.config.check_types import BUILTIN, CheckField, CheckSyntax, check_key, syntax_of
 from registry.config.dialects import DEFINITION_BODY, FILE
 from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
 from registry.errors import closest_name, did_you_mean
-from registry.hooks import CheckField, CheckType
+from registry.hooks import CheckType
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
-from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.values.definitions import (
+    CheckDefinition,
+    ServiceDefinition,
+    WatchDefinition,
+    pack_settings,
+)
 from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.text.api_names import api_name
@@ -141,23 +146,18 @@ def _check(kinds: Mapping[str, CheckType | CheckSyntax], /, **found: Any) -> Che
         return check
     key = next((name for name in reversed(values) if name in kinds and values[name] != ""), "")
     kind = kinds.get(key or check_key(check))
-    names = {field.name for field in kind.fields} if kind else set()
+    names = {field.name for field in syntax_of(kind).fields} if kind else set()
     settings = {name: value for name, value in values.items() if name in names}
     if key and not names:
-        settings = _as_settings(key, values[key])
+        settings = pack_settings(key, values[key])
     return replace(check, plugin_type=key, plugin_settings=settings)
-
-
-def _as_settings(key: str, value: Any) -> dict[str, Any]:
-    """Return a plugin's settings: an object unchanged, any other value as `{key: value}`."""
-    return value if isinstance(value, dict) else {key: value}
 
 
 def _declared(source: DefinitionOrigin, check_types: Iterable[CheckType | CheckSyntax]) -> _Members:
     """Return the fields that these check types declare. For a duplicate, the first type wins."""
     declared: dict[str, CheckField] = {}
     for kind in check_types:
-        for each in kind.fields or (CheckField(kind.key, "any"),):
+        for each in syntax_of(kind).fields or (CheckField(kind.key, "any"),):
             declared.setdefault(each.name, each)
     members: _Members = {}
     for each in declared.values():
@@ -311,7 +311,7 @@ def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -
     name = found[0]
     path, value = f"{where}.{name}", given.pop(name)
     if name in named:
-        settings = _as_settings(named[name], FILE.read("any", value, path))
+        settings = pack_settings(named[name], FILE.read("any", value, path))
         return {"plugin_handler": named[name], "plugin_settings": settings}
     if name == "http_handler_config":
         return _http_handler(path, value)

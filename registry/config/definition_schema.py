@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
-from registry.config.check_types import BUILTIN, CheckSyntax
+import msgspec
+
+from registry.config.check_types import BUILTIN, CheckSyntax, syntax_of
 from registry.config.decoding import SCHEMA_KEY
 from registry.config.definition_reader import (
     WATCH_FIELDS,
@@ -36,7 +38,7 @@ def definition_schema(check_types: Sequence[CheckType], handlers: Collection[str
 
     A file may also have settings of the agent. Only their top-level names are checked.
     """
-    types = tuple(check_types) or BUILTIN
+    types = tuple(map(syntax_of, check_types)) or BUILTIN
     named_check = {"allOf": [_CHECK], "anyOf": _each_required(("name", "id"))}
     properties: Schema = {name: {} for name in ROOT.members}
     properties |= {
@@ -47,15 +49,34 @@ def definition_schema(check_types: Sequence[CheckType], handlers: Collection[str
         "checks": _list_of(named_check),
         "watches": _list_of(_watch(handlers)),
     }
+    definitions = {"service": _service(types), "check": _check(types)}
+    for kind in check_types:
+        if not syntax_of(kind).fields:
+            _add_settings(definitions, kind)
     return {
         SCHEMA_KEY: "http://json-schema.org/draft-07/schema#",  # the draft that most editors know
         "title": "Services, checks and watches of the registry",
         **_object(properties),
-        "definitions": {"service": _service(types), "check": _check(types)},
+        "definitions": definitions,
     }
 
 
-def _service(types: tuple[CheckType | CheckSyntax, ...]) -> Schema:
+def _add_settings(definitions: Schema, kind: CheckType) -> None:
+    """Describe the key of a plugin's check by the type that the plugin declares."""
+    key = kind.key.casefold()
+    try:
+        (value,), parts = msgspec.json.schema_components(
+            [kind.settings],
+            schema_hook=lambda custom: {"title": custom.__name__},  # accepts any value
+            ref_template=f"#/definitions/{key}.{{name}}",
+        )
+    except TypeError:  # a default has no form in JSON, so the key stays open to any value
+        return
+    definitions["check"]["properties"][key] = value
+    definitions |= {f"{key}.{name}": part for name, part in parts.items()}
+
+
+def _service(types: tuple[CheckSyntax, ...]) -> Schema:
     properties = FILE.schema(service_kind("file", types))["properties"]
     properties["port"] |= {"minimum": 0, "maximum": PORT_MAX}
     properties |= {"check": _CHECK, "checks": _list_of(_CHECK)}
@@ -64,7 +85,7 @@ def _service(types: tuple[CheckType | CheckSyntax, ...]) -> Schema:
     return _object(properties) | {"required": ["name"]}
 
 
-def _check(types: tuple[CheckType | CheckSyntax, ...]) -> Schema:
+def _check(types: tuple[CheckSyntax, ...]) -> Schema:
     properties = FILE.schema(check_kind("file", types))["properties"]
     properties |= {"status": {"enum": list(STATUSES)}, "http": _URL}
     selectors = (name for kind in types for name in kind.selected_by or (kind.key,))

@@ -2,7 +2,7 @@
 
 An unknown member or a value of the wrong type is an `InvalidKey`. For a file, its text says what to
 write instead. For a body it is Consul's text, which clients may compare. The names of kinds are
-those of `registry.config.key_table` and `hooks.CheckField`.
+those of `registry.config.key_table` and `registry.config.check_types.CheckField`.
 """
 
 from __future__ import annotations

@@ -22,7 +22,6 @@ Built-in features come first, then installed plugins by name, then plugin direct
 """
 
 from registry.hooks.checks import (
-    CheckField,
     CheckResult,
     CheckRunner,
     CheckType,
@@ -154,7 +153,6 @@ __all__ = [  # noqa: RUF022 - reports list the hooks in this order
     "ChangeKind",
     "ChangeSink",
     "CheckDefinition",
-    "CheckField",
     "CheckResult",
     "CheckRunner",
     "CheckType",

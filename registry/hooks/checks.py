@@ -6,11 +6,13 @@ from collections.abc import (
     Callable,
     Iterable,
 )
-from typing import Annotated, Any, Literal, Protocol
+from typing import Annotated, Generic, Protocol
 
 import msgspec
 
+from registry.hooks.generics import SettingsT, TypeForm
 from registry.hooks.markers import hookspec
+from registry.values.definitions import CheckDefinition
 
 
 class CheckResult(msgspec.Struct, frozen=True):
@@ -34,52 +36,24 @@ class CheckRunner(Protocol):
         ...
 
 
-class CheckField(msgspec.Struct, frozen=True):
-    """A field of check definitions that belongs to a type of check.
-
-    `name` is the field's name in files, in lower case with underscores, such as "max_age". HTTP
-    clients write it without underscores: "MaxAge". They may also keep the underscores, unless
-    `CheckDefinition` itself has the field. Case never matters.
-
-    A duration arrives as nanoseconds. A field that a definition omits is absent from
-    `plugin_settings`, so read it with `get`.
-    """
-
-    name: str
-    kind: Literal[
-        "string", "bool", "int", "duration", "strings", "map", "header", "any", "ints"
-    ] = "string"
-    file_names: tuple[str, ...] = ()  # aliases in configuration files, in lower case
-    http_names: tuple[str, ...] = ()  # aliases in HTTP requests, in lower case
-    api_name: str = ""  # the spelling in the OpenAPI document; by default derived from `name`
-
-
-class CheckType(msgspec.Struct, frozen=True, kw_only=True):
+class CheckType(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
     """A type of check.
 
-    `key` is the field of a check definition that selects this type ("http", "tcp", "dns-lookup").
-    `create` receives the definition, a `registry.config.definitions.CheckDefinition`. It raises
-    `ValueError` with one clear sentence if the settings are invalid. `type_name` is the value of
-    `Type` in the API.
+    `key` is the field of a check definition that selects this type, such as "disk". `type_name` is
+    the value of `Type` in the API.
 
-    In `fields`, declare each field that the type reads, including the `key`. If `CheckDefinition`
-    has an attribute for a field, the value arrives there. All other values arrive in the
-    definition's `plugin_settings`, by name.
+    `settings` is the type of the key's value: `str` for `"disk": "/"`, or a `msgspec.Struct` for
+    `"disk": {"path": "/"}`. The agent converts the value as it does for `registry_settings`, and
+    rejects a definition with a wrong value.
 
-    Without `fields`, the key accepts any value. For the key "disk", `"disk": {"path": "/"}` gives
-    the `plugin_settings` `{"path": "/"}`, and `"disk": "/"` gives `{"disk": "/"}`.
-
-    Only built-in types use `selected_by` and `schedule`. `selected_by` lists the attributes of
-    `CheckDefinition` that select the type, if they are not named like the key. `schedule` says
-    whether a definition needs an interval, a TTL, or neither.
+    `create(settings, definition)` receives the converted value, and the `CheckDefinition` with the
+    fields that all checks have. To reject the definition, it raises `ValueError` with one sentence.
     """
 
     key: str
     type_name: str
-    create: Callable[[Any], CheckRunner]
-    fields: tuple[CheckField, ...] = ()
-    selected_by: tuple[str, ...] = ()
-    schedule: Literal["interval", "ttl", "none"] = "interval"
+    settings: TypeForm[SettingsT]
+    create: Callable[[SettingsT, CheckDefinition], CheckRunner]
 
 
 @hookspec

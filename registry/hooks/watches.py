@@ -8,24 +8,30 @@ from collections.abc import (
     Iterable,
     Sequence,
 )
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Generic, Literal
 
 import msgspec
 
+from registry.hooks.generics import SettingsT, TypeForm
 from registry.hooks.markers import hookspec
+from registry.values.definitions import WatchDefinition
 
 
-class WatchHandler(msgspec.Struct, frozen=True, kw_only=True):
+class WatchHandler(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
     """An action that a watch can trigger.
 
-    `key` is the field of the watch definition that selects it ("args", "http_handler_config").
-    `create` receives the `WatchDefinition` and returns a plain or async function of (index, data as
-    JSON bytes). Each watch makes one call at a time; changes during a call are merged into the
-    next call.
+    `key` is the field of a watch definition that selects it, in place of "args". `settings` is the
+    type of the key's value, as for `CheckType`.
+
+    `create(settings, watch)` receives the converted value and the `WatchDefinition`. To reject the
+    watch, it raises `ValueError` with one sentence. It returns a plain or async function of (index,
+    data as JSON bytes). Each watch makes one call at a time; changes during a call are merged into
+    the next call.
     """
 
     key: str
-    create: Callable[[Any], Callable[[int, bytes], Awaitable[None]]]
+    settings: TypeForm[SettingsT]
+    create: Callable[[SettingsT, WatchDefinition], Callable[[int, bytes], Awaitable[None] | None]]
 
 
 @hookspec

@@ -38,6 +38,8 @@ def _fields(kind: type[msgspec.Struct]) -> list[tuple[str, typing.Any]]:
 
 
 def _value_error(value: object, kind: typing.Any) -> str | None:
+    if typing.get_origin(kind) is type:
+        return _type_error(value)
     arguments = typing.get_args(kind) if isinstance(kind, UnionType) else (kind,)
     if any(typing.get_origin(each) is Callable for each in arguments):
         is_valid = callable(value) or (value is None and _NONE in arguments)
@@ -46,5 +48,16 @@ def _value_error(value: object, kind: typing.Any) -> str | None:
         # Without `builtin_types`, msgspec would accept a str for bytes, as base64.
         msgspec.convert(value, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
+        return str(error)
+    return None
+
+
+def _type_error(value: object) -> str | None:
+    """The error text unless `value` is a type that msgspec can convert to."""
+    if not (isinstance(value, type | typing.NewType) or typing.get_origin(value)):
+        return f"Expected a type, got `{type(value).__name__}`"
+    try:
+        msgspec.json.Decoder(value)
+    except Exception as error:  # this evaluates the plugin's annotations
         return str(error)
     return None

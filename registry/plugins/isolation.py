@@ -62,6 +62,8 @@ from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
+from registry.plugins.settings import convert_settings
+from registry.values.definitions import CheckDefinition, WatchDefinition
 
 #: Time limit for reading one configuration file.
 READ_LIMIT_S = 10.0
@@ -149,36 +151,44 @@ class _Factory(msgspec.Struct, frozen=True):
     the definition, fails, or takes longer than `CREATE_LIMIT_S`.
     """
 
-    create: Callable[[Any], Any]
+    kind: CheckType | WatchHandler
     method: str
     record: PluginRecord
     hook: str
 
-    def now(self, definition: Any) -> Any:
+    def now(self, given: object, definition: Any) -> Any:
         """Call `create` and block until it returns. For threads without an event loop."""
         try:
-            made = self.record.call_now(self.hook, self._try, definition, limit_s=CREATE_LIMIT_S)
-        except PluginError as error:
-            raise ValueError(str(error)) from error
-        return self._checked(made)
-
-    async def soon(self, definition: Any) -> Any:
-        """Call `create` without blocking the agent's event loop."""
-        try:
-            made = await self.record.call_isolated(
-                self.hook, self._try, definition, limit_s=CREATE_LIMIT_S
+            made = self.record.call_now(
+                self.hook, self._try, given, definition, limit_s=CREATE_LIMIT_S
             )
         except PluginError as error:
             raise ValueError(str(error)) from error
         return self._checked(made)
 
-    def _try(self, definition: Any) -> Any:
-        """Call `create`, and return its error instead of raising it.
+    async def soon(self, given: object, definition: Any) -> Any:
+        """Call `create` without blocking the agent's event loop."""
+        try:
+            made = await self.record.call_isolated(
+                self.hook, self._try, given, definition, limit_s=CREATE_LIMIT_S
+            )
+        except PluginError as error:
+            raise ValueError(str(error)) from error
+        return self._checked(made)
+
+    def _try(self, given: object, definition: Any) -> Any:
+        """Convert the settings and call `create`. Returns an error instead of raising it.
 
         Otherwise one client's invalid definitions would count as failures, and pause the hook.
         """
         try:
-            made = self.create(definition)
+            settings = convert_settings(given, self.kind.settings, self.kind.key)
+        except ConfigError as error:
+            return ValueError(str(error))
+        except Exception as error:  # from the plugin's `__post_init__`
+            return error
+        try:
+            made = self.kind.create(settings, definition)
         except Exception as error:
             return error
         if not callable(getattr(made, self.method, None)):
@@ -193,26 +203,35 @@ class _Factory(msgspec.Struct, frozen=True):
         return made
 
 
-class IsolatedCheckType(CheckType, frozen=True, kw_only=True):
-    """A plugin's check type. `create` blocks, so the agent's event loop awaits `create_soon`."""
+class IsolatedCheckType(CheckType[Any], frozen=True, kw_only=True):
+    """A plugin's check type. `create` blocks, so the agent's event loop awaits `create_soon`.
 
-    create_soon: Callable[[Any], Awaitable[CheckRunner]]
+    Both take the settings as they were written, and convert them in a thread of the plugin.
+    """
+
+    create_soon: Callable[[object, CheckDefinition], Awaitable[CheckRunner]]
 
 
 def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> IsolatedCheckType:
-    factory = _Factory(kind.create, "run", record, hook)
+    factory = _Factory(kind, "run", record, hook)
 
     def isolated(runner: Any) -> CheckRunner:
         wrapper = FollowingRunner if hasattr(runner, "follow") else IsolatedRunner
         return wrapper(runner, record, hook)
 
-    def create(definition: Any) -> CheckRunner:
-        return isolated(factory.now(definition))
+    def create(given: object, definition: CheckDefinition) -> CheckRunner:
+        return isolated(factory.now(given, definition))
 
-    async def create_soon(definition: Any) -> CheckRunner:
-        return isolated(await factory.soon(definition))
+    async def create_soon(given: object, definition: CheckDefinition) -> CheckRunner:
+        return isolated(await factory.soon(given, definition))
 
-    return IsolatedCheckType(**asdict(replace(kind, create=create)), create_soon=create_soon)
+    return IsolatedCheckType(
+        key=kind.key,
+        type_name=kind.type_name,
+        settings=kind.settings,
+        create=create,
+        create_soon=create_soon,
+    )
 
 
 class IsolatedRunner:
@@ -277,10 +296,12 @@ class FollowingRunner(IsolatedRunner):
 
 def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
     """Wrap a watch handler. The wrapped `create` blocks until the plugin has answered."""
-    factory = _Factory(handler.create, "__call__", record, hook)
+    factory = _Factory(handler, "__call__", record, hook)
 
-    def create(definition: Any) -> Callable[[int, bytes], Awaitable[None]]:
-        function = factory.now(definition)
+    def create(
+        given: object, definition: WatchDefinition
+    ) -> Callable[[int, bytes], Awaitable[None]]:
+        function = factory.now(given, definition)
 
         async def handle(index: int, data: bytes) -> None:
             await record.call(hook, function, index, data, limit_s=HANDLER_LIMIT_S)

@@ -12,7 +12,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 import msgspec
 from msgspec import inspect
@@ -51,38 +52,76 @@ def read_settings(plugin: str, kind: type[msgspec.Struct], given: object) -> msg
     field = f"{SETTINGS_KEY}.{plugin}"
     if not isinstance(given, Mapping):
         raise ConfigError("must be an object", field=field)
-    known = [one.encode_name for one in msgspec.structs.fields(kind)]
-    if unknown := [name for name in given if name not in known]:
-        hint = f"available: {', '.join(known)}" if known else "the plugin has no settings"
-        raise ConfigError(f"unknown key {unknown[0]!r}; {hint}", field=field)
+    return cast("msgspec.Struct", convert_settings(given, kind, field))
+
+
+def convert_settings(given: object, kind: Any, field: str) -> Any:
+    """Convert the settings of a plugin, or of its check or watch handler, to their declared type.
+
+    Raises `ConfigError` with the place of the wrong value, which begins with `field`.
+    """
     try:
-        return msgspec.convert(_with_lists(given, inspect.type_info(kind)), kind, strict=True)
+        prepared = _prepared(given, inspect.type_info(kind), field)
+        return msgspec.convert(prepared, kind, strict=True, dec_hook=_decode_path)
     except (msgspec.ValidationError, ValueError, TypeError) as error:
-        reason, _, place = str(error).partition(" - at `$.")
-        where = f"{field}.{place.rstrip('`')}" if place else field
-        raise ConfigError(reason, field=where) from error
+        reason, _, place = str(error).partition(" - at `$")
+        raise ConfigError(reason, field=field + place.rstrip("`")) from error
 
 
-def _with_lists(value: object, wanted: inspect.Type) -> object:
-    """Wrap an object in a list where the type expects a list.
+def _decode_path(kind: type, value: object) -> object:
+    """Convert text to a `Path`, which msgspec does not know. It checks the type of the result."""
+    return Path(value) if kind is Path and isinstance(value, str) else value
+
+
+_Record = inspect.StructType | inspect.DataclassType | inspect.TypedDictType
+
+
+def _prepared(value: object, wanted: inspect.Type, field: str) -> object:
+    """Wrap an object in a list where the type expects a list. Raises for an unknown key.
 
     The configuration reader unwraps lists of one object, because HCL writes blocks that way.
     """
     match wanted, value:
         case inspect.Metadata(type=inner), _:
-            return _with_lists(value, inner)
-        case inspect.UnionType(types=(inner, inspect.NoneType())), _:
-            return _with_lists(value, inner)
-        case inspect.CollectionType(item_type=inspect.StructType()), Mapping():
-            return _with_lists([value], wanted)
+            return _prepared(value, inner, field)
+        case inspect.UnionType(types=types), Mapping() | list():
+            return _prepared(value, _alternative(types, value), field)
+        case inspect.CollectionType(item_type=inner), Mapping() if _takes_object(inner):
+            return _prepared([value], wanted, field)
         case inspect.CollectionType(item_type=inner), list() as items:
-            return [_with_lists(each, inner) for each in items]
+            return [_prepared(each, inner, f"{field}[{at}]") for at, each in enumerate(items)]
         case inspect.DictType(value_type=inner), Mapping() as entries:
-            return {name: _with_lists(each, inner) for name, each in entries.items()}
-        case inspect.StructType(fields=fields), Mapping() as entries:
-            types = {each.encode_name: each.type for each in fields}
-            return {
-                name: _with_lists(each, types.get(name, inspect.AnyType()))
-                for name, each in entries.items()
-            }
+            return {name: _prepared(each, inner, f"{field}[...]") for name, each in entries.items()}
+        case _, Mapping() as entries if isinstance(wanted, _Record):
+            return _prepared_record(entries, wanted, field)
     return value
+
+
+def _prepared_record(given: Mapping[str, object], wanted: _Record, field: str) -> object:
+    types = {each.encode_name: each.type for each in wanted.fields}
+    if isinstance(wanted, inspect.StructType) and wanted.tag_field:
+        types[wanted.tag_field] = inspect.AnyType()
+    if unknown := [name for name in given if name not in types]:
+        hint = f"available: {', '.join(types)}" if types else "the plugin has no settings"
+        raise ConfigError(f"unknown key {unknown[0]!r}; {hint}", field=field)
+    return {name: _prepared(each, types[name], f"{field}.{name}") for name, each in given.items()}
+
+
+def _alternative(types: tuple[inspect.Type, ...], value: object) -> inspect.Type:
+    """Return the member of a union that an object or a list must match."""
+    plain = [each.type if isinstance(each, inspect.Metadata) else each for each in types]
+    if isinstance(value, Mapping):
+        for each in filter(_takes_object, plain):
+            if not isinstance(each, inspect.StructType) or value.get(each.tag_field) == each.tag:
+                return each
+    lists = (each for each in plain if isinstance(each, inspect.CollectionType))
+    return next(lists, inspect.AnyType())
+
+
+def _takes_object(kind: inspect.Type) -> bool:
+    match kind:
+        case inspect.Metadata(type=inner):
+            return _takes_object(inner)
+        case inspect.UnionType(types=types):
+            return any(map(_takes_object, types))
+    return isinstance(kind, _Record | inspect.DictType | inspect.AnyType)

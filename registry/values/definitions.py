@@ -52,7 +52,7 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     failures_before_critical: int = 0
     failures_before_warning: int = 0  # 0: same as for critical
     deregister_critical_service_after_ns: int = 0
-    #: For check types whose fields are not listed above: the key of the type and its settings.
+    #: For the agent's own use: the key and the stored settings of a type that is not listed above.
     plugin_type: str = ""
     plugin_settings: dict[str, object] = msgspec.field(default_factory=dict)
 
@@ -87,8 +87,7 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     """What to watch, and the handler to call (compatibility.md, section 4.8).
 
     `type` is the kind of watch, such as "key" or "service". The fields up to `filter` are its
-    parameters. A plugin's handler finds the value of its key in `plugin_settings`: an object as it
-    is, and any other value as `{key: value}`.
+    parameters.
     """
 
     type: str
@@ -111,7 +110,7 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     http_header: dict[str, list[str]] = msgspec.field(default_factory=dict)
     http_timeout_ns: int = 10 * SECOND
     http_tls_skip_verify: bool = False
-    #: For handlers of plugins: the name of the handler and its settings.
+    #: For the agent's own use: the key and the stored settings of a plugin's handler.
     plugin_handler: str = ""
     plugin_settings: dict[str, object] = msgspec.field(default_factory=dict)
     #: Whether to call the handler again after any failure, until it succeeds.
@@ -127,3 +126,17 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     def label(self) -> str:
         """The watch's name in messages, such as "keyprefix flags/"."""
         return f"{self.type} {self.subject or self.state}".rstrip()
+
+
+def pack_settings(key: str, value: object) -> dict[str, object]:
+    """Return the value of a plugin's key in the stored form of `plugin_settings`, which is a map.
+
+    An object is stored as it is, unless it could be mistaken for `{key: value}`, the form of all
+    other values.
+    """
+    return value if isinstance(value, dict) and value.keys() != {key} else {key: value}
+
+
+def unpack_settings(key: str, stored: dict[str, object]) -> object:
+    """The inverse of `pack_settings`."""
+    return stored[key] if stored.keys() == {key} else stored

@@ -103,7 +103,14 @@ def hostile(act: Callable[[], Any]) -> dict[str, Any]:
     class Checks(Misbehaviour):
         @hookimpl
         def registry_check_types(self) -> list[CheckType]:
-            return [CheckType(key="hostile", type_name="hostile", create=lambda found: self)]
+            return [
+                CheckType(
+                    key="hostile",
+                    type_name="hostile",
+                    settings=object,
+                    create=lambda settings, found: self,
+                )
+            ]
 
     class Sources(Misbehaviour):
         @hookimpl
@@ -118,7 +125,11 @@ def hostile(act: Callable[[], Any]) -> dict[str, Any]:
     class Handlers(Misbehaviour):
         @hookimpl
         def registry_watch_handlers(self) -> list[WatchHandler]:
-            return [WatchHandler(key="hostile", create=lambda found: self.soon)]
+            return [
+                WatchHandler(
+                    key="hostile", settings=object, create=lambda settings, found: self.soon
+                )
+            ]
 
     class Sinks(Misbehaviour):
         @hookimpl

@@ -62,7 +62,14 @@ class ConfigurablePlugin:
 
     @hookimpl
     def registry_check_types(self) -> list[CheckType]:
-        return [CheckType(key="mine", type_name="mine", create=lambda definition: self)]
+        return [
+            CheckType(
+                key="mine",
+                type_name="mine",
+                settings=object,
+                create=lambda settings, definition: self,
+            )
+        ]
 
     async def run(self) -> CheckResult:
         return CheckResult("passing", "mine")
@@ -80,7 +87,9 @@ class ConfigurablePlugin:
         async def handle(index: int, data: bytes) -> None:
             self.watched.append(json.loads(data))
 
-        return [WatchHandler(key="mine", create=lambda definition: handle)]
+        return [
+            WatchHandler(key="mine", settings=object, create=lambda settings, definition: handle)
+        ]
 
     @hookimpl
     def registry_kv_validators(self) -> list[KvValidator]:

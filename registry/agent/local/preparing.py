@@ -22,7 +22,7 @@ from registry.errors import Rejected
 from registry.hooks import CheckRunner, CheckType, SourcedService
 from registry.plugins.isolation import IsolatedCheckType
 from registry.values.catalog import ServiceAddress, usual_port
-from registry.values.definitions import CheckDefinition, ServiceDefinition
+from registry.values.definitions import CheckDefinition, ServiceDefinition, unpack_settings
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
@@ -156,7 +156,9 @@ async def plugin_runner(
     authorize()
     _validate_check(definition, source, config)
     try:
-        return await kind.create_soon(definition)
+        return await kind.create_soon(
+            unpack_settings(kind.key, definition.plugin_settings), definition
+        )
     except ValueError as error:
         raise _invalid(error) from error
 
@@ -179,7 +181,7 @@ def prepare_check(
     if kind is None:
         raise DefinitionRefused(f'check {definition.id}: there is no check type "{key}"')
     try:
-        runner = runner or kind.create(definition)
+        runner = runner or kind.create(unpack_settings(key, definition.plugin_settings), definition)
     except ValueError as error:
         raise _invalid(error) from error
     return LocalCheck(definition, kind.type_name, source, runner)

@@ -30,7 +30,7 @@ from registry.errors import ConfigError, Overloaded
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.redaction import redact_url
-from registry.values.definitions import WatchDefinition
+from registry.values.definitions import WatchDefinition, unpack_settings
 from registry.values.text.durations import SECOND, format_duration
 from registry.values.watch_types import PARAMETERS, WATCH_TYPES, watch_error
 
@@ -131,7 +131,7 @@ def make_handler(definition: WatchDefinition, plugins: Plugins) -> Any:
     if kind is None:
         raise ConfigError(f'there is no watch handler "{key}"', field="watches")
     try:
-        return kind.create(definition)
+        return kind.create(unpack_settings(key, definition.plugin_settings), definition)
     except ValueError as error:
         raise ConfigError(str(error), field="watches") from error
 
@@ -173,7 +173,13 @@ def _handler_label(definition: WatchDefinition) -> str:
 def builtin_watch_handlers() -> list[WatchHandler]:
     """Return the built-in handlers."""
     return [
-        WatchHandler(key="args", create=lambda watch: ExecHandler(watch.args)),
-        WatchHandler(key="handler", create=lambda watch: ExecHandler((SHELL, "-c", watch.handler))),
-        WatchHandler(key="http_handler_config", create=HttpHandler),
+        WatchHandler(key="args", settings=object, create=lambda _, watch: ExecHandler(watch.args)),
+        WatchHandler(
+            key="handler",
+            settings=object,
+            create=lambda _, watch: ExecHandler((SHELL, "-c", watch.handler)),
+        ),
+        WatchHandler(
+            key="http_handler_config", settings=object, create=lambda _, watch: HttpHandler(watch)
+        ),
     ]

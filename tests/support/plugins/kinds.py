@@ -12,12 +12,12 @@ class Kinds:
     """Has a check type and a watch handler, both with the key "mine"."""
 
     def __init__(self, create: Callable[[Any], Any]) -> None:
-        self._create = create
+        self._create = lambda settings, definition: create(definition)
 
     @hookimpl
     def registry_check_types(self) -> list[CheckType]:
-        return [CheckType(key="mine", type_name="mine", create=self._create)]
+        return [CheckType(key="mine", type_name="mine", settings=object, create=self._create)]
 
     @hookimpl
     def registry_watch_handlers(self) -> list[WatchHandler]:
-        return [WatchHandler(key="mine", create=self._create)]
+        return [WatchHandler(key="mine", settings=object, create=self._create)]

@@ -43,11 +43,11 @@ class Probe:
 
 @hookimpl
 def registry_check_types():
-    return [CheckType(key="probe", type_name="probe", create=lambda *_: Probe())]
+    return [CheckType(key="probe", type_name="probe", settings=object, create=lambda *_: Probe())]
 
 @hookimpl
 def registry_watch_handlers():
-    return [WatchHandler(key="notify", create=lambda _: Probe().run)]
+    return [WatchHandler(key="notify", settings=object, create=lambda settings, _: Probe().run)]
 """
 
 

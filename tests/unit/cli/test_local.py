@@ -24,7 +24,7 @@ class Moon:
 
 @hookimpl
 def registry_check_types():
-    return [CheckType(key="moon", type_name="moon", create=lambda definition: Moon())]
+    return [CheckType(key="moon", type_name="moon", settings=object, create=lambda *_: Moon())]
 
 
 @hookimpl

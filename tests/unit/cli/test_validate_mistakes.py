@@ -19,16 +19,15 @@ from registry.testing.command_line import RunCommand
 ROOT = Path(__file__).parents[3]
 #: The check type and the handler that plugin-recipes.md defines.
 PLUGIN = """
-from registry.hooks import CheckField, CheckType, WatchHandler, hookimpl
+from registry.hooks import CheckType, WatchHandler, hookimpl
 
 @hookimpl
 def registry_check_types():
-    fields = (CheckField("min_uptime", "int"),)
-    return [CheckType(key="min_uptime", type_name="uptime", create=print, fields=fields)]
+    return [CheckType(key="min_uptime", type_name="uptime", settings=int, create=print)]
 
 @hookimpl
 def registry_watch_handlers():
-    return [WatchHandler(key="address_file", create=print)]
+    return [WatchHandler(key="address_file", settings=object, create=print)]
 """
 
 
@@ -232,6 +231,7 @@ def test_the_schema_accepts_the_manual_and_the_examples(cli: RunCommand, tmp_pat
     assert [value for value in refused if "prot" not in value.get("service", ())] == []
     assert validator.is_valid(json.loads(check(min_uptime=1)))
     assert not validator.is_valid(json.loads(check(min_uptime="long")))
+    assert not validator.is_valid(json.loads(check(dns={"name": 1})))
 
 
 @pytest.fixture(scope="module")

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.config.check_types import BUILTIN
+from registry.config.check_types import BUILTIN, CheckField, CheckSyntax
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.error_collector import InvalidKey
 from registry.errors import ConfigError
-from registry.hooks import CheckField, CheckType
+from registry.hooks import CheckType
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
 from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.values.text.durations import SECOND
@@ -360,9 +360,7 @@ def test_values_that_the_api_ignores() -> None:
 
 
 def kind(key: str, *fields: CheckField) -> CheckType:
-    return CheckType(
-        key=key, type_name=key, create=lambda definition: pytest.fail("not run"), fields=fields
-    )
+    return CheckSyntax(key, fields).run_by(lambda _: pytest.fail("not run"), type_name=key)
 
 
 def test_a_check_type_of_a_plugin_has_settings() -> None:

@@ -762,13 +762,22 @@ class FakePlugins:
 
     def check_types(self) -> list[CheckType]:
         return [
-            CheckType(key=key, type_name=key, create=lambda definition: pytest.fail("not run"))
+            CheckType(
+                key=key,
+                type_name=key,
+                settings=object,
+                create=lambda settings, definition: pytest.fail("not run"),
+            )
             for key in ("http", "dns-lookup")
         ]
 
     def watch_handlers(self) -> list[WatchHandler]:
         return [
-            WatchHandler(key=key, create=lambda definition: pytest.fail("not called"))
+            WatchHandler(
+                key=key,
+                settings=object,
+                create=lambda settings, definition: pytest.fail("not called"),
+            )
             for key in ("args", "mail")
         ]
 

@@ -34,7 +34,9 @@ class Passing:
 
 
 def kind(key: str, runner: Any = Passing, type_name: str = "test") -> CheckType:
-    return CheckType(key=key, type_name=type_name, create=lambda definition: runner())
+    return CheckType(
+        key=key, type_name=type_name, settings=object, create=lambda settings, definition: runner()
+    )
 
 
 class OneKind:
@@ -152,12 +154,16 @@ async def test_registry_watch_handlers(plugins: Plugins) -> None:
             async def handle(index: int, data: bytes) -> None:
                 seen.append((index, data))
 
-            return [WatchHandler(key="collect", create=lambda definition: handle)]
+            return [
+                WatchHandler(
+                    key="collect", settings=object, create=lambda settings, definition: handle
+                )
+            ]
 
     plugins.add("mine", Plugin())
     handler = plugins.watch_handler("collect")
     assert handler is not None
-    await handler.create(None)(7, b"[]")
+    await handler.create({}, None)(7, b"[]")
     assert seen == [(7, b"[]")]
     assert reported(plugins, "mine")["Calls"] == 3  # the hook, `create` and the handler
 
@@ -304,7 +310,7 @@ async def test_the_error_of_a_failing_check_names_its_plugin(
     assert found is not None
     for _ in range(30):
         with pytest.raises(PluginError, match=f"plugin broken failed .*{re.escape(reason)}"):
-            await found.create(None).run()
+            await found.create({}, None).run()
     report = reported(plugins, "broken")
     assert report["Errors"] == [f"registry_check_types: {reason}"]
     assert report["ErrorCount"] == 30
@@ -324,10 +330,10 @@ def test_a_refused_definition_is_not_a_failure_of_the_plugin(plugins: Plugins) -
     assert mine is not None
     assert other is not None
     with pytest.raises(ValueError, match=r"^a port is needed$"):
-        mine.create(None)
+        mine.create({}, None)
     assert reported(plugins, "mine")["Errors"] == []
     with pytest.raises(ValueError, match="plugin broken failed in registry_check_types"):
-        other.create(None)
+        other.create({}, None)
     assert reported(plugins, "broken")["Errors"] == ["registry_check_types: KeyError: 'port'"]
 
 
@@ -454,7 +460,7 @@ class Runner:
 
 @hookimpl
 def registry_check_types():
-    return [CheckType(key=KEY, type_name=KEY, create=lambda definition: Runner())]
+    return [CheckType(key=KEY, type_name=KEY, settings=object, create=lambda *_: Runner())]
 """
 
 

@@ -39,7 +39,7 @@ def make(plugins: Plugins, create: Callable[[Definition], Any]) -> Any:
     plugins.add("mine", Kinds(create))
     kind = plugins.check_type("mine")
     assert kind is not None
-    return kind.create(None)
+    return kind.create({}, None)
 
 
 class Where:
@@ -77,7 +77,7 @@ def test_a_definition_is_refused_if_its_object_is_invalid(plugins: Plugins) -> N
     handler = plugins.watch_handler("mine")
     assert handler is not None
     with pytest.raises(ValueError, match=r"plugin mine failed .*returned NoneType, which has no"):
-        handler.create(None)
+        handler.create({}, None)
 
 
 async def test_a_check_can_report_its_status_by_itself(plugins: Plugins) -> None:
@@ -154,7 +154,7 @@ async def test_a_handler_runs_on_its_plugins_loop(plugins: Plugins) -> None:
     plugins.add("mine", Kinds(create))
     kind = plugins.watch_handler("mine")
     assert kind is not None
-    await kind.create(None)(7, b"[]")
+    await kind.create({}, None)(7, b"[]")
     assert calls == [(7, b"[]", "plugin-mine")]
 
 

@@ -48,7 +48,7 @@ def test_settings_have_the_type_that_the_plugin_defines() -> None:
     assert read == Settings("x", Limits(5))
 
 
-def _create(definition: Any) -> Any:
+def _create(settings: object, definition: Any) -> Any:
     raise NotImplementedError
 
 
@@ -64,7 +64,7 @@ class WithSettings:
 
     @hookimpl
     def registry_check_types(self) -> list[CheckType]:
-        return [CheckType(key="mine", type_name="mine", create=_create)]
+        return [CheckType(key="mine", type_name="mine", settings=object, create=_create)]
 
 
 def test_registry_settings() -> None:
@@ -97,7 +97,9 @@ class Counting(WithSettings):
     @hookimpl
     def registry_check_types(self) -> list[CheckType]:
         self.asked += 1
-        return [CheckType(key=f"mine{self.asked}", type_name="mine", create=_create)]
+        return [
+            CheckType(key=f"mine{self.asked}", type_name="mine", settings=object, create=_create)
+        ]
 
     @hookimpl
     def registry_storage_engines(self) -> list[Any]:

@@ -38,11 +38,14 @@ def giving(hook: str, kind: str, **fields: Any) -> object:
 
 GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
     "registry_storage_engines": ("StorageEngine", {"name": "x", "open": lambda _: MemoryStore()}),
-    "registry_check_types": ("CheckType", {"key": "x", "type_name": "x", "create": _nothing}),
+    "registry_check_types": (
+        "CheckType",
+        {"key": "x", "settings": str, "type_name": "x", "create": _nothing},
+    ),
     "registry_definition_sources": ("DefinitionSource", {"suffix": ".x", "load": _nothing}),
     "registry_service_transforms": ("ServiceTransform", {"name": "x", "transform": _nothing}),
     "registry_service_sources": ("ServiceSource", {"name": "x", "watch": _nothing}),
-    "registry_watch_handlers": ("WatchHandler", {"key": "x", "create": _nothing}),
+    "registry_watch_handlers": ("WatchHandler", {"key": "x", "settings": str, "create": _nothing}),
     "registry_change_sinks": ("ChangeSink", {"name": "x", "deliver": _nothing}),
     "registry_kv_validators": ("KvValidator", {"name": "x", "validate": _nothing}),
     "registry_http_routes": (

@@ -14,7 +14,8 @@ import pytest
 import registry
 
 MODULE = """
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.config.check_types import CheckField, CheckSyntax
+from registry.hooks import CheckResult
 
 
 class RedisRunner:
@@ -28,12 +29,8 @@ def create(definition):
     return RedisRunner()
 
 
-CHECK_TYPE = CheckType(
-    key="redis",
-    type_name="redis",
-    create=create,
-    fields=(CheckField("redis"), CheckField("redis_database", "int")),
-)
+FIELDS = (CheckField("redis"), CheckField("redis_database", "int"))
+CHECK_TYPE = CheckSyntax("redis", FIELDS).run_by(create, type_name="redis")
 """
 
 USE = """

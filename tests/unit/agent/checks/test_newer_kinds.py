@@ -37,7 +37,7 @@ def read(source: DefinitionOrigin = "http", **members: object) -> CheckDefinitio
 async def run(timeout_ns: int = 10 * SECOND, ca_file: str = "", **members: object) -> CheckResult:
     """Run the check that an HTTP body with these members defines."""
     definition = read(**members)
-    runner = KINDS[check_key(definition)].create(definition)
+    runner = KINDS[check_key(definition)].create({}, definition)
     with closing(Dialer(ClientTls(ca_file=ca_file))) as dialer, closing(Scripts()) as scripts:
         return await run_once(bound(runner, dialer, scripts), timeout_ns)
 

@@ -102,7 +102,7 @@ async def an_agent() -> AsyncIterator[Agent]:
 
 def runner_of(dialer: Dialer, **members: object) -> Any:
     definition = read_check({"Name": "c", **members}, source="http")
-    return bound(KINDS[check_key(definition)].create(definition), dialer)
+    return bound(KINDS[check_key(definition)].create({}, definition), dialer)
 
 
 @pytest.fixture

@@ -56,12 +56,12 @@ async def test_check_types_come_from_the_hook(clock: ManualClock) -> None:
         async def run(self) -> CheckResult:
             return CheckResult("passing", "checked")
 
-    def create(definition: CheckDefinition) -> Runner:
-        if definition.plugin_settings.get("bad"):
+    def create(settings: object, definition: CheckDefinition) -> Runner:
+        if settings == {"bad": True}:
             raise ValueError("bad is not good")
         return Runner()
 
-    kinds = {"mine": CheckType(key="mine", type_name="my-type", create=create)}
+    kinds = {"mine": CheckType(key="mine", type_name="my-type", settings=object, create=create)}
     local = LocalState(AgentConfig(), kinds.get, clock=clock)
     check = CheckDefinition(id="c", name="c", plugin_type="mine", interval_ns=SECOND)
     await local.add_check(check)

@@ -63,7 +63,9 @@ async def test_a_check_that_keeps_failing(
                 raise error(output)
             return CheckResult("critical", output)
 
-    kind = CheckType(key="own", type_name="own", create=lambda definition: Runner())
+    kind = CheckType(
+        key="own", type_name="own", settings=object, create=lambda settings, definition: Runner()
+    )
     local = LocalState(AgentConfig(), {"own": kind}.get, clock=clock)
     async with running(local):
         check = CheckDefinition(id="c", name="c", plugin_type="own", interval_ns=SECOND)

@@ -31,7 +31,7 @@ def shell(text: str) -> WatchDefinition:
 
 
 async def call(definition: WatchDefinition, index: int, data: bytes) -> None:
-    await KINDS[handler_key(definition)].create(definition)(index, data)
+    await KINDS[handler_key(definition)].create({}, definition)(index, data)
 
 
 async def test_a_program_reads_the_data_and_a_newline(tmp_path: Path) -> None:
@@ -140,7 +140,7 @@ async def dialer() -> AsyncIterator[Dialer]:
 def http_handler(dialer: Dialer, url: str, **fields: object) -> HttpHandler:
     definition = WatchDefinition(type="nodes", http_path=url, **fields)  # type: ignore[arg-type]
     assert handler_key(definition) == "http_handler_config"
-    handler = KINDS["http_handler_config"].create(definition)
+    handler = KINDS["http_handler_config"].create({}, definition)
     assert isinstance(handler, HttpHandler)
     handler.dialer = dialer
     return handler

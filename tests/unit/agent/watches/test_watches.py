@@ -81,7 +81,9 @@ class Recorder:
     def watch_handler(self, key: str) -> WatchHandler | None:
         kinds = {kind.key: kind for kind in builtin_watch_handlers()}
         if key == "args":
-            return WatchHandler(key="args", create=self.create)
+            return WatchHandler(
+                key="args", settings=object, create=lambda _, watch: self.create(watch)
+            )
         return kinds.get(key)
 
 

@@ -1,0 +1,19 @@
+"""The type variable for the settings of a check or a watch handler.
+
+Type checkers see a default for the variable, and `TypeForm`, which is like `type` but also accepts
+`int | str` and `Annotated`. Python 3.11 has neither at run time.
+"""
+
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm, TypeVar
+
+    SettingsT = TypeVar("SettingsT", default=Any)
+else:
+    from typing import TypeVar
+
+    SettingsT = TypeVar("SettingsT")
+    TypeForm = type
+
+__all__ = ["SettingsT", "TypeForm"]
