@@ -150,8 +150,14 @@ lint: $(VENV)/.test
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
+TEMPLATE_PARTS := from registry.cli.commands.new_plugin import PARTS; print(*PARTS, sep=",")
+
+# The second run checks the package that `registry plugins new` writes.
 types: $(VENV)/.test
 	$(BIN)/mypy
+	@rm -rf build/registry-sample
+	@$(BIN)/registry plugins new -dir=build -with=$$($(BIN)/python -c '$(TEMPLATE_PARTS)') sample >/dev/null
+	$(BIN)/mypy build/registry-sample
 
 layers: $(VENV)/.test
 	$(BIN)/lint-imports

@@ -21,7 +21,8 @@ app = FastAPI(title="Directory of services")
 
 
 async def api_of(request: Request) -> Api:
-    return request.state.api
+    api: Api = request.state.api
+    return api
 
 
 Registry = Annotated[Api, Depends(api_of)]

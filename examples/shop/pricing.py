@@ -40,5 +40,5 @@ app = FastAPI(lifespan=pricing)
 
 
 @app.get("/prices")
-async def prices():
+async def prices() -> dict[str, str]:
     return quote()

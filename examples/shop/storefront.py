@@ -21,7 +21,7 @@ http = httpx.AsyncClient(trust_env=False)
 
 
 @app.get("/")
-async def index():
+async def index() -> dict[str, object]:
     try:
         pricing = await storefront.registry.discover("pricing").pick(wait="5s")
         prices = (await http.get(pricing.url("/prices"))).raise_for_status().json()

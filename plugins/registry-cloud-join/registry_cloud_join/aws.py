@@ -104,7 +104,7 @@ def _pages(call: Any, token_name: str, **parameters: Any) -> Iterator[Any]:
     )
 
 
-def _instances(ec2: Any, arguments: Arguments) -> Iterator[str | None]:
+def _instances(ec2: Any, arguments: Arguments, /) -> Iterator[str | None]:
     filters = [
         {"Name": f"tag:{arguments['tag_key']}", "Values": [arguments["tag_value"]]},
         {"Name": "instance-state-name", "Values": ["running"]},
@@ -122,7 +122,7 @@ def _addresses(instance: Any, addr_type: str | None) -> list[str | None]:
     return [instance.get("PublicIpAddress" if addr_type == "public_v4" else "PrivateIpAddress")]
 
 
-def _tasks(ecs: Any, arguments: Arguments) -> Iterator[str | None]:
+def _tasks(ecs: Any, arguments: Arguments, /) -> Iterator[str | None]:
     tag = {"key": arguments["tag_key"], "value": arguments["tag_value"]}
     family = {"family": arguments["ecs_family"]} if "ecs_family" in arguments else {}
     for cluster in _clusters(ecs, arguments):

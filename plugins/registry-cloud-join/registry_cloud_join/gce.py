@@ -104,7 +104,8 @@ def _credentials(arguments: Arguments) -> tuple[Any, str | None]:
     if path := arguments.get("credentials_file"):
         credentials = Credentials.from_service_account_file(path, scopes=SCOPES)
         return credentials, credentials.project_id
-    return google.auth.default(scopes=SCOPES)
+    credentials, project = google.auth.default(scopes=SCOPES)
+    return credentials, project
 
 
 def _own_project() -> str:

@@ -64,7 +64,7 @@ def instances_of(container: Container, settings: Settings, node: str) -> list[So
     if not endpoints:
         needed = "exposed port in the network" if settings.internal else "published port"
         raise ValueError(f"it has no {needed}")
-    instances = []
+    instances: list[SourcedService] = []
     for endpoint in endpoints:
         own = by_port.get(endpoint.exposed, {})
         options = common | own

@@ -81,7 +81,8 @@ class Instances:
             if not self._slices_of_service[before.service]:
                 del self._slices_of_service[before.service]
         if given and given.addressType in self._settings.ip_families:
-            service = Key(key.namespace, (given.metadata.labels or {}).get(_SERVICE_LABEL, ""))
+            labels = given.metadata.labels if given.metadata else None
+            service = Key(key.namespace, (labels or {}).get(_SERVICE_LABEL, ""))
             ports = {each.name or "": each.port for each in given.ports or () if each.port}
             self._slices[key] = _Slice(service, ports, given.endpoints or [])
             self._slices_of_service.setdefault(service, set()).add(key)
@@ -90,8 +91,9 @@ class Instances:
     def _derive(self, key: Key) -> None:
         """Replace the instances that come from one slice."""
         source = self._slices.get(key)
-        template = source and self._templates.get(source.service)
-        new = {each.service.id: each for each in _instances(template, source)} if template else {}
+        new = {}
+        if source and (template := self._templates.get(source.service)):
+            new = {each.service.id: each for each in _instances(template, source)}
         for instance_id in self._ids_of_slice.pop(key, ()):
             if instance_id not in new:
                 del self._versions[instance_id][key]

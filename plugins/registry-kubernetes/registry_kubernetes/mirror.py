@@ -140,7 +140,8 @@ class Mirror:
         if wanted == registered:
             return
         if wanted is None:
-            if self._is_listed(registered.service.meta.get(NAMESPACE_KEY, "")):
+            assert registered is not None
+            if self._is_listed((registered.service.meta or {}).get(NAMESPACE_KEY, "")):
                 await self._deregister(instance_id)
             return
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import msgspec
+from lightkube.models.core_v1 import ServiceSpec
 from lightkube.resources.core_v1 import Service
 
 from registry.plugin_api import PORT_MAX, SERVERS_SERVICE_ID, WEIGHT_MAX, metadata_error
@@ -33,25 +34,28 @@ class Template(msgspec.Struct, frozen=True):
 def read_template(service: Service, settings: Settings) -> tuple[Template | None, list[str]]:
     """Return a Service's template (None if it is not mirrored), and a list of warnings."""
     metadata = service.metadata
-    if settings.has_all_namespaces and metadata.namespace in settings.exclude_namespaces:
+    assert metadata is not None, "the API server names each Service"
+    namespace = metadata.namespace or ""
+    spec = service.spec or ServiceSpec()
+    if settings.has_all_namespaces and namespace in settings.exclude_namespaces:
         return None, []
     if not settings.labels.items() <= (metadata.labels or {}).items():
         return None, []
     annotations = _Annotations(metadata.annotations or {})
-    if not annotations.sync(settings.default_sync) or service.spec.type == "ExternalName":
+    if not annotations.sync(settings.default_sync) or spec.type == "ExternalName":
         return None, annotations.warnings
     name = annotations.name(settings.allow_name_annotation)
-    name = name or settings.name_of(metadata.namespace, metadata.name)
+    name = name or settings.name_of(namespace, metadata.name or "")
     if name.lower() == SERVERS_SERVICE_ID:
         return None, [f"it is not mirrored, because the name {name} belongs to the servers"]
     template = Template(
         name=name,
-        port=annotations.port([port.name or "" for port in service.spec.ports or ()]),
+        port=annotations.port([port.name or "" for port in spec.ports or ()]),
         tags=tuple(dict.fromkeys(["k8s", *annotations.tags()])),
         meta=annotations.meta(settings.allow_name_annotation)
         | SOURCE
         | OWNER
-        | {NAMESPACE_KEY: metadata.namespace},
+        | {NAMESPACE_KEY: namespace},
         weight=annotations.weight(),
     )
     return template, annotations.warnings
@@ -96,7 +100,7 @@ class _Annotations:
         return [part.strip().replace("\\,", ",") for part in parts if part.strip()]
 
     def meta(self, allows_names: bool) -> dict[str, str]:
-        pairs = {}
+        pairs: dict[str, str] = {}
         for key, value in self._given.items():
             if key.startswith("meta-"):
                 pair = {key.removeprefix("meta-"): value}

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from http import HTTPStatus
-from typing import Any
+from typing import Any, cast
 
 import httpx2
 import msgspec
@@ -46,7 +46,7 @@ class Watcher:
     def __init__(
         self,
         context: PluginContext,
-        kind: type,
+        kind: type[Any],
         namespace: str,
         apply: Callable[[Key, Any], None],
         listed: Callable[[], None],
@@ -83,7 +83,8 @@ class Watcher:
 
     async def _watch(self, client: AsyncClient, version: str) -> str:
         """Apply the changes after `version` for some time. Returns the version to continue from."""
-        events = client.watch(self._kind, namespace=self._namespace, resource_version=version)
+        watch = client.watch(self._kind, namespace=self._namespace, resource_version=version)
+        events = cast("AsyncGenerator[tuple[str, Any]]", watch)  # declared without its `aclose`
         with suppress(TimeoutError):
             async with asyncio.timeout(WATCH_S), aclosing(events):
                 async for event, each in events:

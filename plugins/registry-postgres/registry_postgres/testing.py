@@ -150,7 +150,7 @@ class LocalPostgres:
     ) -> str:
         if (programs := program_directory()) is None:
             raise RegistryError(missing())
-        command = [programs / program, f"--dbname={url_of(self, database=database)}", *options]
+        command = [str(programs / program), f"--dbname={url_of(self, database=database)}", *options]
         done = subprocess.run(command, input=text, text=True, capture_output=True, check=False)
         if done.returncode:
             raise RegistryError(f"{program} failed: {done.stderr.strip()}")

@@ -35,7 +35,8 @@ class Placeholders:
 
     def _filled(self, text: str, outer: tuple[str, ...]) -> str:
         self._spend(len(text) + _BRACE_CHARACTERS * (text.count("{") + text.count("}")), outer)
-        parts, at = [], 0
+        parts: list[str] = []
+        at = 0
         for start, end in _outermost(text):
             parts += text[at:start], self._value(text[start + 2 : end - 1], outer)
             at = end

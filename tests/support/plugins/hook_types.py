@@ -1,0 +1,60 @@
+"""Mistakes in a check plugin and in a watch handler, which `make types` must find.
+
+This code never runs. Each `type: ignore` names the error that mypy must report on its line, and
+strict mypy fails on an unused comment. The lambdas take their types from the hooks alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from registry.hooks import CheckRunner, CheckType, WatchHandler, hookimpl
+
+
+class Disk(msgspec.Struct):
+    path: str
+
+
+def runner(path: str, detail: object) -> CheckRunner:
+    raise NotImplementedError
+
+
+def handler(path: str, detail: object) -> Callable[[int, bytes], None]:
+    raise NotImplementedError
+
+
+@hookimpl
+def registry_check_types() -> list[CheckType[Disk]]:
+    return [
+        CheckType(
+            key="misspelt",
+            type_name="misspelt",
+            settings=Disk,
+            create=lambda disk, check: runner(
+                disk.pth,  # type: ignore[attr-defined]
+                check.nmae,  # type: ignore[attr-defined]
+            ),
+        ),
+        CheckType(key="a", type_name="a", settings=Disk, create=runner),  # type: ignore[arg-type]
+    ]
+
+
+@hookimpl
+def registry_watch_handlers() -> list[WatchHandler[Disk]]:
+    return [
+        WatchHandler(
+            key="misspelt",
+            settings=Disk,
+            create=lambda disk, watch: handler(
+                disk.pth,  # type: ignore[attr-defined]
+                watch.servcie,  # type: ignore[attr-defined]
+            ),
+        ),
+        WatchHandler(key="a", settings=Disk, create=handler),  # type: ignore[arg-type]
+    ]
+
+
+def a_union_is_no_mistake() -> WatchHandler[str | Disk]:
+    return WatchHandler(key="a", settings=str | Disk, create=lambda given, _: handler("", given))
