@@ -128,7 +128,8 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
     def _in_order(self, permissions: Permissions, reader: Reader) -> Iterator[Entry]:
         """Return the matching entries: oldest first with `after`, otherwise newest first."""
         reverse = self.after is None
-        found = runs(reader, self._has_kind, self.after or FIRST, self.before, reverse=reverse)
+        after = _clamped(self.after or FIRST)
+        found = runs(reader, self._has_kind, after, _clamped(self.before), reverse=reverse)
         if reverse:
             found = (takewhile(lambda entry: entry.time_ms >= self.since_ms, run) for run in found)
         merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
@@ -165,6 +166,12 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
         only_keys = self.prefix is not None and not (self.service or self.node)
         of_kinds = tuple(map(kind_topic, self.kinds or (KEY_KINDS if only_keys else ())))
         return of_kinds or (TOPIC,)
+
+
+def _clamped(position: Position) -> Position:
+    """Limit a position to what a key can hold. Another agent can send any numbers in a query."""
+    index, sequence = position
+    return min(max(index, 0), LAST[0]), min(max(sequence, 0), LAST[1])
 
 
 def _is_of_zone(entry: Entry) -> bool:
