@@ -13,7 +13,7 @@ from registry.acl.permissions import Permissions
 from registry.errors import Rejected
 from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.drafting import Attempt
-from registry.features.appconfig.rollouts.commands import PauseRollout
+from registry.features.appconfig.rollouts.commands import ApproveRelease, PauseRollout
 from registry.features.appconfig.store.current import current_of, revision_of
 from registry.raft.messages import Entry, EntryKind
 from registry.state.acl.declarations import any_token, servers_only
@@ -73,6 +73,9 @@ def random_history(seed: int, checked: set[type[Command]]) -> Iterator[str]:
         if index % 20 == 0:
             check = Check(check_id="c1", name="check", node="n1", service_id="s1")
             command = FailCheck(node="n1", check=check, now_ms=command.now_ms)
+        elif index % 20 == 10 and (number := current_of(machine.reader, "web").rollout):
+            # A random approval rarely names a release that waits.
+            command = ApproveRelease(number=number, applications=("web",), now_ms=command.now_ms)
         sent = command.command if isinstance(command, Rechecked) else command
         try:
             sent.authorize(token, machine.reader)

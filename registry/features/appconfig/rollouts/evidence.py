@@ -22,6 +22,7 @@ from registry.features.appconfig.rollouts.storage import (
 from registry.features.appconfig.store.reports import APPLIED, REPORTS, Report
 from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import checks_of_instance, fold, get_service, node_level_checks
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, Check, Service
 
@@ -75,6 +76,8 @@ def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool)
     """Record that an instance runs a release, and perhaps has just rejected a newer one."""
     if (old := TRIALS.get(tx, fold(report.node), fold(report.instance), app)) is None:
         return
+    if state_level(tx) >= 2 and fold(report.service) != fold(old.instance.service):
+        return  # an instance of another service has taken over the id
     new = _with_report(old, report, is_new_error=not is_repeated)
     if new.has_release != old.has_release:
         asked_index = tx.index if new.has_release and new.instance.is_attested else 0
