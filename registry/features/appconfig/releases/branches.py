@@ -53,7 +53,7 @@ class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True
             return
         if last and last.id == new.id:  # the cause of a refusal has changed, or is gone
             new = replace(new, alike=last.alike, skipped=last.skipped)
-        put_commit(tx, replace(new, index=tx.index))
+        put_commit(tx, replace(new, sequence=last.sequence + 1 if last else 1))
         forget_commits(tx, new.repository, kept=COMMITS_KEPT)
         if new.refusal:
             _note(tx, new, "refused", new.refusal, ())

@@ -1,6 +1,6 @@
 """The last heads of the git branches that a plugin follows.
 
-    config-commits  repository, index -> Commit
+    config-commits  repository, sequence -> Commit
 
 A row says only which release has the commit's files, and what was refused. Whether the files are
 served is worked out at each read, in `releases/commit_results.py`.
@@ -42,7 +42,7 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     skipped: tuple[str, ...] = ()
     siblings: tuple[str, ...] = ()
 
-    index: int = 0  # the index at which it was recorded
+    sequence: int = 0  # counts the heads of the repository
     plugin: str = ""  # the identity of the plugin that follows the branch
     is_set_aside: bool = False  # whether other files have since been applied by hand
 
@@ -68,12 +68,12 @@ def last_commits(reader: Reader) -> list[Commit]:
 
 
 def put_commit(tx: Transaction, commit: Commit) -> None:
-    COMMITS.put(tx, commit, commit.repository, part_of(commit.index))
+    COMMITS.put(tx, commit, commit.repository, part_of(commit.sequence))
     tx.touch(TOPIC)
 
 
 def forget_commits(tx: Transaction, repository: str, *, kept: int = 0) -> None:
     """Delete the commits of a repository, except for the newest `kept`."""
     for each in list(COMMITS.scan(tx, repository))[::-1][kept:]:
-        COMMITS.delete(tx, repository, part_of(each.index))
+        COMMITS.delete(tx, repository, part_of(each.sequence))
         tx.touch(TOPIC)

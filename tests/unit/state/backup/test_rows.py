@@ -14,8 +14,10 @@ from registry.features.acl.state.login import SetAuthMethod, SetBindingRule
 from registry.features.acl.state.policies import SetRole
 from registry.features.acl.state.tokens import LIFETIME_NS_MIN, CreateToken
 from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases.branches import RecordCommit
 from registry.features.appconfig.rollouts.commands import AdvanceRollout
 from registry.features.appconfig.rollouts.records import STARTING, Instance
+from registry.features.appconfig.store.commits import Commit
 from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVersions
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease
@@ -141,6 +143,7 @@ def full() -> Replica:
         Register(node="n", skip_node_update=True, checks=(flaps[0],)),
         report_of("web", "n", "web-1"),
         release_of({"web": {"a": 1}}, repository="config"),
+        RecordCommit(commit=Commit(repository="config", id="c0ffee", head=1)),
         release_of({"web": {"a": 2}}, terms=Terms()),
         release_of({"web": {"a": 3}}, terms=Terms()),
         AdvanceRollout(
