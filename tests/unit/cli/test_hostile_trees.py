@@ -52,7 +52,7 @@ def fetch(host: GitHost, monkeypatch: pytest.MonkeyPatch) -> Fetch:
     def fetched() -> Found:
         host.git("add", "--all")
         host.push({})
-        wanted = asyncio.run(git.fetch(repository, host.clone.parent))
+        _, wanted = asyncio.run(git.fetch(repository, host.clone.parent))
         return wanted.files, wanted.unreadable
 
     return fetched
