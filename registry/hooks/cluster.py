@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
 from registry.values.findings import Finding
 
@@ -28,12 +29,10 @@ class LeaderTask(msgspec.Struct, frozen=True, kw_only=True):
     higher term than all before it, so use the term as a fencing token: store it with the result, by
     compare-and-swap, and give up if a higher one is there. A snapshot that is restored from another
     cluster may bring higher terms with it.
-
-    A built-in feature's `run` receives only the server's `ReplicatedState`.
     """
 
     name: str
-    run: Callable[..., Coroutine[Any, Any, None]]
+    run: Callable[[PluginContext, int], Coroutine[Any, Any, None]]
 
 
 @hookspec
@@ -59,12 +58,10 @@ class SelfCheck(msgspec.Struct, frozen=True, kw_only=True):
     If one voter passes a check that is critical on all other voters, `ok-to-stop` refuses to stop
     that voter. If the check's name ends in "-releases", `registry release status` also prints its
     findings.
-
-    A built-in feature's `run` receives the `AgentFacade`, which acts with the server's token.
     """
 
     name: str
-    run: Callable[..., Awaitable[Iterable[Finding]]]
+    run: Callable[[PluginContext], Awaitable[Iterable[Finding]]]
     where: Literal["leader", "server"] = "server"
 
 
@@ -135,7 +132,7 @@ class RolloutJudge(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: Annotated[str, msgspec.Meta(pattern=r"^[a-z][a-z0-9_-]{0,39}\Z")]
-    judge: Callable[..., Awaitable[StepVerdict | None]]
+    judge: Callable[[PluginContext, RolloutStep], Awaitable[StepVerdict | None]]
     interval_s: Annotated[float, msgspec.Meta(ge=0.01, le=3600)] = 10.0
 
 

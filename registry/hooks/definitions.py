@@ -14,6 +14,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
 
 
@@ -137,7 +138,9 @@ class ServiceSource(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
-    watch: Callable[[Any, Sequence[SourcedService]], AsyncIterator[Sequence[SourcedService]]]
+    watch: Callable[
+        [PluginContext, Sequence[SourcedService]], AsyncIterator[Sequence[SourcedService]]
+    ]
 
 
 @hookspec

@@ -371,7 +371,7 @@ class ServerProtocol(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     first_byte: int
-    serve: Callable[[Any, ServerConnection], Coroutine[Any, Any, None]]
+    serve: Callable[[PluginContext, ServerConnection], Coroutine[Any, Any, None]]
 
     def __post_init__(self) -> None:
         if (byte := self.first_byte) not in range(256) or is_own_first_byte(byte):

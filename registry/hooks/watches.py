@@ -13,6 +13,7 @@ from typing import Annotated, Any, Generic, Literal
 import msgspec
 
 from registry.hooks.generics import SettingsT, TypeForm
+from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
 from registry.values.definitions import WatchDefinition
 
@@ -115,7 +116,7 @@ class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
-    deliver: Callable[..., Awaitable[None]]
+    deliver: Callable[[PluginContext, Sequence[Change]], Awaitable[None]]
     kinds: frozenset[ChangeKind] = frozenset({"kv", "node", "service", "check", "member"})
     where: Literal["leader", "server"] = "leader"
     batch_max: Annotated[int, msgspec.Meta(ge=1)] = 500

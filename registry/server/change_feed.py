@@ -16,9 +16,9 @@ import asyncio
 import itertools
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -151,7 +151,8 @@ class ChangeFeed:
         retries = 0
         while changes:
             try:
-                await sink.deliver(changes)
+                # `isolate_sink` has wrapped the function, and adds the context.
+                await cast("Callable[[list[Change]], Awaitable[None]]", sink.deliver)(changes)
             except (RegistryError, CursorLost) as error:
                 if isinstance(error, CursorLost) and not sends_all:
                     raise

@@ -16,9 +16,9 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -200,7 +200,9 @@ class PluginLeaderTasks:
         await self._tasks.run()
 
     async def _run_plugin_task(self, task: LeaderTask) -> None:
-        await task.run(self._state)
+        # `isolate_leader_task` has wrapped the function, and adds the context and the term.
+        run = cast("Callable[[object], Awaitable[None]]", task.run)
+        await run(self._state)
 
 
 class Housekeeping:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from typing import Any, Literal, cast
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process.startup import error_places
@@ -28,24 +30,35 @@ DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
 DATACENTER_S = 1.5
 
 
+#: A check as the agent calls it. The facade acts with the server's token.
+RunCheck = Callable[[AgentFacade], Awaitable[Iterable[Finding]]]
+
+
+def agent_check(
+    *, name: str, run: RunCheck, where: Literal["leader", "server"] = "server"
+) -> SelfCheck:
+    """Return a built-in self-check, which receives the agent in place of a plugin's context."""
+    return SelfCheck(name=name, run=cast("Any", run), where=where)
+
+
 def core_checks(server: Server) -> list[SelfCheck]:
     """Return the core's self-checks. Each `run` function receives the `AgentFacade`."""
     return [
-        SelfCheck(name="agents", run=partial(agents, server), where="leader"),
-        SelfCheck(name="datacenters", run=partial(datacenters, server)),
-        SelfCheck(name="disk", run=disk),
-        SelfCheck(name="files", run=partial(faulty_files, server), where="leader"),
-        SelfCheck(name="freeze", run=partial(frozen, server)),
-        SelfCheck(name="keys", run=partial(several_keys, server)),
-        SelfCheck(name=LOG_ENGINE, run=log_engine),
-        SelfCheck(name=RESTART, run=restart),
-        SelfCheck(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
-        SelfCheck(
+        agent_check(name="agents", run=partial(agents, server), where="leader"),
+        agent_check(name="datacenters", run=partial(datacenters, server)),
+        agent_check(name="disk", run=disk),
+        agent_check(name="files", run=partial(faulty_files, server), where="leader"),
+        agent_check(name="freeze", run=partial(frozen, server)),
+        agent_check(name="keys", run=partial(several_keys, server)),
+        agent_check(name=LOG_ENGINE, run=log_engine),
+        agent_check(name=RESTART, run=restart),
+        agent_check(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
+        agent_check(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
         ),
-        SelfCheck(name="tasks", run=partial(failing_tasks, server)),
-        SelfCheck(name=TLS, run=partial(rejected_certificate, server)),
-        SelfCheck(name="tokens", run=TokenCheck(server).run, where="leader"),
+        agent_check(name="tasks", run=partial(failing_tasks, server)),
+        agent_check(name=TLS, run=partial(rejected_certificate, server)),
+        agent_check(name="tokens", run=TokenCheck(server).run, where="leader"),
     ]
 
 

@@ -9,13 +9,13 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import server_ports
-from registry.agent.self_checks.core import core_checks
+from registry.agent.self_checks.core import RunCheck, core_checks
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
 from registry.agent.self_checks.trial_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
 from registry.calls.base import Call, encode
@@ -143,7 +143,7 @@ async def _run(check: SelfCheck, agent: AgentFacade) -> list[Finding]:
     name = agent.node_name
     try:
         async with asyncio.timeout(CHECK_S):
-            found = _worst_first(await check.run(agent))
+            found = _worst_first(await cast("RunCheck", check.run)(agent))
     except Exception as error:  # one check must not hide the others
         if not isinstance(error, RegistryError | OSError):
             logger.exception("a self-check failed: check=%s", check.name)

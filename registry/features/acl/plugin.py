@@ -38,11 +38,12 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
+    from registry.agent.self_checks.core import agent_check
     from registry.features.acl.self_check import LoginCheck, replication
 
     return [
-        SelfCheck(name="acl-replication", run=replication, where="leader"),
-        SelfCheck(name="logins", run=LoginCheck().run, where="leader"),
+        agent_check(name="acl-replication", run=replication, where="leader"),
+        agent_check(name="logins", run=LoginCheck().run, where="leader"),
     ]
 
 

@@ -6,16 +6,16 @@ Each judge runs in its own task, so that a slow judge does not block the leader'
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from registry.errors import RegistryError
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
 from registry.features.appconfig.rollouts.fleet import read_fleet
 from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, Instance, Rollout
 from registry.features.appconfig.rollouts.storage import attended_rollout, trials_of
-from registry.hooks import RolloutInstance, RolloutJudge, RolloutStep
+from registry.hooks import RolloutInstance, RolloutJudge, RolloutStep, StepVerdict
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
 from registry.state.catalog.records import get_node, get_service
@@ -128,7 +128,9 @@ class Judges:
 async def _judgement(judge: RolloutJudge, step: RolloutStep) -> Judgement | None:
     who = f"the judge {judge.name}"
     try:
-        found = await judge.judge(step)
+        # `isolate_judge` has wrapped the function, and adds the context.
+        ask = cast("Callable[[RolloutStep], Awaitable[StepVerdict | None]]", judge.judge)
+        found = await ask(step)
     except RegistryError:  # hide the error's text: all readers of the release see the reason
         return Judgement("error", f"{who} cannot answer: see `registry plugins info` on the leader")
     if found is None or found.result == "pass":
