@@ -1,5 +1,6 @@
 # Copy this to .github/workflows/ of the repository that has your configuration in config/.
 # A pull request gets its plan as a comment. A merge is rolled out, and fails if it is taken back.
+# It releases to one cluster. To try each commit in staging first, see ../environments/pipeline.yml.
 #
 # The runner needs `registry` and `gh` on its path, and must reach an agent. A plan shows values:
 # give PLAN_TOKEN only read on config/, and keep RELEASE_TOKEN in the environment `production`.

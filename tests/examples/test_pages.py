@@ -21,6 +21,7 @@ PAGES = [
     "config-server.md",
     "rollouts.md",
     "connect.md",
+    "environments.md",
     "config-reference.md",
     "traffic.md",
     "agentless.md",
