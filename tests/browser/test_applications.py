@@ -173,10 +173,10 @@ def test_a_release_is_not_called_good_above_failing_instances(
     start_instances(admin, "stock", 1, first := release(admin, "stock", "First release", 10))
     second = release(admin, "stock", "Shrink the pool", 1)
     main, dialog = open_as(page, "applications/stock"), page.get_by_role("dialog")
-    # A quarter of one instance adds nobody, so that step is left out.
+    # With one instance, the later steps add nobody and are left out.
     steps = main.get_by_role("group", name="Step")
-    expect(steps).to_have_count(2)
-    expect(steps.last).to_contain_text("serves it to all readers")
+    expect(steps).to_have_count(1)
+    expect(steps.last).to_contain_text("100%")
     press(main, "Promote")
     press(dialog, "Promote")
     title = main.get_by_role("region", name="Last release").get_by_role("heading")

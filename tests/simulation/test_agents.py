@@ -92,6 +92,13 @@ def test_rollouts_on_whole_agents_end_while_leaders_change(simulated_cluster: Si
     simulated_cluster.run(options, "--until", *ROLLOUTS)
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_overlapping_changes_cost_no_secret(simulated_cluster: Simulator) -> None:
+    options = "--script tests/simulation/fleets/overlaps.py::week --servers 1 --engine raft"
+    simulated_cluster.run(f"{options} --seeds 1")
+
+
 def test_discovery_is_right_while_agents_restart(simulated_cluster: Simulator) -> None:
     options = "--fleet discovery --seeds 0 --servers 1 --clients 4 --faults graceful_restarts"
     simulated_cluster.run(options, "--until", "terminated", "programs killed", "answers changed")

@@ -54,6 +54,7 @@ def registry_state() -> list[ModuleType]:
 
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
+    from registry.features.appconfig.releases.dequeueing import run_queues
     from registry.features.appconfig.releases.preparing import steps
     from registry.features.appconfig.rollouts.leader import run_rollouts
     from registry.features.appconfig.serving import reserved_keys
@@ -61,7 +62,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
     return ServerExtension(
         guards=[reserved_keys.guard(server.state)],
         preparations=steps(server),
-        leader_tasks=[partial(run_rollouts, server)],
+        leader_tasks=[partial(run_rollouts, server), partial(run_queues, server)],
     )
 
 

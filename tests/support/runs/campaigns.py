@@ -65,6 +65,8 @@ def _rollouts(scale: float) -> Iterator[str]:
     for depth, count in (("state", 2000), ("agents", 200)):
         last = math.ceil(count * scale) - 1
         yield f"simulation --fleet {depth} --seeds 0-{last} --keep-going --counts"
+    week = "--script tests/simulation/fleets/overlaps.py::week --servers 1 --engine raft"
+    yield f"simulation {week} --seeds 0-{math.ceil(300 * scale) - 1} --keep-going --counts"
     yield from _tests("tests/unit/features/appconfig/test_approval.py")(scale)
 
 

@@ -10,6 +10,7 @@ from registry.acl.permissions import Permissions
 from registry.features.appconfig.releases.comparing import Case, needed_objects
 from registry.features.appconfig.releases.queries import shown_time
 from registry.features.appconfig.rollouts.queries import is_approvable
+from registry.features.appconfig.rollouts.queueing import queued_rollouts
 from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
 from registry.features.appconfig.store.current import (
@@ -142,14 +143,15 @@ def stays_behind(reader: Reader, current: Current) -> bool:
 
     If a rollout is unfinished, the files that it will bring are compared instead.
     """
-    if (rollout := unfinished_rollout(reader, current.app)) is None:
+    queued = (each for each in queued_rollouts(reader, current.app) if each.edits[0].has_files)
+    if (rollout := next(queued, None) or unfinished_rollout(reader, current.app)) is None:
         return is_behind(reader, current, revision_of(reader, current))
     after = replace(current, files_number=rollout.files_number)
     return is_behind(reader, after, get_revision(reader, rollout.revision))
 
 
 def _unfinished(permissions: Permissions, reader: Reader, app: str) -> UnfinishedObject | None:
-    rollout = unfinished_rollout(reader, app)
+    rollout = unfinished_rollout(reader, app) or next(iter(queued_rollouts(reader, app)), None)
     if rollout is None or (release := get_release(reader, rollout.number)) is None:
         return None
     may_approve = is_approvable(permissions, reader, rollout, release)

@@ -11,9 +11,19 @@ from registry.acl.permissions import Permissions
 from registry.features.appconfig.releases.branches import note_files
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
-from registry.features.appconfig.rollouts.lifecycle import begin_rollout, end_activity, end_rollout
+from registry.features.appconfig.rollouts import queueing
+from registry.features.appconfig.rollouts.lifecycle import (
+    ROLLED_BACK,
+    Continuation,
+    announce,
+    begin_rollout,
+    continue_rollout,
+    end_activity,
+    end_rollout,
+)
 from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.rollouts.storage import (
+    activity_of,
     get_rollout,
     put_rollout,
     unfinished_rollout,
@@ -26,10 +36,12 @@ from registry.features.appconfig.store.current import (
     delete_current,
     put_current,
 )
-from registry.features.appconfig.store.objects import Stored, retain
+from registry.features.appconfig.store.edits import Edit
+from registry.features.appconfig.store.objects import Stored, discard, retain
 from registry.features.appconfig.store.releases import (
     MESSAGE_CHARACTERS_MAX,
     Release,
+    get_release,
     last_number,
     note_release,
     put_release,
@@ -46,6 +58,7 @@ from registry.state.authors import author_of
 from registry.state.base import Command, NeededStep, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Bound
+from registry.values.fields.levels import Since
 
 MOVED: Final = Refused(
     "the configuration has changed since the plan; nothing was released: plan it again",
@@ -79,11 +92,20 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     freed: tuple[str, ...] = ()
     ended: tuple[str, ...] = ()  # the applications whose unfinished rollout is aborted
     rollouts: tuple[Rollout, ...] = ()
-    # (application, release) of each rolled-back rollout whose changes this release repeats.
+    # (application, release) of each rolled-back rollout whose changes are no longer refused.
     repeated: tuple[tuple[str, int], ...] = ()
 
     objects: dict[str, Stored] = {}  # the files, documents and revisions not stored yet, by id
     size_bytes: int = 0
+
+    # Overlapping releases
+    #: Application -> what this release sets, if its queued releases set some of that too.
+    overruled: Annotated[dict[str, Edit], Since(2)] = {}
+    #: The applications whose release that waits for approval moves to the queue.
+    set_aside: Annotated[tuple[str, ...], Since(2)] = ()
+    continuations: Annotated[tuple[Continuation, ...], Since(2)] = ()
+    #: The queued release whose turn has come. `rollouts` has its rollout, planned afresh.
+    dequeued: Annotated[int, Since(2)] = 0
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -115,28 +137,28 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
         if (prepared := self.prepared) is None or _has_moved(tx, prepared):
             return MOVED
         _end_rollouts(tx, prepared, self.message)
-        if not prepared.makes_release:
-            return Outcome()
         if not all(retain(tx, each, prepared.objects) for each in _used_objects(prepared)):
             return MOVED  # The last release that used one of these objects was removed meanwhile.
-        release = self._release(tx, prepared)
-        put_release(tx, release)
-        note_release(tx, release, "made", release.message)
-        _move_names(tx, prepared, release.number)
-        if prepared.repository and not prepared.repository.claims:
-            forget_commits(tx, prepared.name)
-        elif prepared.tree or any(
-            not (it.files_number or it.is_removal) for it in prepared.rollouts
-        ):
-            note_files(tx, release)
-        for app, number in prepared.repeated:
-            if (withdrawn := get_rollout(tx, app, number)) is not None:
+        number = 0
+        if prepared.makes_release:
+            release = self._release(tx, prepared)
+            number = release.number
+            put_release(tx, release)
+            note_release(tx, release, "made", release.message)
+            _move_names(tx, prepared, number)
+            if prepared.repository and not prepared.repository.claims:
+                forget_commits(tx, prepared.name)
+            elif prepared.tree or any(
+                not (it.files_number or it.is_removal) for it in prepared.rollouts
+            ):
+                note_files(tx, release)
+        for app, repeated in prepared.repeated:
+            if (withdrawn := get_rollout(tx, app, repeated)) is not None:
                 put_rollout(tx, replace(withdrawn, changes=()))
-        for each in prepared.rollouts:
-            files_number = each.files_number or release.number
-            begin_rollout(tx, replace(each, number=release.number, files_number=files_number))
-        make_room(tx)
-        return Outcome(release.number)
+        _begin_rollouts(tx, prepared, number or prepared.dequeued)
+        if number or prepared.continuations:
+            make_room(tx)
+        return Outcome(number)
 
     def _release(self, tx: Transaction, prepared: Prepared) -> Release:
         return Release(
@@ -173,7 +195,11 @@ def _has_moved(reader: Reader, prepared: Prepared) -> bool:
 
 def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
     is_rollback = prepared.is_rollback
-    reason = (message or "it was rolled back") if is_rollback else "the change was reverted"
+    reason = (message or ROLLED_BACK) if is_rollback else "the change was reverted"
+    for app, edit in prepared.overruled.items():
+        queueing.overrule(tx, app, edit, is_rollback=is_rollback)
+    for app in prepared.set_aside:
+        queueing.set_aside(tx, app)
     for app in prepared.ended:
         if (rollout := unfinished_rollout(tx, app)) is not None:
             end_rollout(tx, rollout, State.ABORTED, reason, withdraws=is_rollback)
@@ -181,18 +207,97 @@ def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
                 end_activity(tx, app)
 
 
+def _begin_rollouts(tx: Transaction, prepared: Prepared, number: int) -> None:
+    urgent: dict[str, Rollout | None] = {it.rollout.app: None for it in prepared.continuations}
+    for each in prepared.rollouts:
+        rollout = _numbered(each, number)
+        if prepared.dequeued:
+            rollout = _leave_queue(tx, rollout)
+        if rollout.state is State.ABORTED:
+            announce(tx, rollout)
+        elif rollout.is_queued:
+            queueing.enqueue(tx, rollout)
+        elif rollout.app in urgent:
+            urgent[rollout.app] = rollout
+        else:
+            begin_rollout(tx, rollout)
+    for rest in prepared.continuations:
+        current = current_of(tx, rest.rollout.app)
+        beneath = urgent[current.app] or current
+        first = get_release(tx, rest.rollout.edits[0].number)
+        rollout = replace(
+            rest.rollout,
+            number=_copy_release(tx, first.number if first else current.rollout, current.app),
+            files_number=rest.rollout.files_number or beneath.files_number,
+            former=beneath.number,
+        )
+        continue_rollout(tx, replace(rest, rollout=rollout), urgent[current.app])
+        for revision in rest.pins.values():
+            discard(tx, revision)  # each pin has its own reference by now
+
+
+def _numbered(rollout: Rollout, number: int) -> Rollout:
+    edits = tuple(replace(each, number=each.number or number) for each in rollout.edits)
+    return replace(rollout, number=number, files_number=rollout.files_number or number, edits=edits)
+
+
+def _leave_queue(tx: Transaction, rollout: Rollout) -> Rollout:
+    """Return the rollout that replaces the queued one: under a new number if it was overtaken."""
+    app = rollout.app
+    queued = get_rollout(tx, app, rollout.number)
+    assert queued is not None, "a release is refused if the queue has changed since it was prepared"
+    current = current_of(tx, app)
+    is_overtaken = rollout.number < max(
+        current.number, current.rollout, activity_of(tx, app).number
+    )
+    if is_overtaken and not rollout.is_queued and rollout.state is not State.ABORTED:
+        number = _copy_release(tx, rollout.number, app)
+        reason = f"release {number} has replaced it"
+        queueing.end_queued(tx, replace(queued, carried_by=number), State.REPLACED, reason)
+        return replace(rollout, number=number)
+    queueing.dequeue(tx, queued)
+    discard(tx, queued.revision)
+    return rollout
+
+
+def _copy_release(tx: Transaction, number: int, app: str) -> int:
+    """Store a release again for one application, with its author and commit. Return its number.
+
+    An application's history is ordered by number, so an overtaken change needs a higher one.
+    """
+    original = get_release(tx, number)
+    assert original is not None, "the release of an unfinished rollout is never removed"
+    copy = replace(
+        original,
+        number=last_number(tx) + 1,
+        create_index=tx.index,
+        time_ms=tx.now_ms,
+        tree="",
+        claims=(),
+        applications=(app,),
+        is_purged=False,
+    )
+    put_release(tx, copy)
+    return copy.number
+
+
 def _used_objects(prepared: Prepared) -> list[str]:
     """Return the ids of the objects whose reference count must rise, once for each reference.
 
     A new tree appears twice, because both the release and the repository refer to it.
     """
+    revisions = [each.revision for each in prepared.rollouts]
+    for rest in prepared.continuations:
+        revisions += rest.rollout.revision, *rest.pins.values()
+    if not prepared.makes_release:
+        return revisions
     tree = prepared.tree or (prepared.repository.tree if prepared.repository else "")
     is_kept = prepared.repository is not None and bool(prepared.repository.claims)
     return [
         prepared.tree,
         tree if is_kept else "",
         *(each.revision for each in prepared.rows if not each.modify_index),
-        *(each.revision for each in prepared.rollouts),
+        *revisions,
     ]
 
 

@@ -189,7 +189,8 @@ def _standing(
     if is_current and not is_leaving:
         return _served(reader, commit, current, wanted)
     for each in reversed(storage.rollouts_of(reader, app)):
-        if each.state.is_unfinished and _files(reader, each) == wanted:
+        brings_files = not each.is_queued or each.edits[0].has_files
+        if each.state.is_unfinished and brings_files and _files(reader, each) == wanted:
             state = CommitState.PAUSED if each.is_paused else CommitState.RUNNING
             state = CommitState.WAITING if each.state is State.WAITING else state
             return CommitStandingObject(app, state, "", each.number)

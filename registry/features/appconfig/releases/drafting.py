@@ -21,7 +21,9 @@ from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.store.current import Current, current_of, known_applications
+from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import (
     SECRET,
     Stored,
@@ -71,6 +73,8 @@ class Attempt:
     is_dry_run: bool  # a dry run needs only read access
     draft: Draft = field(default_factory=Draft)
     plan: Plan = field(default_factory=Plan)
+    sender: str = ""  # such as "plugin:git"
+    dequeued: int = 0  # the number of the queued release that the leader plans afresh
 
     async def read(self, read: Callable[..., T], *args: Any) -> T:
         """Call `read(*args, reader)` in the background."""
@@ -250,6 +254,7 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
     assert draft.row is not None
     draft.row = replace(draft.row, repository=attempt.proposal.repository)
     content = tree.content_of(draft.app)
+    draft.edit = Edit(has_files=tree.is_claimed(draft.app))
     if attempt.proposal.prunes and not content.files and draft.old.content.files:
         draft.new, draft.is_removal = EMPTY, True
     elif not tree.is_claimed(draft.app):
@@ -263,7 +268,7 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
             draft.row = None  # store no empty revision, so that readers see the file's error
     # The earlier permission check covered the repository's claims, which may not include this
     # application.
-    if draft.new is not None:
+    if draft.new is not None or (draft.queue and draft.edit.has_files):
         attempt.validate_stored_right([draft.app])
 
 
@@ -318,7 +323,15 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     draft = attempt.load(app, reader)
     current, old = draft.current, draft.old
     draft.ends_pending = draft.pending is not None
-    if number == current.number > 0 or (draft.pending and not number):
+    unfinished = draft.unfinished_edits
+    undone = {target for each in unfinished for target in each.plain}
+    draft.edit = Edit(has_files=True, plain=tuple(sorted(undone)))
+    ends_change = (
+        (draft.pending is not None and not draft.running_edits)
+        or any(each.state is State.WAITING for each in draft.queue)
+        or not all(each.has_only_secrets for each in unfinished)
+    )
+    if number == current.number > 0 or (ends_change and not number):
         return
     target = rollback_target(reader, current, number)
     if not current.is_known:
@@ -327,6 +340,9 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     secrets = {each.target: each for each in old.overrides if each.secret}
     content = replace(target.revision.content, approval=old.content.approval)
     draft.new = Revision(content, tuple((plain | secrets).values()))
+    undone.update(Edit.between(old, draft.new).plain)
+    undone.difference_update(target for each in unfinished for target in each.secrets)
+    draft.edit = Edit(has_files=True, plain=tuple(sorted(undone)))
     before = served_before(reader, current) if number else target
     draft.needs_approval = before is None or before.number != target.number
     draft.rollback_of = target.rollback_of or target.number
@@ -374,8 +390,12 @@ async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt)
         values = await in_sandbox(attempt.team, comparing.typed, case, own)
         overrides = {each.target: each for each in base.overrides}
         make = partial(_override, attempt.draft, stamp, encrypt)
+        draft.edit = _edit_of(draft, own)
+        unfinished = {target for each in draft.unfinished_edits for target in each.targets}
         for each, value in zip(own, values, strict=True):
-            if _is_news(overrides.get(target := (each.profile, each.name)), each, value):
+            target = each.profile, each.name
+            cancels = each.value is None and target in unfinished
+            if cancels or _is_news(overrides.get(target), each, value):
                 overrides.pop(target, None)
                 if each.value is not None:
                     overrides[target] = await make(each, value)
@@ -384,6 +404,17 @@ async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt)
         draft.is_removal = draft.new == EMPTY and not draft.current.repository
         for name in sorted({each.profile for each in own} - {"", *base.profiles}):
             attempt.plan.warnings.append(f"{app} has no file for the profile {name}")
+
+
+def _edit_of(draft: AppDraft, assignments: list[Assignment]) -> Edit:
+    """Return what the assignments set. Dropping a secret counts as setting a secret."""
+    secrets = {each.target for each in draft.base.overrides if each.secret}
+    secrets.update(target for each in draft.unfinished_edits for target in each.secrets)
+    last = {(each.profile, each.name): each for each in assignments}
+    secrets.update(target for target, each in last.items() if each.is_secret)
+    return Edit(
+        plain=tuple(sorted(last.keys() - secrets)), secrets=tuple(sorted(last.keys() & secrets))
+    )
 
 
 def _validate_assignment(each: Assignment) -> None:

@@ -9,7 +9,7 @@ import hashlib
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -25,9 +25,12 @@ from registry.features.appconfig.releases.proposals import (
     ReleaseFileObject,
 )
 from registry.features.appconfig.releases.uploads import too_large, validate_packed_size
+from registry.features.appconfig.rollouts.lifecycle import Continuation
+from registry.features.appconfig.rollouts.queueing import queued_rollouts
 from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
 from registry.features.appconfig.store.current import Current, current_of, revision_of
+from registry.features.appconfig.store.edits import Edit, surviving
 from registry.features.appconfig.store.objects import (
     Stored,
     encode_object,
@@ -38,6 +41,7 @@ from registry.features.appconfig.store.objects import (
 from registry.features.appconfig.store.repositories import Repository
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.secrets import SECRETS_MAX
+from registry.state.level import state_level
 from registry.storage.store import Reader
 
 #: The size limit of an encoded revision. Reading a configuration decodes one on the event loop.
@@ -45,6 +49,16 @@ REVISION_BYTES_MAX: Final = 512 << 10
 #: The limit on the files and documents that a release's revisions refer to. `apply` updates the
 #: reference count of each, and all other writes wait meanwhile.
 PARTS_MAX: Final = 70_000
+
+_OVERLAP_LEVEL: Final = 2
+
+
+class Remainder(NamedTuple):
+    """A `Continuation` whose revisions are not encoded yet."""
+
+    continuation: Continuation
+    revision: Revision
+    pins: dict[int, Revision]
 
 
 class AppDraft(msgspec.Struct):
@@ -63,12 +77,19 @@ class AppDraft(msgspec.Struct):
     is_removal: bool = False
     rollback_of: int = 0
     needs_approval: bool = True  # False skips the approval policy
+    edit: Edit = Edit()  # the parts of `new` that the proposal sets
+    queue: list[Rollout] = msgspec.field(default_factory=list)  # the other queued releases
+    #: False until all servers can queue and continue rollouts. A release then only replaces them.
+    can_overlap: bool = False
 
     # The outcome, which `judging.Judge` fills in
     rollout: Rollout | None = None  # the new rollout
     ends_pending: bool = False
-    #: The numbers of the rolled-back releases whose changes this release repeats.
+    #: The numbers of the rolled-back releases whose changes this release repeats or reverts.
     repeated: list[int] = msgspec.field(default_factory=list)
+    overrules_queue: bool = False
+    sets_aside: bool = False  # whether `pending` goes on waiting for approval, in the queue
+    remainder: Remainder | None = None
 
     @classmethod
     def of(cls, reader: Reader, app: str, *, is_immediate: bool) -> AppDraft:
@@ -81,7 +102,29 @@ class AppDraft(msgspec.Struct):
         if pending and pending.state is State.RUNNING and not is_immediate:
             base, files_number = pending_revision, pending.files_number
         row = replace(current, is_held=False)
-        return cls(current, old, pending, pending_revision, base, files_number, row)
+        draft = cls(current, old, pending, pending_revision, base, files_number, row)
+        draft.queue = queued_rollouts(reader, app)
+        draft.can_overlap = state_level(reader) >= _OVERLAP_LEVEL
+        return draft
+
+    @property
+    def running_edits(self) -> tuple[Edit, ...]:
+        """The changes that are being rolled out."""
+        if not (self.can_overlap and self.pending and self.pending.state is State.RUNNING):
+            return ()
+        # A rollout that began before an upgrade has no edits.
+        whole = replace(Edit.between(self.old, self.pending_revision), number=self.pending.number)
+        return self.pending.edits or (whole,)
+
+    @property
+    def unfinished_edits(self) -> list[Edit]:
+        """The changes that are being rolled out, or are queued."""
+        return [*self.running_edits, *(each.edits[0] for each in self.queue)]
+
+    @property
+    def carried_edits(self) -> tuple[Edit, ...]:
+        """The changes that are being rolled out, and that the proposal leaves alone."""
+        return () if self.is_removal else surviving(self.running_edits, self.edit)
 
     @property
     def app(self) -> str:
@@ -108,7 +151,7 @@ class Draft:
     def base(self) -> str:
         """Return a hash of the releases that the draft builds on, to detect an outdated plan."""
         concerned = (each.current for each in self.apps.values() if each.new is not None)
-        numbers = [(each.app, each.number, each.rollout) for each in concerned]
+        numbers = [(each.app, each.number, each.rollout, *each.queue) for each in concerned]
         head = self.repository.head if self.repository and self.tree else 0
         return hashlib.sha256(repr((head, numbers)).encode()).hexdigest()[:16]
 
@@ -123,7 +166,10 @@ class Draft:
 
     @property
     def has_changes(self) -> bool:
-        return self.makes_release or any(each.ends_pending for each in self.apps.values())
+        return self.makes_release or any(
+            each.ends_pending or each.overrules_queue or each.remainder
+            for each in self.apps.values()
+        )
 
     def case(self, app: str, old: Revision, new: Revision, reader: Reader) -> Case:
         return Case(app, old, new, self.packed(needed_objects(old, new), reader), self.secrets)
@@ -147,6 +193,7 @@ class Draft:
             for each in apps
             if each.rollout and each.new is not None
         ]
+        continuations = [store.add_remainder(each.remainder) for each in apps if each.remainder]
         tree = store.add(self.tree) if self.tree else ""
         new = {it: store.objects[it] for it in sorted(store.used) if not is_stored(reader, it)}
         files = [*(self.tree or Tree()).files]
@@ -173,6 +220,9 @@ class Draft:
             repeated=tuple((each.app, number) for each in apps for number in each.repeated),
             objects=new,
             size_bytes=sum(sizes),
+            overruled={each.app: each.edit for each in apps if each.overrules_queue},
+            set_aside=tuple(each.app for each in apps if each.sets_aside),
+            continuations=tuple(continuations),
         )
 
 
@@ -196,6 +246,11 @@ class _Packer(msgspec.Struct):
             self.objects[object_id] = Stored(zlib.compress(raw))
             self.used.update(parts, [object_id])
         return object_id
+
+    def add_remainder(self, remainder: Remainder) -> Continuation:
+        rollout = replace(remainder.continuation.rollout, revision=self.add(remainder.revision))
+        pins = {number: self.add(each) for number, each in remainder.pins.items()}
+        return replace(remainder.continuation, rollout=rollout, pins=pins)
 
 
 def _validate_size(revision: Revision, size_bytes: int) -> None:

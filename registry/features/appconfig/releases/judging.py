@@ -14,6 +14,7 @@ from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft, drift
+from registry.features.appconfig.releases.overlapping import coming_revisions, fit_in, overruled
 from registry.features.appconfig.releases.proposals import (
     Action,
     DriftAction,
@@ -27,7 +28,10 @@ from registry.features.appconfig.rollouts.planning import Planned, plan_rollout
 from registry.features.appconfig.rollouts.queries import may_read_instance
 from registry.features.appconfig.rollouts.records import Instance, Rollout, State
 from registry.features.appconfig.rollouts.storage import rollouts_of
-from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.commits import last_commit
+from registry.features.appconfig.store.current import Current
+from registry.features.appconfig.store.objects import get_revision
+from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.features.appconfig.store.rights import may_read_folder
 from registry.runtime.sandbox import in_sandbox
 from registry.storage.store import Reader
@@ -54,17 +58,47 @@ class Judge:
         """
         if draft.new is not None and draft.new.content.errors:
             self._stop(draft, "broken", draft.new.content.errors)
-        elif self._continues(draft):
-            self._describe_pending(draft, "continues")
+        elif self.attempt.dequeued and draft.new is not None:
+            await self._judge_change(draft, draft.new)
+        elif draft.queue and (queued := await self.attempt.read(self._queued_already, draft)):
+            self._describe_unfinished(queued, "continues")
+        elif draft.pending and self._continues(draft):
+            await fit_in(self.attempt, draft)
+            self._describe_unfinished(draft.pending, "continues")
         elif draft.new is None or (draft.new == draft.old and not draft.is_removal):
-            if draft.pending and (draft.ends_pending or draft.new is not None):
-                draft.ends_pending = True
-                self._describe_pending(draft, "ends")
+            await self._judge_no_change(draft)
         else:
             try:
                 await self._judge_change(draft, draft.new)
             except OverLimit as error:
                 self._stop(draft, "invalid", [str(error)])
+
+    async def _judge_no_change(self, draft: AppDraft) -> None:
+        """The proposal asks for what is served. That may end unfinished releases."""
+        draft.ends_pending |= draft.pending is not None and draft.new is not None
+        await fit_in(self.attempt, draft)
+        if draft.pending and (draft.ends_pending or draft.remainder):
+            self._describe_unfinished(draft.pending, "ends")
+        elif draft.overrules_queue:
+            self._describe_unfinished(overruled(self.attempt, draft)[0], "ends")
+        draft.repeated = await self._forgotten(draft)
+
+    def _queued_already(self, draft: AppDraft, reader: Reader) -> Rollout | None:
+        """Return the queued release that makes the same change as the draft."""
+        proposal = self.attempt.proposal
+        if proposal.is_immediate or proposal.rollback or draft.is_removal or draft.new is None:
+            return None
+        wanted = _values_of(draft.edit.repeat(draft.new, EMPTY))
+        for each in (it for it in draft.queue if replace(it.edits[0], number=0) == draft.edit):
+            if _values_of(draft.edit.repeat(get_revision(reader, each.revision), EMPTY)) == wanted:
+                return each
+        return None
+
+    async def _forgotten(self, draft: AppDraft) -> list[int]:
+        """Return the rolled-back releases to forget once the draft's files are accepted."""
+        if not (draft.can_overlap and self.attempt.proposal.upload and draft.edit.has_files):
+            return []
+        return await self.attempt.read(_forgettable, draft.current, self.attempt.sender)
 
     def _continues(self, draft: AppDraft) -> bool:
         """Whether an unfinished rollout is already bringing the revision that the draft wants."""
@@ -79,7 +113,8 @@ class Judge:
 
     async def _judge_change(self, draft: AppDraft, new: Revision) -> None:
         attempt, proposal = self.attempt, self.attempt.proposal
-        if proposal.upload and not all(each.secret for each in new.overrides):
+        has_files = draft.edit.has_files and not proposal.rollback
+        if has_files and not all(each.secret for each in new.overrides):
             case = await attempt.read(attempt.draft.case, draft.app, new, new)
             draft.new = new = await in_sandbox(attempt.team, comparing.without_contained, case)
         case = await attempt.read(self._case, draft, new)
@@ -92,19 +127,16 @@ class Judge:
         if self._is_stopped(draft, found):
             return
         planned = await self._plan(draft, case, found)
-        draft.rollout, draft.repeated = planned.rollout, found.repeated
+        draft.rollout = planned.rollout
+        draft.repeated = sorted({*found.repeated, *await self._forgotten(draft)})
         if draft.needs_approval and await self._needs_approval(draft, new):
             state = planned.rollout.state
             draft.rollout = replace(planned.rollout, state=State.WAITING, after_approval=state)
+        await fit_in(attempt, draft)
         self._describe_rollout(draft, draft.rollout, planned.instances)
 
     def _case(self, draft: AppDraft, new: Revision, reader: Reader) -> Case:
-        withdrawn = {
-            each.number: each.changes
-            for each in rollouts_of(reader, draft.app)
-            if each.changes
-            and (each.is_withdrawn or (each.rollback_of and each.state.is_published))
-        }
+        withdrawn = {each.number: each.changes for each in _remembered(reader, draft.app)}
         return replace(
             self.attempt.draft.case(draft.app, draft.old, new, reader),
             reported=reported_profiles(reader, draft.app)[: comparing.REPORTED_MAX],
@@ -118,7 +150,8 @@ class Judge:
         invalid override raises `InvalidInput` instead.
         """
         proposal = self.attempt.proposal
-        if proposal.assignments and (errors := found.errors + found.override_errors):
+        errors = found.errors + ([] if draft.edit.has_files else found.override_errors)
+        if errors and (proposal.assignments or (self.attempt.dequeued and not proposal.rollback)):
             raise InvalidInput(f"invalid configuration of {draft.app}: {errors[0]}")
         if not proposal.upload or draft.is_removal:
             return False
@@ -177,21 +210,28 @@ class Judge:
         return _IMMEDIATE if self.attempt.proposal.is_immediate else ""
 
     async def _needs_approval(self, draft: AppDraft, new: Revision) -> bool:
-        if not (draft.base.content.approval or new.content.approval):
-            return False
-        case = await self.attempt.read(self.attempt.draft.case, draft.app, draft.base, new)
-        return await in_sandbox(self.attempt.team, comparing.needs_approval, case)
+        """Whether the change needs approval now, or together with an unfinished release."""
+        attempt = self.attempt
+        pairs = [(draft.base, new)]
+        if draft.pending or draft.queue:
+            coming = await attempt.read(coming_revisions, attempt, draft)
+            pairs += ((each, draft.edit.repeat(new, each)) for each in coming)
+        for before, after in pairs:
+            if before.content.approval or after.content.approval:
+                case = await attempt.read(attempt.draft.case, draft.app, before, after)
+                if await in_sandbox(attempt.team, comparing.needs_approval, case):
+                    return True
+        return False
 
     # Describing the outcome in the plan
 
-    def _describe_pending(self, draft: AppDraft, action: Action) -> None:
-        assert draft.pending is not None
+    def _describe_unfinished(self, rollout: Rollout, action: Action) -> None:
         self.attempt.plan.applications.append(
             PlannedApplication(
-                application=draft.app,
+                application=rollout.app,
                 action=action,
-                release=draft.pending.number,
-                state=State.ABORTED if draft.ends_pending else draft.pending.state,
+                release=rollout.number,
+                state=State.ABORTED if action == "ends" else rollout.state,
             )
         )
 
@@ -214,6 +254,7 @@ class Judge:
         self, draft: AppDraft, rollout: Rollout, instances: list[list[Instance]]
     ) -> None:
         permissions = self.attempt.permissions
+        goes_on = rollout.is_queued or draft.sets_aside or draft.carried_edits
 
         def names(taken: list[Instance]) -> list[str]:
             shown = (each for each in taken[:_NAMED_MAX] if may_read_instance(permissions, each))
@@ -230,13 +271,30 @@ class Judge:
                 state=rollout.state,
                 reason=rollout.reason,
                 after_approval=rollout.after_approval if rollout.state is State.WAITING else None,
-                replaces=draft.pending.number if draft.pending else 0,
+                replaces=draft.pending.number if draft.pending and not goes_on else 0,
                 rollback_of=draft.rollback_of,
                 steps=steps,
                 bake_ms=rollout.terms.bake_ms if steps else 0,
                 gaps=list(rollout.gaps),
             )
         )
+
+
+def _remembered(reader: Reader, app: str) -> list[Rollout]:
+    """Return the rollouts whose `changes` were rolled back, and need `-retry`."""
+    return [
+        each
+        for each in rollouts_of(reader, app)
+        if each.changes and (each.is_withdrawn or (each.rollback_of and each.state.is_published))
+    ]
+
+
+def _forgettable(current: Current, sender: str, reader: Reader) -> list[int]:
+    """Files that are applied by hand take no change out of a branch that a plugin follows."""
+    head = last_commit(reader, current.repository)
+    if head is not None and head.plugin != sender:
+        return []
+    return [each.number for each in _remembered(reader, current.app)]
 
 
 def _values_of(revision: Revision) -> object:

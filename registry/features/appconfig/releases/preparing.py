@@ -25,6 +25,7 @@ from registry.features.appconfig.releases.judging import Judge
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.store.current import is_behind
+from registry.features.appconfig.store.edits import surviving
 from registry.features.appconfig.store.revisions import Override
 from registry.features.appconfig.store.rights import may_read_claims, may_read_folder, person_of
 from registry.runtime.sandbox import in_sandbox
@@ -60,7 +61,12 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
             async with asyncio.timeout_at(deadline_s):
                 with closing(server.state.machine.snapshot()) as snapshot:
                     attempt = Attempt(
-                        proposal, snapshot, write.team, write.permissions, write.is_dry_run
+                        proposal,
+                        snapshot,
+                        write.team,
+                        write.permissions,
+                        write.is_dry_run,
+                        sender=command.origin.identity if command.origin else "",
                     )
                     found = await _prepare(server, attempt, command)
         except TimeoutError:
@@ -113,7 +119,7 @@ async def _prepare(
     prepared = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
         await _describe_file_values(attempt, judge.room_bytes)
-    if attempt.is_dry_run or not plan.has_changes:
+    if attempt.is_dry_run or not (plan.has_changes or plan.forgets):
         return Outcome(plan=plan)
     prepared = replace(
         prepared,
@@ -178,6 +184,7 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
     """Fill in the plan's summary: the repository, changed files, and applications left behind."""
     draft, plan, permissions = attempt.draft, attempt.plan, attempt.permissions
     plan.has_changes = draft.has_changes
+    plan.forgets = any(each.repeated and not each.rollout for each in draft.apps.values())
     if len(names := {each.current.repository for each in draft.apps.values()}) == 1:
         plan.repository = plan.repository or names.pop()
     shown = [each for each in draft.apps.values() if may_read_folder(permissions, each.app)]
@@ -209,6 +216,10 @@ def _excuse_earlier_stops(attempt: Attempt) -> None:
 
 
 def _stays_behind(reader: Reader, draft: AppDraft) -> bool:
+    if draft.sets_aside or any(
+        it.has_files for it in surviving(draft.unfinished_edits, draft.edit)
+    ):
+        return False
     after = replace(draft.current, files_number=draft.files_number)
     revision = draft.old if draft.new is None else draft.new
     return not draft.is_removal and is_behind(reader, after, revision)

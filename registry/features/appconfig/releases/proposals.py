@@ -153,3 +153,5 @@ class Plan(msgspec.Struct, kw_only=True):
     has_more: bool = False  # whether changes are left out: too many, or hidden from the token
     #: The repository's last full release, if it has the same directory as the proposal.
     same_head: Annotated[int, Since(2)] = 0
+    #: Whether applying it forgets a failure. That is written even without `has_changes`.
+    forgets: Annotated[bool, Since(2)] = False

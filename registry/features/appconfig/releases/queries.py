@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.history import revision_as_of, was_head_for
+from registry.features.appconfig.releases.retention import rollouts_in
 from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.fleet import reported_profiles
 from registry.features.appconfig.rollouts.records import Rollout, State
-from registry.features.appconfig.rollouts.storage import get_rollout
+from registry.features.appconfig.rollouts.storage import carrier_of, get_rollout
 from registry.features.appconfig.store.current import current_of, revision_of
 from registry.features.appconfig.store.objects import SECRET, get_tree, packed_object
 from registry.features.appconfig.store.releases import (
@@ -85,11 +86,13 @@ def summary_of(
     )
     is_second = is_second_person(permissions, reader, release)
 
-    def standing(it: Rollout) -> ReleaseStandingObject:
+    def standing(own: Rollout) -> ReleaseStandingObject:
+        it = carrier_of(reader, own)
+        remark = "" if it is own else f" (as part of release {it.number})"
         return ReleaseStandingObject(
             application=it.app,
             state=it.state,
-            reason=it.reason,
+            reason=(it.reason + remark).strip(),
             time=shown_time(it.state_ms),
             paused=it.is_paused and it.state is State.RUNNING,
             withdrawn=it.is_withdrawn,
@@ -157,7 +160,10 @@ class GetSummary(Query[Summary | Refused], tag="config-release-state", frozen=Tr
         return 0, summary_of(permissions, reader, release)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (release_topic(self.number),)
+        release = get_release(reader, self.number)
+        rollouts = rollouts_in(reader, release) if release else []
+        numbers = {self.number, *(carrier_of(reader, each).number for each in rollouts)}
+        return tuple(map(release_topic, sorted(numbers)))
 
 
 class Side(msgspec.Struct, frozen=True):

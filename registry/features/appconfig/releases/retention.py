@@ -69,6 +69,7 @@ def make_room(tx: Transaction) -> None:
     rows = list(CURRENT.scan(tx))
     unfinished, served = {each.rollout for each in rows}, {each.number for each in rows}
     unfinished.update(each.number for each in ACTIVITIES.scan(tx))
+    unfinished.update(number for each in rows for number in each.queue)
     ended = [each for each in older if each.number not in unfinished]
     excess_bytes = sum(map(_weight, (*ended, new))) - STORED_BYTES_MAX
     # Remove currently served releases last, so that many failed rollouts cannot evict them.

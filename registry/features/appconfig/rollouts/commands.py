@@ -12,9 +12,11 @@ from registry.features.appconfig.rollouts.lifecycle import (
     begin_rollout,
     end_activity,
     end_rollout,
+    end_switching,
     take,
 )
 from registry.features.appconfig.rollouts.planning import with_first_state
+from registry.features.appconfig.rollouts.queueing import end_queued, enqueue, queued_rollouts
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     CONFIRMING,
@@ -126,7 +128,7 @@ def _afresh(tx: Transaction, rollout: Rollout) -> Rollout:
 
     A confirming step goes back to baking. A step that is already baking is left as it is.
     """
-    if rollout.phase == BAKING:
+    if rollout.phase in (BAKING, RETURNING):
         return rollout
     return in_phase(tx, rollout, STARTING if rollout.phase == STARTING else BAKING)
 
@@ -163,6 +165,9 @@ class ApproveRelease(Command[None], tag="config-release-approve", frozen=True, k
             return Refused(f"release {self.number} is not waiting for this approval", "conflict")
         for rollout in waiting:
             note_rollout(tx, rollout, "approved", self.reason)
+            if rollout.is_queued:
+                enqueue(tx, replace(rollout, state=State.RUNNING, is_approved=True))
+                continue
             approved = replace(rollout, state=State.APPLIED)
             # Decide again whether a gradual rollout is possible, because the instances may have
             # changed while the release waited for approval.
@@ -220,6 +225,8 @@ class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, k
         running = unfinished_rollout(tx, self.app)
         if running is not None and running.state is State.RUNNING:
             end_rollout(tx, running, State.ABORTED, self.reason)
+        for queued in queued_rollouts(tx, self.app):
+            end_queued(tx, queued, State.ABORTED, self.reason)
         end_activity(tx, self.app)
 
 
@@ -243,7 +250,7 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
         A rollout that has ended can only keep or finish its present phase.
         """
         if rollout.state is State.RUNNING:
-            return self.phase in (STARTING, BAKING, CONFIRMING)
+            return self.phase in (STARTING, BAKING, CONFIRMING, rollout.phase)
         return self.phase in (rollout.phase, "")
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
@@ -253,6 +260,10 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
         new = replace(rollout, step=self.step, held=self.reason)
         if self.steps:
             new = replace(new, planned_steps=self.steps, gaps=self.gaps)
+        if rollout.phase == RETURNING != self.phase:
+            new = replace(new, switches={})
+            end_switching(tx, self.app)
+            touch_release(tx, self.number)  # a queued release may begin now
         if new.step != rollout.step:
             _forget_departures(tx, self.app)
         if (rollout.step, rollout.phase) != (self.step, self.phase):

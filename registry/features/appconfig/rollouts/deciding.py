@@ -100,8 +100,8 @@ def decide(
     if rollout.phase == RETURNING:
         return _return_more(rollout, trials, fleet, watch)
     groups = groups_of(rollout, trials, fleet)
-    harms = (_harm_in(each, rollout.terms, watch) for each in groups)
-    if harm := next(filter(None, harms), judgement.reason if judgement.verdict == "fail" else ""):
+    objection = judgement.reason if judgement.verdict == "fail" else ""
+    if harm := _harm_in(groups, rollout.terms, watch) or objection:
         where = "after all had got it" if rollout.state is State.UNTRIED else _in_step(rollout)
         return Verdict(State.FAILED, f"{where}, {harm}")
     if rollout.state is State.UNTRIED:
@@ -122,22 +122,29 @@ def decide(
         if judgement.verdict != "pass":
             return _await_judges(rollout, judgement, watch)
         return Advance(rollout.step, CONFIRMING) if is_baked else _hold(rollout, "")
-    return _confirm(rollout, groups, judgement, watch)
+    return _confirm(rollout, fleet, groups, judgement, watch)
 
 
 # Instances that fail or leave
 
 
-def _harm_in(group: Group, terms: Terms, watch: Stopwatch) -> str:
-    """Describe how the release has made a group's instances fail; "" if at most a tenth have.
+def _harm_in(groups: Sequence[Group], terms: Terms, watch: Stopwatch) -> str:
+    """Describe how the release has made instances fail; "" if at most a tenth of each group have.
 
     An instance that rejected the release counts even after it has left, since it may have crashed.
     """
-    trials = [*group.present, *(each for each in group.departed if each.error)]
-    harms = [text for each in trials if (text := _harm(each, terms, watch))]
-    if len(harms) <= len(trials) // TOLERANCE:
+    counts = Counter[str]()
+    total = 0
+    is_tolerable = True
+    for group in groups:
+        trials = [*group.present, *(each for each in group.departed if each.error)]
+        harms = [text for each in trials if (text := _harm(each, terms, watch))]
+        is_tolerable &= len(harms) <= len(trials) // TOLERANCE
+        counts.update(harms)
+        total += len(trials)
+    if is_tolerable:
         return ""
-    return f"{_some(len(harms), len(trials))} {harms[0]}"
+    return "; ".join(f"{_some(count, total)} {text}" for text, count in counts.items())
 
 
 def _harm(trial: Trial, terms: Terms, watch: Stopwatch) -> str:
@@ -263,7 +270,11 @@ def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advan
 
 
 def _confirm(
-    rollout: Rollout, groups: Sequence[Group], judgement: Judgement, watch: Stopwatch
+    rollout: Rollout,
+    fleet: Sequence[Candidate],
+    groups: Sequence[Group],
+    judgement: Judgement,
+    watch: Stopwatch,
 ) -> Advance | Verdict | None:
     terms, trials = rollout.terms, [it for group in groups for it in group.present]
     if not all(_is_confirmed(rollout, each) for each in groups):
@@ -275,7 +286,8 @@ def _confirm(
         return _unconfirmed(rollout, _delay(trials)) if is_late else None
     if judgement.verdict != "pass":
         return _await_judges(rollout, judgement, watch)
-    if not rollout.is_last_step:
+    has_more = _unwatched(rollout, trials, fleet) or any(each.eligible for each in groups)
+    if has_more and not rollout.is_last_step:
         return Advance(rollout.step + 1, STARTING)
     reasons = filter(None, (_observations(trials, terms), judgement.reason))
     return Verdict(State.PROMOTED, "; ".join(reasons))
@@ -350,16 +362,17 @@ def _return_more(
     """Choose the next instances that return to the current release.
 
     An unhealthy instance is switched at once. Healthy instances follow in batches. Each batch waits
-    until the previous one has restarted, for at most the grace period.
+    until the previous one has restarted, for at most the grace period. If the rollback has left a
+    secret in its rollout, that rollout goes on afterwards.
     """
-    terms, target = rollout.terms, rollout.returns_to
+    terms = rollout.terms
     known = {each.instance.place: each.instance for each in fleet}
     sizes = Counter(each.instance.group for each in fleet if each.is_serving)
-    staying = [each for each in trials if each.number != target]
+    staying = [each for each in trials if each.number != rollout.target_of(each)]
     restarting = {
         each.instance.group[0]
         for each in trials
-        if each.number == target
+        if each.number == rollout.target_of(each)
         and not (
             _is_settled(each, terms, watch) or watch.has_passed(terms.grace_ms, each.taken_index)
         )
@@ -374,7 +387,8 @@ def _return_more(
         return Advance(
             rollout.step, RETURNING, [known.get(it.place, it) for it in taken[:TAKEN_MAX]]
         )
-    return None if restarting else Advance(rollout.step, "")
+    after = STARTING if rollout.state is State.RUNNING else ""
+    return None if restarting else Advance(rollout.step, after)
 
 
 # The texts of reasons

@@ -14,6 +14,7 @@ from registry.features.appconfig.rollouts.fleet import own_health
 from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Trial
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
+    get_rollout,
     has_any_trial,
     put_rollout,
     put_trial,
@@ -78,20 +79,26 @@ def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool)
         return
     if state_level(tx) >= 2 and fold(report.service) != fold(old.instance.service):
         return  # an instance of another service has taken over the id
-    new = _with_report(old, report, is_new_error=not is_repeated)
+    rollout = get_rollout(tx, app, old.number)
+    first_number = rollout.first_number if rollout else 0
+    new = _with_report(old, report, is_new_error=not is_repeated, first_number=first_number)
     if new.has_release != old.has_release:
         asked_index = tx.index if new.has_release and new.instance.is_attested else 0
         new = replace(new, changed_index=tx.index, asked_index=asked_index, baked_index=0)
     _record(tx, old, new)
 
 
-def _with_report(trial: Trial, report: Report, *, is_new_error: bool) -> Trial:
+def _with_report(
+    trial: Trial, report: Report, *, is_new_error: bool, first_number: int = 0
+) -> Trial:
     """Copy an instance's reported release, profiles and error into its `Trial`.
 
-    A new error that names no release is blamed on the release being rolled out.
+    A new error that names no release is blamed on the release being rolled out. `first_number` is
+    that of the trial's rollout.
     """
-    is_meant = report.rejected == trial.number if report.rejected else is_new_error
-    has_release = report.release == trial.number
+    numbers = range(first_number or trial.number, trial.number + 1)
+    is_meant = report.rejected in numbers if report.rejected else is_new_error
+    has_release = report.release in numbers
     # An instance that started with this release may only now report that it reloads changes.
     follows = trial.instance.follows or (report.follows and has_release)
     return replace(

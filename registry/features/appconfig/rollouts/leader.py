@@ -73,10 +73,11 @@ async def run_rollouts(server: ServerParts) -> None:
     machine, attended, turn = server.state.machine, set[str](), asyncio.Semaphore(_LOOKS_MAX)
 
     async def attend(app: str) -> None:
+        watch = Stopwatch()  # a rollout that takes over a step also takes over its waiting times
         while rollout := attended_rollout(machine.reader, app):
             async with task_group() as helpers:
                 judges = Judges(server, app, rollout.number, helpers)
-                await _Attendant(server, app, rollout.number, turn).run(judges, helpers)
+                await _Attendant(server, app, rollout.number, turn, watch).run(judges, helpers)
                 judges.ask(Question())
         attended.remove(app)
 
@@ -109,8 +110,13 @@ class _Look(NamedTuple):
 
 
 class _Attendant:
-    def __init__(self, server: ServerParts, app: str, number: int, turn: asyncio.Semaphore) -> None:
-        self._server, self._app, self._number, self._watch = server, app, number, Stopwatch()
+    def __init__(
+        self, server: ServerParts, app: str, number: int, turn: asyncio.Semaphore, watch: Stopwatch
+    ) -> None:
+        self._server = server
+        self._app = app
+        self._number = number
+        self._watch = watch
         self._turn = turn
 
     async def run(self, judges: Judges, group: asyncio.TaskGroup) -> None:
@@ -144,7 +150,7 @@ class _Attendant:
         due_ms, began_ms = self._watch.due_ms, _monotonic_ms()
         await is_set_within(changed, None if due_ms is None else (due_ms - began_ms) / 1000)
         if due_ms is not None and _monotonic_ms() > max(due_ms, began_ms) + _LATE_MS_MAX:
-            self._watch = Stopwatch()
+            self._watch.begin(_monotonic_ms(), ())
 
     async def _propose(self, command: LeaderCommand | ConfirmChecks) -> None:
         try:

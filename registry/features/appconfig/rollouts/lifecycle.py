@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 from msgspec.structs import replace
 
@@ -23,6 +25,7 @@ from registry.features.appconfig.rollouts.storage import (
     Evidence,
     activity_of,
     attended_rollout,
+    get_rollout,
     in_phase,
     note_rollout,
     put_rollout,
@@ -46,6 +49,8 @@ from registry.features.appconfig.store.releases import (
 )
 from registry.state.base import Transaction
 
+ROLLED_BACK: Final = "it was rolled back"
+
 
 def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     """Begin a new or just approved rollout: run it, await approval, or serve the release at once.
@@ -54,6 +59,7 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     `Current` row, and called `retain` for the revision.
     """
     earlier = unfinished_rollout(tx, rollout.app)
+    is_taking_over = False
     if earlier is not None and earlier.number != rollout.number:
         reason = f"release {rollout.number} has replaced it"
         if rollout.state is earlier.state is State.RUNNING:
@@ -61,15 +67,26 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
             # profiles is unchanged only if neither release changes it.
             unchanged = tuple(each for each in rollout.unchanged if each in earlier.unchanged)
             rollout = replace(rollout, unchanged=unchanged)
+            if rollout.keeps_step or _keeps_pause(rollout):
+                rollout = replace(rollout, is_paused=earlier.is_paused)
+            is_taking_over = rollout.keeps_step and _has_instances(tx, earlier)
             _put_verdict(tx, earlier, State.REPLACED, reason)
         else:
             end_rollout(tx, earlier, State.REPLACED, reason)
-    if rollout.state is State.RUNNING:
+        _pass_on(tx, earlier, rollout)
+    if earlier is not None and is_taking_over:
+        rollout = _take_over(tx, earlier, rollout)
+    elif rollout.state is State.RUNNING:
         rollout = _run(tx, rollout)
     elif rollout.state is State.WAITING:
         put_current(tx, replace(current_of(tx, rollout.app), rollout=rollout.number))
     else:
         rollout = _publish(tx, rollout)
+    announce(tx, rollout)
+
+
+def announce(tx: Transaction, rollout: Rollout) -> None:
+    """Store a rollout that has entered a state, and note that for waiting readers and plugins."""
     put_rollout(tx, replace(rollout, state_ms=tx.now_ms))
     touch_release(tx, rollout.number)
     note_rollout(tx, rollout, rollout.state.value, rollout.reason)
@@ -119,7 +136,13 @@ def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: l
     with the same `is_starting` and `has_served`.
     """
     number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
-    taken = _taken_over(tx, trials, instances, number, rollout.step)
+    if activity_of(tx, rollout.app).is_switching:
+        places = {each.place for each in instances}
+        taken = [
+            _switched(tx, it, rollout.target_of(it)) for it in trials if it.instance.place in places
+        ]
+    else:
+        taken = _taken_over(tx, trials, instances, number, rollout.step)
     served = current_of(tx, rollout.app).number
     put_trials(tx, activity_of(tx, rollout.app), trials + taken, served)
 
@@ -180,7 +203,8 @@ def _hand_over(
         retain(tx, fallback.revision, {})
     if activity.fallback is not None:
         discard(tx, activity.fallback.revision)
-    put_trials(tx, replace(activity, number=number, fallback=fallback), trials, served)
+    activity = replace(activity, number=number, fallback=fallback, is_switching=False)
+    put_trials(tx, activity, trials, served)
 
 
 def _run(tx: Transaction, rollout: Rollout) -> Rollout:
@@ -239,6 +263,156 @@ def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
         if is_later and each.state.is_published and not each.is_withdrawn:
             put_rollout(tx, replace(each, is_withdrawn=True))
             touch_release(tx, each.number)
+
+
+# A release that carries on an earlier rollout
+
+
+class Continuation(msgspec.Struct, frozen=True):
+    """What remains of a running rollout after `-now` or a rollback, on top of that change."""
+
+    rollout: Rollout
+    #: Release -> its revision with that change, for instances that still run a replaced release.
+    pins: dict[int, str]
+    is_rollback: bool
+    is_paced: bool  # whether the instances switch a quarter at a time
+
+
+def continue_rollout(tx: Transaction, rest: Continuation, urgent: Rollout | None) -> None:
+    """Serve the `urgent` release, and let the running rollout go on as `rest`, at the same step.
+
+    `urgent` is None if the current release stays, because only a part of the rollout is undone.
+    """
+    earlier = unfinished_rollout(tx, rest.rollout.app)
+    assert earlier is not None, "a release is refused if a rollout has ended since it was prepared"
+    rollout = replace(rest.rollout, is_paused=earlier.is_paused, switches={})
+    has_instances = _has_instances(tx, earlier)
+    _put_verdict(tx, earlier, State.REPLACED, f"release {rollout.number} has replaced it")
+    _pass_on(tx, earlier, rollout, withdraws=rest.is_rollback)
+    if not has_instances:
+        put_current(tx, _without_rollout(current_of(tx, rollout.app)))
+        if urgent is not None:
+            begin_rollout(tx, urgent)
+        begin_rollout(tx, rollout)
+        return
+    served = (urgent or current_of(tx, rollout.app)).number
+    holders = _trials_to_switch(tx, earlier, urgent if rest.is_paced else None)
+    successors = {each: each for each in rest.pins} | {earlier.number: rollout.number}
+    switches = {it.number: successors.get(earlier.target_of(it), served) for it in holders}
+    trials = []
+    for each in holders:
+        if rest.is_paced and each.instance.follows:
+            trials.append(each)
+        elif switches[each.number] != served:
+            trials.append(_switched(tx, each, switches[each.number]))
+    if rest.is_paced:
+        rollout = replace(rollout, switches=switches)
+    _move_trials(tx, rollout, trials, served, {earlier.number: earlier.revision} | rest.pins)
+    if urgent is not None:
+        if urgent.rollback_of:
+            _withdraw_since(tx, urgent.app, urgent.rollback_of)
+        _serve(tx, current_of(tx, urgent.app), urgent)
+        announce(tx, urgent)
+    phase = RETURNING if rest.is_paced else STARTING
+    announce(tx, in_phase(tx, _at_step_of(earlier, rollout), phase))
+
+
+def _trials_to_switch(tx: Transaction, earlier: Rollout, rollback: Rollout | None) -> list[Trial]:
+    """Return the trials of a rollout, and new ones for the others that a rollback changes."""
+    current = current_of(tx, earlier.app)
+    trials = trials_of(tx, earlier.app)
+    if rollback is not None:
+        number = earlier.number if earlier.is_open else current.number
+        places = {each.instance.place for each in trials}
+        others = (it.instance for it in read_fleet(tx, rollback) if it.is_serving)
+        trials += (
+            new_trial(tx, each, number, earlier.step)
+            for each in others
+            if each.follows and each.place not in places
+        )
+    return trials
+
+
+def _switched(tx: Transaction, trial: Trial, number: int) -> Trial:
+    return _taken_over(tx, [trial], [trial.instance], number, trial.step)[0]
+
+
+def end_switching(tx: Transaction, app: str) -> None:
+    """After a rollback beneath a running rollout, keep only the trials of that rollout."""
+    served = current_of(tx, app).number
+    kept = [each for each in trials_of(tx, app) if each.number != served]
+    put_trials(tx, replace(activity_of(tx, app), is_switching=False), kept, served)
+
+
+def _has_instances(tx: Transaction, rollout: Rollout) -> bool:
+    """False while a running rollout waits for the instances of a withdrawn release to return."""
+    return activity_of(tx, rollout.app).number == rollout.number
+
+
+def _keeps_pause(rollout: Rollout) -> bool:
+    """Whether the release adds an override to the running rollout, which does not end a pause."""
+    return len(rollout.edits) > 1 and not rollout.edits[-1].has_files
+
+
+def _take_over(tx: Transaction, earlier: Rollout, rollout: Rollout) -> Rollout:
+    """Go on where `earlier` is, with all its evidence, since its instances see no difference."""
+    trials = [
+        replace(each, number=rollout.number) if each.number == earlier.number else each
+        for each in trials_of(tx, rollout.app)
+    ]
+    _move_trials(tx, rollout, trials, current_of(tx, rollout.app).number, {})
+    first_number = earlier.first_number or earlier.number
+    rollout = replace(_at_step_of(earlier, rollout), first_number=first_number)
+    # An instance that reports no profiles may see a difference, so it is watched for a whole bake.
+    if any(each.instance.profiles is None for each in trials):
+        return in_phase(tx, rollout, STARTING)
+    return rollout
+
+
+def _move_trials(
+    tx: Transaction, rollout: Rollout, trials: list[Trial], served: int, revisions: dict[int, str]
+) -> None:
+    current = current_of(tx, rollout.app)
+    put_current(tx, replace(current, rollout=rollout.number, rollout_revision=rollout.revision))
+    activity = replace(
+        activity_of(tx, rollout.app), number=rollout.number, is_switching=bool(rollout.switches)
+    )
+    put_trials(tx, activity, trials, served, revisions)
+
+
+def _at_step_of(earlier: Rollout, rollout: Rollout) -> Rollout:
+    """Return a rollout with the plan and progress of `earlier`, and the release of `rollout`."""
+    return replace(
+        earlier,
+        number=rollout.number,
+        revision=rollout.revision,
+        files_number=rollout.files_number,
+        former=rollout.former,
+        changes=rollout.changes,
+        unchanged=rollout.unchanged,
+        edits=rollout.edits,
+        first_number=0,
+        switches=rollout.switches,
+    )
+
+
+def _pass_on(tx: Transaction, earlier: Rollout, later: Rollout, *, withdraws: bool = False) -> None:
+    """Record, for each release in a replaced rollout, whether `later` carries its change on."""
+    before = {each.number for each in earlier.edits}
+    carried = {each.number for each in later.edits}
+    if before & carried and earlier.number not in before:  # it has only carried other releases
+        carried.add(earlier.number)
+    for number in sorted(before | (carried & {earlier.number})):
+        if (rollout := get_rollout(tx, earlier.app, number)) is None:
+            continue
+        rollout = replace(rollout, carried_by=later.number if number in carried else 0)
+        if withdraws and not rollout.carried_by:
+            announce(
+                tx, replace(rollout, state=State.ABORTED, reason=ROLLED_BACK, is_withdrawn=True)
+            )
+        else:
+            put_rollout(tx, rollout)
+            touch_release(tx, number)
 
 
 # A release that is served without canaries

@@ -64,11 +64,11 @@ def forecast(
 ) -> dict[Step, list[Instance]]:
     """Return the instances that have got, or will get, the release in each step.
 
-    Steps without instances are left out, except for the last step.
+    Steps without instances are left out.
     """
     own = [each for each in trials if each.number == rollout.number and not each.has_left]
     earlier = [each for each in trials if each.number != rollout.number and not each.has_left]
-    steps = {}
+    steps: dict[Step, list[Instance]] = {}
     for position, name in enumerate(rollout.terms.steps):
         if name == "all":
             places = {each.instance.place for each in own}
@@ -78,7 +78,7 @@ def forecast(
             new = [each for group in groups for each in group.lacking(name)]
         own += (Trial(instance=it.instance, number=rollout.number, step=position) for it in new)
         taken = [each.instance for each in own if each.step == position]
-        if taken or name == "all":
+        if taken or (name == "all" and (position == rollout.step or not steps)):
             steps[Step(position, name, len(taken))] = taken
     return steps
 

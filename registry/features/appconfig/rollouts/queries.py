@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.rollouts.commands import is_second_person
+from registry.features.appconfig.rollouts.queueing import queued_rollouts, rollout_on_trial
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     RETURNING,
@@ -27,10 +28,12 @@ from registry.features.appconfig.rollouts.storage import (
     RESULTS,
     Evidence,
     activity_of,
+    carrier_of,
     get_rollout,
     last_rollout,
     rollout_topic,
     trials_of,
+    unfinished_rollout,
 )
 from registry.features.appconfig.store.releases import Release, get_release, part_of
 from registry.features.appconfig.store.rights import (
@@ -75,7 +78,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         phase=phase,
         until=time_text(until_ms, digits_min=3) if phase == BAKING else "",
         paused=rollout.is_paused and is_running,
-        held=rollout.held if is_running and is_listed else "",
+        held=_held(reader, rollout) if is_running and is_listed else "",
         requested_by=_requester(permissions, app, release),
         may_approve=is_approvable(permissions, reader, rollout, release),
         taken=evidence.taken,
@@ -84,6 +87,13 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         gaps=gap_objects(rollout.gaps) if is_listed else [],
         terms=terms_object(rollout.terms) if has_terms else None,
     )
+
+
+def _held(reader: Reader, rollout: Rollout) -> str:
+    if not rollout.is_queued:
+        return rollout.held
+    ahead = rollout_on_trial(reader, rollout.app)
+    return f"it waits for the rollout of release {ahead.number}" if ahead else "it is next"
 
 
 def is_approvable(
@@ -138,7 +148,7 @@ class GetRollout(
     """Returns one rollout of an application, whether it is running or has ended."""
 
     app: str
-    number: int = 0  # the release; 0 for the application's last release
+    number: int = 0  # the release; 0 for the application's unfinished or last release
 
     uses_subject_index = True
     filtered_by = ("key", "node", "service")
@@ -154,11 +164,15 @@ class GetRollout(
         if self.number:
             rollout = get_rollout(reader, self.app, self.number)
         else:
-            rollout = last_rollout(reader, self.app)
+            rollout = (
+                unfinished_rollout(reader, self.app)
+                or next(iter(queued_rollouts(reader, self.app)), None)
+                or last_rollout(reader, self.app)
+            )
         if rollout is None:
             text = "the application has no such release: see the list of releases"
             return 0, Refused(text, "not-found")
-        return 0, progress_of(permissions, reader, rollout)
+        return 0, progress_of(permissions, reader, carrier_of(reader, rollout))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (rollout_topic(self.app),)

@@ -12,13 +12,15 @@ while instances switch back after a rollback.
 from __future__ import annotations
 
 import enum
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.revisions import Profiles
 from registry.values.catalog import PASSING, WARNING, fold
+from registry.values.fields.levels import Since
 from registry.values.health.capacity import MAINTENANCE
 
 #: The health of an instance that is no longer registered, or whose agent has failed.
@@ -104,6 +106,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     #: passes.
     asked_index: int = 0
     baked_index: int = 0  # the rollout's `phase_index` when the instance completed its bake time
+    # A 16th field would change the bytes of all stored trials: msgpack's map header would grow.
 
     @property
     def is_serving(self) -> bool:
@@ -139,7 +142,7 @@ class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A planned step of a rollout. Steps without instances are left out, except for the last."""
+    """A planned step of a rollout. Steps without instances are left out."""
 
     position: int  # in `Terms.steps`
     name: str  # such as "25%"
@@ -193,6 +196,20 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ready_ms: int = 0  # the wall-clock time at which the bake began; passed to the judges
     held: str = ""  # why a judge is holding the rollout back
 
+    # Overlapping releases
+    #: What the release sets, after what it carries on from the rollouts that it has replaced.
+    edits: Annotated[tuple[Edit, ...], Since(2)] = ()
+    #: The later release that carries this release's change on, and whose result counts for both.
+    carried_by: Annotated[int, Since(2)] = 0
+    #: Whether it brings the instances nothing new, and so takes over the running rollout's step.
+    keeps_step: Annotated[bool, Since(2)] = False
+    #: After such a takeover: the releases from this one up to `number` are the same for instances.
+    first_number: Annotated[int, Since(2)] = 0
+    #: During a rollback beneath this running rollout: release -> the one its instances switch to.
+    switches: Annotated[dict[int, int], Since(2)] = {}
+    is_queued: Annotated[bool, Since(2)] = False  # whether it is in `Current.queue`
+    is_approved: Annotated[bool, Since(2)] = False  # whether it was approved while it was queued
+
     @property
     def steps(self) -> int:
         return len(self.terms.steps)
@@ -204,3 +221,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_open(self) -> bool:
         return self.open_index > 0
+
+    def target_of(self, trial: Trial) -> int:
+        """Return the release that an instance will have once any rollback is complete."""
+        return self.returns_to or self.switches.get(trial.number, trial.number)

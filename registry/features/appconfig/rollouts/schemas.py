@@ -80,10 +80,10 @@ class RolloutTermsObject(ApiObject, frozen=True):
 class RolloutObject(ApiObject, frozen=True):
     """The rollout of one release for one application. It has had its `State` since `Time`.
 
-    `Steps` omits steps without instances, except for the last step. After a failure, the step that
-    failed stays `current`. `Phase` is `baking` also while an untried release is watched,
-    `returning` while instances go back, and empty at the end. `Until` is the end of a bake. `Held`
-    says why a judge holds the rollout.
+    `Steps` omits steps without instances. After a failure, the step that failed stays `current`.
+    `Phase` is `baking` also while an untried release is watched, `returning` while instances go
+    back, and empty at the end. `Until` is the end of a bake. `Held` says why the rollout waits for
+    a judge or another rollout. If a later release carries the change on, this is its rollout.
 
     `Taken` counts the instances that were given the release, and `Ready` those that run it and pass
     their checks. `Instances` lists up to 200, those with problems first. `RequestedBy` is the

@@ -5,14 +5,14 @@
     config-rollout-activity  application                 -> Activity, while a rollout has a phase
     config-trials            node, instance, application -> Trial, likewise
 
-An application has at most one unfinished rollout. `Current.rollout` has the number of that rollout.
+An application has at most one unfinished rollout, `Current.rollout`, apart from its queue.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -35,6 +35,7 @@ from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import fold
+from registry.values.fields.levels import Since
 
 #: The most instances of a rollout that the API lists, and that are stored after it ends.
 SHOWN_MAX: Final = 200
@@ -70,6 +71,8 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: While a release without canaries is monitored: the previous `Current` row, to restore if
     #: instances fail. Its revision is kept until then.
     fallback: Current | None = None
+    #: Whether the rollout has `switches`. Pins then count even if it is open.
+    is_switching: Annotated[bool, Since(2)] = False
 
 
 class Evidence(msgspec.Struct, frozen=True):
@@ -135,6 +138,13 @@ def unfinished_rollout(reader: Reader, app: str) -> Rollout | None:
     return get_rollout(reader, app, current.rollout) if current and current.rollout else None
 
 
+def carrier_of(reader: Reader, rollout: Rollout) -> Rollout:
+    """Return the rollout that decides the fate of this rollout's change: itself, or a later one."""
+    while rollout.carried_by and (later := get_rollout(reader, rollout.app, rollout.carried_by)):
+        rollout = later
+    return rollout
+
+
 def running_rollouts(reader: Reader) -> Iterator[Rollout]:
     found = (unfinished_rollout(reader, each.app) for each in ACTIVITIES.scan(reader))
     return (each for each in found if each and each.state is State.RUNNING)
@@ -177,11 +187,18 @@ def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
         tx.touch(asked_topic(new.instance.node))
 
 
-def put_trials(tx: Transaction, activity: Activity, trials: Sequence[Trial], served: int) -> None:
+def put_trials(
+    tx: Transaction,
+    activity: Activity,
+    trials: Sequence[Trial],
+    served: int,
+    revisions: Mapping[int, str] | None = None,
+) -> None:
     """Store an activity and replace its trials. Of two trials for one instance, the later wins.
 
     `served` is the release for instances without a trial. Call this before `put_current` discards a
-    revision, because instances may have to be pinned to that revision.
+    revision, because instances may have to be pinned to that revision. `revisions` has the ids of
+    further or changed revisions for pins, by release.
     """
     app, by_place = activity.app, {each.instance.place: each for each in trials}
     before = {each.instance.place: each for each in trials_of(tx, app)}
@@ -193,17 +210,20 @@ def put_trials(tx: Transaction, activity: Activity, trials: Sequence[Trial], ser
         if each.asked_index:
             tx.touch(asked_topic(each.instance.node))
     pinned = (it for it in by_place.values() if it.instance.follows and it.number != served)
-    activity = _with_pins(tx, activity, grouped(pinned, lambda each: each.number))
+    activity = _with_pins(tx, activity, grouped(pinned, lambda each: each.number), revisions or {})
     if ACTIVITIES.get(tx, app) is None:
         activity = replace(activity, began_index=tx.index)
         tx.touch(TOPIC)
     ACTIVITIES.put(tx, replace(activity, places=tuple(by_place)), app)
 
 
-def _with_pins(tx: Transaction, activity: Activity, pinned: dict[int, list[Trial]]) -> Activity:
+def _with_pins(
+    tx: Transaction, activity: Activity, pinned: dict[int, list[Trial]], given: Mapping[int, str]
+) -> Activity:
     current = current_of(tx, activity.app)
     revisions = {current.number: current.revision, current.rollout: current.rollout_revision}
     revisions |= {each.number: each.revision for each in activity.pins}
+    revisions.update(given)
     pins = tuple(Pin(it, revisions[it], _hashes(own)) for it, own in sorted(pinned.items()))
     if pins == activity.pins:
         return activity

@@ -122,10 +122,11 @@ def choose_release(current: Current, activity: Activity, restore_index: int, pin
         # Ignore a rollout that a snapshot has restored: it may have been rolled back since, and the
         # leader is about to abort it.
         return Choice(current.number, None, ())
-    if current.is_open:
-        return Choice(current.rollout, current.rollout_revision, ())
-    revision = next((each.revision for each in activity.pins if each.number == pin), None)
-    return Choice(current.number if revision is None else pin, revision, activity.pins)
+    pins = () if current.is_open and not activity.is_switching else activity.pins
+    revision = next((each.revision for each in pins if each.number == pin), None)
+    if revision is None and current.is_open:
+        return Choice(current.rollout, current.rollout_revision, pins)
+    return Choice(current.number if revision is None else pin, revision, pins)
 
 
 class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True):

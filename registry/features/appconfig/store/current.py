@@ -9,7 +9,7 @@ release (the head) of the repository that claims its name.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from registry.state.subjects import topic_index
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
+from registry.values.fields.levels import Since
 
 
 class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -49,6 +50,8 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_open: bool = False  # whether all readers get `rollout_revision`, and not only canaries
     modify_index: int = 0  # 0 if no row is stored; also rises when a rollout begins or ends
     time_ms: int = 0  # the time of `modify_index`
+    #: The releases that wait for their turn, the oldest first. See `rollouts/queueing.py`.
+    queue: Annotated[tuple[int, ...], Since(2)] = ()
 
     @property
     def has_row(self) -> bool:

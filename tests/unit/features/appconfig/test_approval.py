@@ -103,12 +103,30 @@ async def test_a_person_who_logs_in_twice_is_one_person(agent: Guarded) -> None:
     assert (await read(agent, "pay", "prod"))["a"] == 9
 
 
-async def test_nothing_of_a_waiting_release_is_kept(agent: Guarded, approver: str) -> None:
+async def test_a_later_release_neither_serves_nor_ends_a_waiting_one(
+    agent: Guarded, approver: str
+) -> None:
     await agent.ok(APPLY, body=setting("a", "9", "pay", Profile="prod"))
     assert (await apply(agent, FILES))["Applications"] == []  # these files do not concern it
     assert states(await apply(agent, FILES | {"pay/dev.yaml": "a: 4"})) == {"pay": "applied"}
-    assert await agent.status("PUT release/approve/2", approver) == 409
     assert (await read(agent, "pay", "prod"))["a"] == 1
+    await agent.ok("PUT release/approve/2", approver)
+    await agent.until("release/state/2", lambda it: states(it) == {"pay": "applied"})
+    assert [(await read(agent, "pay", each))["a"] for each in ("prod", "dev")] == [9, 4]
+
+
+async def test_a_queued_release_still_needs_its_approval(agent: Guarded, approver: str) -> None:
+    await follow(agent, "pay")
+    await agent.ok(APPLY, body=setting("key", "1", "pay", Secret=True))
+    await agent.ok("PUT release/approve/2", approver)
+    again = setting("key", "2", "pay", Secret=True)
+    assert states(await agent.ok(APPLY, body=again)) == {"pay": "waiting"}
+    await agent.ok(APPLY, body=rollback("pay"))
+    await apply(agent, CHANGED)
+    await agent.ok("PUT release/promote/pay")
+    found = [states(await agent.ok(f"GET release/state/{each}"))["pay"] for each in (2, 3, 4)]
+    assert found == ["promoted", "aborted", "waiting"]
+    assert await read(agent, "pay", "prod") == {"a": 1, "b": 0, "key": "1"}
 
 
 async def test_only_a_rollback_by_one_needs_no_approval(agent: Guarded, approver: str) -> None:

@@ -14,8 +14,9 @@ import pytest
 
 from registry.errors import CommandRefused, InvalidInput, NotFound, PermissionDenied, Rejected
 from registry.hooks import PluginContext, hookimpl
-from registry.plugin_api import Api, Configurations, ReleaseFiles, Rule
+from registry.plugin_api import Api, BranchHead, Configurations, ReleaseFiles, Rule
 from support.access.guarded import Guarded, guarded_agent
+from support.inputs.release_api import APPLY, apply, rollback
 from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 from tools.docs.manual import DOCS
@@ -224,3 +225,22 @@ async def test_the_recipe_obeys_approval_and_repeats_no_withdrawn_secret(tmp_pat
         await until(is_waiting)
         await agent.ok("PUT release/approve/5")
         assert (await right).state == "applied"
+
+
+async def test_only_a_revert_in_the_followed_branch_forgets_a_failure(tmp_path: Path) -> None:
+    async with api_of(tmp_path, Rule("key", "write", prefix="")) as (agent, api):
+
+        async def push(text: bytes) -> list[str]:
+            wanted = ReleaseFiles(repository="default", files={"web/default.yaml": text})
+            result = await api.releases.apply(wanted)
+            head = BranchHead(repository="default", commit=text.hex() * 5, result=result)
+            await api.releases.record_head(head, followed=["default"])
+            return [each.kind for each in result.stopped]
+
+        await push(b"a: 2")
+        await agent.ok(APPLY, body=rollback())
+        await apply(agent, {"web/default.yaml": "a: 1"})
+        assert await push(b"a: 2") == ["withdrawn"]
+        await apply(agent, {"web/default.yaml": "a: 1"})
+        await push(b"a: 1")
+        assert await push(b"a: 2") == []

@@ -69,7 +69,7 @@ async def test_the_same_files_continue_and_a_revert_ends(rolling: Guarded) -> No
 
 async def test_a_release_builds_on_the_running_one(rolling: Guarded) -> None:
     await rolling.ok(APPLY, body=setting("b", "5"))
-    assert await state(rolling, 2) == {"job": "running", "web": "replaced"}
+    assert await state(rolling, 2) == {"job": "running", "web": "running"}
     await apply(rolling, NEW | {"web/default.yaml": "a: 2"})
     await rolling.ok("PUT release/promote/web")
     assert await read(rolling, "web") == {"db": 2, "a": 2, "b": 5}
@@ -77,7 +77,7 @@ async def test_a_release_builds_on_the_running_one(rolling: Guarded) -> None:
 
 async def test_an_immediate_release_takes_nothing_untested(rolling: Guarded) -> None:
     answer = await rolling.ok(APPLY, body=setting("b", "5") | {"Now": True})
-    assert (states(answer), answer["Behind"]) == ({"web": "applied"}, ["web"])
+    assert (states(answer), answer["Behind"]) == ({"web": "applied"}, [])
     assert await read(rolling, "web") == {"db": 1, "a": 1, "b": 5}
     assert states(await apply(rolling, NEW)) == {"job": "running", "web": "running"}
 

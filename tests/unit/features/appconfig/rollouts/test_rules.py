@@ -155,7 +155,23 @@ def test_the_result_says_what_was_observed(report: dict[str, bool], words: str) 
     assert reason.endswith("may use a value only at its next start") == bool(report)
 
 
+@pytest.mark.parametrize(("count", "state"), [(1, State.PROMOTED), (2, State.RUNNING)])
+def test_a_step_that_adds_no_instance_is_skipped(count: int, state: State) -> None:
+    rollout = trying(count, 120).rollout
+    assert (rollout.state, len(rollout.planned_steps)) == (state, count)
+
+
 # Harm
+
+
+def test_the_result_counts_the_harmed_instances_of_all_profiles() -> None:
+    site = WebFleet(2)
+    site.replica.apply(report_of("web", "i1", "i1", release=1, profiles="eu"))
+    site.release()
+    for name in site.holders():
+        site.replica.apply(report_of("web", name, name, release=2, error="ValueError"))
+    site.run(0)
+    assert site.rollout.reason == "in step 1, 2 of 2 instances rejected it"
 
 
 @pytest.mark.parametrize(("down_s", "state"), [(29, State.PROMOTED), (30, State.FAILED)])
@@ -359,6 +375,17 @@ def test_a_release_that_replaces_one_in_its_last_step_begins_on_one_instance() -
     site = trying(8, 250)
     site.release()
     assert (len(site.holders(2)), len(site.holders(3))) == (7, 1)
+
+
+@pytest.mark.parametrize(("status", "state"), [(PASSING, State.PROMOTED), (CRITICAL, State.FAILED)])
+def test_a_release_with_nothing_new_restarts_no_wait(status: str, state: State) -> None:
+    site = trying(8, 330)
+    site.set("i0", status)
+    for _ in range(3):
+        assert site.rollout.state is State.RUNNING
+        site.release(keeps_step=True)
+        site.run(10)
+    assert site.rollout.state is state
 
 
 # Going back

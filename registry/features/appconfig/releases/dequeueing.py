@@ -1,0 +1,92 @@
+"""The leader's task that begins queued releases when their turn has come.
+
+A queued release is planned and validated afresh, on top of what is served by then, because the
+rollout before it may have failed. Its author's permissions were checked when it was made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS
+from registry.errors import InvalidInput, OverLimit
+from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
+from registry.features.appconfig.releases.drafting import Attempt
+from registry.features.appconfig.releases.drafts import AppDraft
+from registry.features.appconfig.releases.judging import Judge
+from registry.features.appconfig.releases.proposals import Proposal
+from registry.features.appconfig.rollouts import storage
+from registry.features.appconfig.rollouts.fleet import attesting_nodes
+from registry.features.appconfig.rollouts.queueing import next_in_queue
+from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.store import releases
+from registry.features.appconfig.store.current import CURRENT
+from registry.features.appconfig.store.objects import get_revision
+from registry.server.extensions import ServerParts
+from registry.server.long_reads import read_on_snapshot
+from registry.storage.store import Reader, Snapshot
+
+#: The pause between two searches for queued releases, each of which reads all applications.
+_REST_S: Final = 0.2
+#: All queued releases share one quota in the sandbox.
+_TEAM: Final = "queued releases"
+
+_INVALID: Final = "it was no longer valid when its turn came: make it again to see why"
+
+
+async def run_queues(server: ServerParts) -> None:
+    """Begin queued releases until cancelled."""
+    machine = server.state.machine
+    while True:
+        with machine.topics.waiting((releases.TOPIC, storage.TOPIC)) as changed:
+            due = await read_on_snapshot(machine.snapshot(), _due_applications)
+            for app in due:
+                with closing(machine.snapshot()) as snapshot:
+                    prepared = await _prepare(server, app, snapshot)
+                if prepared is not None:
+                    await server.state.propose(ApplyRelease(prepared=prepared))
+            if not due:
+                await changed.event.wait()
+        await asyncio.sleep(_REST_S)
+
+
+def _due_applications(reader: Reader) -> list[str]:
+    return [it.app for it in CURRENT.scan(reader) if it.queue and next_in_queue(reader, it.app)]
+
+
+async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepared | None:
+    attempt = Attempt(Proposal(), snapshot, _TEAM, ALL_PERMISSIONS, is_dry_run=False)
+    if (queued := await attempt.read(lambda reader: next_in_queue(reader, app))) is None:
+        return None
+    draft = await attempt.read(_draft, attempt, queued)
+    attesting = attesting_nodes(server.members.pool.members())
+    judges = tuple(each.name for each in server.plugins().judges)
+    try:
+        await Judge(attempt, attesting, judges, room_bytes=0, salt=attempt.draft.base).judge(draft)
+        prepared = await attempt.read(attempt.draft.prepared)
+    except (InvalidInput, OverLimit):  # the text may quote a value, so it is not stored
+        ended = replace(queued, state=State.ABORTED, reason=_INVALID, is_queued=False)
+        prepared = Prepared(expected={app: draft.current.modify_index}, rollouts=(ended,))
+    return replace(prepared, makes_release=False, dequeued=queued.number)
+
+
+def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:
+    attempt.dequeued = queued.number
+    attempt.proposal = Proposal(
+        rollback=queued.app if queued.rollback_of else "",
+        is_immediate=queued.is_immediate,
+        terms=replace(queued.terms, services=()),
+    )
+    draft = attempt.load(queued.app, reader)
+    draft.queue.remove(queued)
+    (draft.edit,) = queued.edits
+    draft.new = draft.edit.repeat(get_revision(reader, queued.revision), draft.base)
+    draft.rollback_of = queued.rollback_of
+    draft.needs_approval = not queued.is_approved
+    if draft.edit.has_files:
+        draft.files_number = queued.files_number
+    return draft

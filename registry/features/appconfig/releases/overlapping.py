@@ -1,0 +1,201 @@
+"""Decides what a release does to the unfinished releases of its application, and they to it.
+
+The rules are those of "Two changes at once" in `registry/docs/rollouts.md`.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.releases import comparing
+from registry.features.appconfig.releases.comparing import Comparison
+from registry.features.appconfig.releases.drafting import Attempt
+from registry.features.appconfig.releases.drafts import AppDraft, Remainder
+from registry.features.appconfig.rollouts.fleet import reported_profiles
+from registry.features.appconfig.rollouts.lifecycle import Continuation
+from registry.features.appconfig.rollouts.queueing import (
+    QUEUE_MAX,
+    must_wait,
+    next_in_queue,
+    rest_of,
+    rollout_on_trial,
+)
+from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.storage import activity_of, trials_of
+from registry.features.appconfig.store.edits import Edit, surviving
+from registry.features.appconfig.store.objects import get_revision
+from registry.features.appconfig.store.revisions import Profiles, Revision
+from registry.runtime.sandbox import in_sandbox
+from registry.storage.store import Reader
+
+
+async def fit_in(attempt: Attempt, draft: AppDraft) -> None:
+    """Adapt a judged draft to the releases that run or wait. Raises `InvalidInput`."""
+    if not draft.can_overlap:
+        return
+    if draft.is_removal:
+        targets = {target for each in draft.unfinished_edits for target in each.targets}
+        draft.edit = Edit(has_files=True, plain=tuple(sorted(targets)))
+    draft.overrules_queue = bool(overruled(attempt, draft))
+    if draft.is_removal or not (draft.rollout or draft.ends_pending):
+        return
+    if _leaves_waiting(attempt, draft):
+        draft.ends_pending = False
+        draft.sets_aside = draft.rollout is not None
+    if draft.rollout:
+        draft.rollout = replace(draft.rollout, edits=(draft.edit,))
+        await attempt.read(_queue_or_join, attempt, draft, draft.rollout)
+    if not draft.running_edits or (draft.rollout and draft.rollout.is_queued):
+        return
+    if _is_urgent(attempt):
+        if draft.carried_edits:
+            await _continue_beside(attempt, draft)
+    elif draft.rollout:
+        await _carry_on(attempt, draft, draft.rollout)
+
+
+def overruled(attempt: Attempt, draft: AppDraft) -> list[Rollout]:
+    """Return the queued releases that the draft ends, or replaces in part."""
+    is_rollback = bool(attempt.proposal.rollback)
+    return [
+        it for it in draft.queue if rest_of(it, draft.edit, is_rollback=is_rollback) != it.edits
+    ]
+
+
+def coming_revisions(attempt: Attempt, draft: AppDraft, reader: Reader) -> list[Revision]:
+    """Return the revisions of the unfinished releases that will go on beside the draft."""
+    coming = [each for each in draft.queue if surviving(each.edits, draft.edit)]
+    if draft.pending and (draft.carried_edits or _leaves_waiting(attempt, draft)):
+        coming.append(draft.pending)
+    pairs = ((each.edits, get_revision(reader, each.revision)) for each in coming)
+    return [edits[0].repeat(it, draft.base) if len(edits) == 1 else it for edits, it in pairs]
+
+
+def _is_urgent(attempt: Attempt) -> bool:
+    return attempt.proposal.is_immediate or bool(attempt.proposal.rollback)
+
+
+def _leaves_waiting(attempt: Attempt, draft: AppDraft) -> bool:
+    """Whether a release waits for approval, and the draft sets nothing of what that one sets."""
+    pending = draft.pending
+    if pending is None or pending.state is not State.WAITING or attempt.proposal.rollback:
+        return False
+    return bool(pending.edits) and surviving(pending.edits, draft.edit) == pending.edits
+
+
+def _queue_or_join(attempt: Attempt, draft: AppDraft, rollout: Rollout, reader: Reader) -> None:
+    app = draft.app
+    ahead = rollout_on_trial(reader, app)
+    is_queued = False
+    if rollout.state is State.WAITING:
+        has_secret = any(each.secrets for each in draft.running_edits)
+        is_queued = bool(has_secret or draft.carried_edits or draft.queue or attempt.dequeued)
+        is_queued |= must_wait(reader, app, draft.edit)
+    elif not (_is_urgent(attempt) or attempt.dequeued):
+        is_queued = must_wait(reader, app, draft.edit) or bool(next_in_queue(reader, app))
+        if is_queued:
+            rollout = replace(rollout, state=State.RUNNING, reason="")
+        if ahead and is_queued:
+            text = f"this waits for the rollout of release {ahead.number}, to protect a secret"
+            attempt.plan.warnings.append(f"{app}: {text}. To skip the wait, use -now")
+        elif ahead and draft.edit.secrets and (draft.carried_edits or not draft.running_edits):
+            attempt.plan.warnings.append(
+                f"{app}: the secret joins the rollout of release {ahead.number}, and is taken back "
+                "if that fails. Keep the old secret valid until this release has succeeded"
+            )
+        elif ahead and draft.carried_edits:
+            text = (
+                f"this joins the rollout of release {ahead.number}: both succeed, or both go back"
+            )
+            attempt.plan.warnings.append(f"{app}: {text}")
+    if is_queued:
+        draft.rollout = replace(rollout, is_queued=True)
+        is_waiting = draft.pending is not None and draft.pending.state is State.WAITING
+        draft.ends_pending = is_waiting and not draft.sets_aside
+    # Files replace queued files, and an urgent release must pass, so only overrides are refused.
+    grows = is_queued or (draft.sets_aside and rollout.state is State.WAITING)
+    staying = surviving((each.edits[0] for each in draft.queue), draft.edit)
+    if grows and attempt.proposal.assignments and len(staying) >= QUEUE_MAX:
+        text = "try again later, and set several values with one command"
+        raise InvalidInput(f"{QUEUE_MAX} releases of {app} are waiting already: {text}")
+
+
+async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None:
+    """Let the new rollout carry the running changes: from the same step, if nothing is new."""
+    pending = draft.pending
+    assert pending is not None
+    assert draft.new is not None
+    rollout = replace(rollout, edits=(*draft.carried_edits, draft.edit))
+    if rollout.state is State.RUNNING and rollout.terms.services == pending.terms.services:
+        found = await _compare(attempt, draft.app, draft.pending_revision, draft.new)
+        if set(found.unchanged).issuperset(await attempt.read(_profiles_in_use, draft.app)):
+            # Only the changes that both releases have can harm an instance.
+            shared = tuple(each for each in rollout.changes if each in pending.changes)
+            rollout = replace(rollout, keeps_step=True, changes=shared or rollout.changes)
+            attempt.plan.warnings.append(
+                f"{draft.app}: no instance sees a difference from release {pending.number}, "
+                "so its rollout goes on at the same step"
+            )
+    draft.rollout = rollout
+
+
+async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
+    """Plan how the rest of the running rollout goes on, on top of `-now` or a rollback."""
+    pending = draft.pending
+    assert pending is not None
+    proposal = attempt.proposal
+    served = draft.old if draft.new is None else draft.new
+    edits = draft.carried_edits
+    has_files = any(each.has_files for each in edits)
+
+    def updated(revision: Revision) -> Revision:
+        if has_files:  # these may have ended overrides, which no edit names
+            return draft.edit.repeat(served, revision)
+        result = served
+        for each in edits:
+            result = each.repeat(revision, result)
+        return result
+
+    draft.ends_pending = False
+    if draft.rollout is None and edits == draft.running_edits:
+        return
+    revision = updated(draft.pending_revision)
+    found = await _compare(attempt, draft.app, served, revision)
+    rollout = replace(
+        pending,
+        files_number=pending.files_number if has_files else 0,
+        changes=found.fingerprints,
+        unchanged=tuple(each for each in found.unchanged if each in pending.unchanged),
+        edits=edits,
+        first_number=0,
+    )
+    replaced = await attempt.read(_replaced_revisions, pending)
+    pins = {number: new for number, old in replaced.items() if (new := updated(old)) != served}
+    continuation = Continuation(
+        rollout, {}, is_rollback=bool(proposal.rollback), is_paced=not proposal.is_immediate
+    )
+    draft.remainder = Remainder(continuation, revision, pins)
+    text = f"the rollout of release {edits[0].number} goes on, on top of this change"
+    if proposal.rollback:
+        text += ", because a rollback never changes a secret. To undo a secret, set it again"
+    attempt.plan.warnings += (f"{draft.app}: {each}" for each in (text, *found.errors))
+
+
+def _replaced_revisions(pending: Rollout, reader: Reader) -> dict[int, Revision]:
+    """Return the earlier releases on which instances stay until the rollout reaches them."""
+    numbers = {pending.target_of(it) for it in trials_of(reader, pending.app)} - {pending.number}
+    pins = activity_of(reader, pending.app).pins
+    return {it.number: get_revision(reader, it.revision) for it in pins if it.number in numbers}
+
+
+def _profiles_in_use(app: str, reader: Reader) -> list[Profiles]:
+    """Include the instances that have left the rollout, since they may only be restarting."""
+    tried = (each.instance.profiles for each in trials_of(reader, app))
+    return sorted({*reported_profiles(reader, app), *(it for it in tried if it is not None)})
+
+
+async def _compare(attempt: Attempt, app: str, old: Revision, new: Revision) -> Comparison:
+    case = await attempt.read(attempt.draft.case, app, old, new)
+    reported = (await attempt.read(_profiles_in_use, app))[: comparing.REPORTED_MAX]
+    return await in_sandbox(attempt.team, comparing.compare, replace(case, reported=reported), 0)

@@ -1,0 +1,188 @@
+"""A week in which changes of files, overrides and secrets overlap, on whole agents.
+
+Each change sets one setting to a new, higher tag. The oracle knows which tags are fatal, and judges
+by what the programs get and by what each change's author is told.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import itertools
+import json
+import tempfile
+from dataclasses import dataclass
+from typing import Any
+
+from simulation.cluster.cluster import Cluster
+
+_APP = "shop"
+_DAYS = 5
+_BAKE_S = 4
+_CHECK_S = 1
+_MANIFEST = f"layout: folders\nrollout: {{bake: {_BAKE_S}s, grace: 2s, timeout: 20s}}"
+_SECRETS = ("password", "key")
+#: The kinds of changes, with their weights. No program has the profile `staging`.
+_KINDS = {"file": 3, "staging": 1, "override": 2, "password": 3, "key": 1, "rollback": 1}
+
+
+@dataclass(frozen=True)
+class _Change:
+    kind: str
+    tag: int
+    number: int  # of the release that its command follows
+    shares_fate: bool  # as its command has said
+
+
+async def week(cluster: Cluster) -> None:
+    """The script: each day has two to four changes, in any order, within about one rollout."""
+    tokens = dict.fromkeys(("master", "agent", "default"), "root")
+    with tempfile.NamedTemporaryFile(buffering=0) as key_file:
+        key_file.write(base64.b64encode(cluster.rng.randbytes(32)))
+        for server in cluster.servers:
+            server.keys["secrets"] = {"key_file": key_file.name}
+        for agent in cluster.agents:
+            agent.crash(loses_power=False)
+            agent.keys["acl"] = {"enabled": True, "tokens": tokens}
+            agent.start()
+        await _Week(cluster).run()
+
+
+class _Week:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.scheduler.rng("overlaps")
+        self._tags = itertools.count(1)
+        self._files = {"file": 0, "staging": 0}
+        self._fatal: set[int] = set()
+        self._changes: list[_Change] = []  # of this day
+        self._lost: set[int] = set()  # the secrets from which a program has gone back today
+        size = self._rng.choice((1, 2, 2, 3, 5))
+        self._got: dict[str, dict[str, int]] = {f"p{number}": {} for number in range(size)}
+
+    async def run(self) -> None:
+        await self._cluster.put("/v1/release/apply", json.dumps(self._body("file", 0)))
+        for name in self._got:
+            self._cluster.tester.spawn(self._follow(name))
+        for _ in range(_DAYS):
+            await asyncio.sleep(5 * _CHECK_S)
+            for kind in self._rng.choices(
+                list(_KINDS), list(_KINDS.values()), k=self._rng.randint(2, 4)
+            ):
+                await self._change(kind)
+                await asyncio.sleep(self._rng.uniform(0, self._rng.choice((1, 3 * _BAKE_S))))
+            await self._cluster.within(300, "endless rollout", self._unfinished)
+            await asyncio.sleep(2 * _CHECK_S)
+            await self._verify_secrets()
+            self._verify_result()
+            self._changes.clear()
+            self._lost.clear()
+            self._files["file"] = self._got["p0"]["file"]  # the team reverts what has failed
+
+    # Programs
+
+    async def _put(self, path: str, **body: object) -> Any:
+        return await self._cluster.http(
+            self._cluster.clients[0], "PUT", f"/v1/{path}", json.dumps(body)
+        )
+
+    async def _follow(self, name: str) -> None:
+        """Reload the configuration, and send a heartbeat that fails while a value is fatal."""
+        cluster = self._cluster
+        service = {"Name": _APP, "ID": name, "Check": {"TTL": "24h"}}
+
+        async def register() -> str:
+            reply = await self._put("agent/service/register", **service)
+            return "" if reply.status == 200 else str(reply)
+
+        await cluster.within(40, "recovery", register)
+        path = f"/v1/appconfig/{_APP}?profile=prod&instance={name}&wait={_CHECK_S}s"
+        index = 1
+        while True:
+            reply = await cluster.http(cluster.clients[0], "GET", f"{path}&index={index}")
+            if reply.status != 200:
+                await asyncio.sleep(_CHECK_S)
+                continue
+            index = int(reply.headers[b"x-consul-index"])
+            self._note_answer(name, {key: int(tag) for key, tag in reply.json().items()})
+            verb = "pass" if self._fatal.isdisjoint(self._got[name].values()) else "fail"
+            await self._put(f"agent/check/{verb}/service:{name}")
+
+    def _note_answer(self, name: str, new: dict[str, int]) -> None:
+        old = self._got[name]
+        self._got[name] = new
+        self._lost.update(old[each] for each in _SECRETS if new.get(each, 0) < old.get(each, 0))
+        for tag in self._fatal.intersection(new.values()):
+            if sum(tag in each.values() for each in self._got.values()) > 1:
+                self._fail("first step", f"the fatal tag {tag} has reached a second program")
+
+    # The team
+
+    def _body(self, kind: str, tag: int) -> dict[str, Any]:
+        if kind == "rollback":
+            return {"Rollback": {"Application": _APP}}
+        if kind not in self._files:
+            value = {"Name": kind, "Value": str(tag), "Secret": kind in _SECRETS}
+            return {"Set": [{"Application": _APP, **value}]}
+        self._files[kind] = tag
+        files = {
+            "registry.yaml": _MANIFEST,
+            f"{_APP}/prod.yaml": f"file: {self._files['file']}",
+            f"{_APP}/staging.yaml": f"file: {self._files['staging']}",
+        }
+        return {"Files": files}
+
+    async def _change(self, kind: str) -> None:
+        tag = next(self._tags)
+        manner = "good" if kind == "staging" else self._rng.choice(("good", "good", "fatal", "now"))
+        if manner == "fatal" and kind != "rollback":
+            self._fatal.add(tag)
+        if await self._unfinished():
+            self._cluster.note(f"overlapping changes: {kind}", (tag, manner))
+        reply = await self._put("release/apply", **self._body(kind, tag), Now=manner == "now")
+        if reply.status == 200:
+            answer = reply.json()
+            shares_fate = any("the secret joins" in each for each in answer["Warnings"])
+            self._changes.append(_Change(kind, tag, answer["Number"], shares_fate))
+        elif not (kind == "rollback" and reply.status in (400, 404)):  # nothing to go back to
+            self._fail("change refused", str(reply))
+
+    async def _unfinished(self) -> str:
+        releases = (await self._cluster.read(f"/v1/release/list?app={_APP}")).json()
+        if any(it["State"] == "running" for each in releases for it in each["Applications"]):
+            return "a release is running"
+        return "" if all(each == self._got["p0"] for each in self._got.values()) else str(self._got)
+
+    # The oracle
+
+    def _fail(self, rule: str, text: str) -> None:
+        self._cluster.fail(rule, f"{text}: {self._changes}, fatal {self._fatal}, got {self._got}")
+
+    async def _has_failed(self, change: _Change) -> bool:
+        release = (await self._cluster.read(f"/v1/release/state/{change.number}")).json()
+        return bool(release["Applications"][0]["State"] == "failed")
+
+    async def _verify_secrets(self) -> None:
+        """A secret is lost only by its own fault or after a warning, and its author learns that."""
+        if earlier := self._lost - {each.tag for each in self._changes}:
+            self._fail("secret lost", f"{earlier} had been rolled out")
+        for change in (each for each in self._changes if each.kind in _SECRETS):
+            if change.tag not in self._lost and self._got["p0"].get(change.kind, 0) >= change.tag:
+                self._cluster.note("secrets kept")
+                continue
+            values = (it for it in self._changes if it.kind == change.kind and it.tag >= change.tag)
+            at_risk = [each for each in values if each.tag in self._fatal or each.shares_fate]
+            if not any([await self._has_failed(each) for each in at_risk]):
+                self._fail("secret lost", f"tag {change.tag}")
+            self._cluster.note("secrets taken back")
+
+    def _verify_result(self) -> None:
+        """No fatal value stays, and a day without a mistake loses no change."""
+        if any(self._fatal.intersection(each.values()) for each in self._got.values()):
+            self._fail("not rolled back", "a fatal tag has stayed")
+        if any(each.tag in self._fatal or each.kind == "rollback" for each in self._changes):
+            return
+        wanted = {each.kind: each.tag for each in self._changes if each.kind != "staging"}
+        if not all(wanted.items() <= each.items() for each in self._got.values()):
+            self._fail("good release lost", f"wanted {wanted}")
+        self._cluster.note("days of good changes completed")

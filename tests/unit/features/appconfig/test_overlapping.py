@@ -1,0 +1,192 @@
+"""Two changes at once. The canary never confirms a release, so each test decides its fate."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from support.access.guarded import Guarded
+from support.inputs.release_api import APPLY, apply, follow, read, rollback, setting, states, stops
+
+NOW = {"Now": True}
+
+
+def files(value: int, staging: int = 0) -> dict[str, Any]:
+    return {"Files": {"web/default.yaml": f"a: {value}", "web/staging.yaml": f"s: {staging}"}}
+
+
+def secret(value: str, name: str = "password") -> dict[str, Any]:
+    return setting(name, value, Secret=True)
+
+
+class Team:
+    def __init__(self, agent: Guarded) -> None:
+        self.agent = agent
+
+    async def send(self, body: dict[str, Any]) -> Any:
+        return await self.agent.ok(APPLY, body=body)
+
+    async def begin(self, body: dict[str, Any]) -> int:
+        number: int = (await self.send(body))["Number"]
+        await self.tried(number)
+        return number
+
+    async def tried(self, number: int) -> Any:
+        path = f"release/rollout/web?release={number}"
+        await self.agent.until(path, lambda it: it["Taken"] and it["Phase"] == "starting")
+        return await self.agent.ok(f"GET {path}")
+
+    async def report(self, **fields: Any) -> None:
+        body = {"Instance": "web", "Node": "n1", **fields}
+        await self.agent.ok("PUT appconfig/web/running", body=body)
+
+    async def end(self, number: int, state: str) -> None:
+        rollout = await self.tried(number)
+        if state == "promoted":
+            await self.agent.ok("PUT release/promote/web")
+        else:
+            await self.report(Release=1, Rejected=rollout["Release"], Error="no")
+        await self.agent.until(f"release/state/{number}", lambda it: states(it)["web"] == state)
+
+    async def state(self, number: int) -> str:
+        return states(await self.agent.ok(f"GET release/state/{number}"))["web"]
+
+    async def values(self) -> tuple[Any, Any]:
+        """Return what the canary gets, and what the other readers get."""
+        canary = await self.agent.ok("GET appconfig/web?instance=web&node=n1&report=false")
+        return canary, await read(self.agent, "web")
+
+
+@pytest.fixture
+async def team(agent: Guarded) -> Team:
+    team = Team(agent)
+    for body in (files(0), secret("old"), files(1)):
+        await team.send(body)
+    await follow(agent, "web")
+    return team
+
+
+#: With these terms, going back does not wait for the silent canary.
+QUICK = {"Rollout": {"Grace": "1ms"}}
+
+
+@pytest.mark.parametrize(("first", "password"), [("promoted", "new"), ("failed", "old")])
+@pytest.mark.parametrize(("second", "value"), [("promoted", 2), ("failed", 1)])
+async def test_a_secret_and_later_files_each_have_their_own_fate(
+    team: Team, first: str, password: str, second: str, value: int
+) -> None:
+    number = await team.begin(secret("new") | QUICK)
+    later = (await team.send(files(2)))["Number"]
+    assert (await team.send(files(2)))["Applications"][0]["Action"] == "continues"
+    held = (await team.agent.ok(f"GET release/rollout/web?release={later}"))["Held"]
+    assert held == f"it waits for the rollout of release {number}"
+    await team.end(number, first)
+    await team.end(later, second)
+    assert await read(team.agent, "web") == {"a": value, "password": password}
+
+
+async def test_only_a_new_value_of_the_secret_passes_the_queue(team: Team) -> None:
+    first = await team.begin(secret("typo"))
+    other = (await team.send(secret("k", "key")))["Number"]
+    second = await team.begin(secret("new"))
+    assert await team.state(first) == "replaced"
+    await team.end(second, "promoted")
+    await team.end(other, "failed")
+    assert await read(team.agent, "web") == {"a": 1, "password": "new"}
+
+
+@pytest.mark.parametrize(("body", "state"), [(files(1), "replaced"), (rollback(), "aborted")])
+async def test_queued_files_can_be_withdrawn(team: Team, body: dict[str, Any], state: str) -> None:
+    number = await team.begin(secret("new"))
+    later = (await team.send(files(2)))["Number"]
+    await team.send(body)
+    assert (await team.state(number), await team.state(later)) == ("running", state)
+
+
+async def test_a_queued_release_is_validated_again(team: Team) -> None:
+    number = await team.begin(secret("k", "key"))
+    body = {"Unset": [{"Application": "web", "Name": "password"}]}
+    later = (await team.send(body))["Number"]
+    schema = {"web/schema.json": '{"required": ["password"]}'}
+    await apply(team.agent, files(1)["Files"] | schema, Now=True)
+    await team.end(number, "promoted")
+    await team.agent.until(f"release/state/{later}", lambda it: states(it)["web"] == "aborted")
+    assert (await read(team.agent, "web"))["password"] == "old"
+
+
+@pytest.mark.parametrize("body", [files(0), setting("a", "0"), rollback()])
+async def test_an_urgent_change_leaves_each_instance_its_secret(
+    team: Team, body: dict[str, Any]
+) -> None:
+    number = await team.begin(secret("new"))
+    await team.send(body | NOW)
+    assert await team.values() == ({"a": 0, "password": "new"}, {"a": 0, "password": "old"})
+    await team.end(number, "promoted")
+
+
+async def test_a_rollback_beneath_a_secret_restarts_one_instance_at_a_time(team: Team) -> None:
+    await team.report(Release=await team.begin(secret("new")))
+    await follow(team.agent, "web", "n2")
+    await team.report(Node="n2", Release=3)
+    await team.send(rollback())
+    paths = [f"appconfig/web?instance=web&node={each}&report=false" for each in ("n1", "n2")]
+    await team.agent.until(paths[0], lambda it: it == {"a": 0, "password": "new"})
+    assert await team.agent.ok(f"GET {paths[1]}") == {"a": 1, "password": "old"}
+
+
+async def test_a_secret_that_joins_a_rollout_says_so_and_survives_its_rollback(team: Team) -> None:
+    number = await team.begin(files(2) | QUICK)
+    answer = await team.send(secret("new") | QUICK)
+    assert f"the secret joins the rollout of release {number}" in answer["Warnings"][0]
+    await team.tried(answer["Number"])
+    await team.send(rollback())
+    await team.end(answer["Number"], "promoted")
+    assert await read(team.agent, "web") == {"a": 1, "password": "new"}
+    assert await team.state(number) == "aborted"
+    assert stops(await team.send(files(2))) == {"web": "withdrawn"}
+
+
+async def test_files_wait_for_the_watch_of_an_untried_secret(agent: Guarded) -> None:
+    await agent.ok(APPLY, body=files(1))
+    await agent.register("n1", "web")
+    assert states(await agent.ok(APPLY, body=secret("new"))) == {"web": "untried"}
+    assert states(await agent.ok(APPLY, body=files(2))) == {"web": "running"}
+    assert await read(agent, "web") == {"a": 1, "password": "new"}
+
+
+@pytest.mark.parametrize(
+    ("body", "is_paused"),
+    [
+        (setting("b", "5"), True),
+        (setting("b", "5") | NOW, True),
+        (files(2, staging=1), True),
+        (files(3), False),
+    ],
+)
+async def test_only_corrected_files_end_a_pause(
+    team: Team, body: dict[str, Any], is_paused: bool
+) -> None:
+    await team.begin(files(2))
+    await team.agent.ok("PUT release/pause/web")
+    await team.send(body)
+    rollout = await team.agent.ok("GET release/rollout/web")
+    assert (rollout["State"], rollout["Paused"]) == ("running", is_paused)
+
+
+async def test_an_urgent_override_outlives_the_files_beneath_it(team: Team) -> None:
+    number = await team.begin(files(2))
+    await team.send(setting("b", "5") | NOW)
+    assert [(each["a"], each["b"]) for each in await team.values()] == [(2, 5), (1, 5)]
+    await team.end(number, "failed")
+    assert await read(team.agent, "web") == {"a": 1, "b": 5, "password": "old"}
+    assert stops(await team.send(files(2))) == {"web": "withdrawn"}
+
+
+async def test_a_failure_is_forgotten_after_its_revert(team: Team) -> None:
+    await team.end(await team.begin(files(2)), "failed")
+    assert stops(await team.send(files(2, staging=1))) == {"web": "withdrawn"}
+    await team.send(setting("b", "5") | NOW)
+    assert stops(await team.send(files(2))) == {"web": "withdrawn"}
+    await team.send(files(1))
+    assert states(await team.send(files(2))) == {"web": "running"}
