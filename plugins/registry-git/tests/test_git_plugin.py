@@ -29,6 +29,7 @@ from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
 from support.access.authorities import FileAuthority
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
+from support.inputs import release_api
 from support.leaks.cluster import new_key, write_keys
 from support.platforms.client_packages import need
 from support.platforms.git_host import PASSWORD, GitHost, git_host
@@ -267,6 +268,22 @@ async def test_a_commit_succeeds_only_if_every_application_serves_it(host: GitHo
         assert "web" not in str(await agent.ok("GET release/commits", jobs))
         assert await agent.ok("GET release/commits", await agent.token(key="config/x/:read")) == []
         assert await waited(agent, host.push({WEB: "pool: 1"})) == 0
+
+
+@pytest.mark.slow
+async def test_a_commit_is_followed_through_overrides_during_its_rollout(host: GitHost) -> None:
+    async with agent_with_release(host) as agent:
+        await release_api.follow(agent, "web")
+        replaced = host.push({WEB: "pool: 2"})
+        await news(agent, "is running for web")
+        commit = host.push({WEB: "pool: 3"})
+        assert await waited(agent, replaced) == 4
+        for flags in (["a=1", "-detach"], ["b=1", "-now"]):
+            assert await agent.run_command(ROOT, "release set", "web", *flags) == 0
+            await news(agent, "is running for web")
+        await agent.ok("PUT release/promote/web")
+        assert await waited(agent, commit) == 0
+        assert (await agent.ok("GET timeline?kind=commit"))["Entries"] == []
 
 
 @pytest.mark.slow
