@@ -1,15 +1,17 @@
 """Decodes the JSON of a response into its type from `registry.api_objects`.
 
 msgspec alone is not enough, for two reasons. It rejects a word that a newer agent has added to a
-`Literal`. And its import would slow the start of the commands that read only a `TypedDict`.
+choice. And its import would slow the start of the commands that read only a `TypedDict`.
 """
 
 from __future__ import annotations
 
+from enum import StrEnum
 from functools import cache
 from types import NoneType, UnionType
 from typing import (
     Any,
+    Generic,
     Literal,
     NoReturn,
     TypeVar,
@@ -40,10 +42,19 @@ _field_types = cache(get_type_hints)
 def decode(data: object, kind: type[T]) -> T:
     """Convert parsed JSON to `kind`. Raises `RemoteProtocolError` if it has another shape.
 
-    A struct drops the fields that it does not know, so print `data` itself for -format=json. A
-    `TypedDict` keeps them, and raises the error for a missing field only when that field is read.
+    A struct drops the fields that it does not know. A `TypedDict` keeps them, and raises the error
+    for a missing field only when that field is read. An unknown word of a `Literal` or a `StrEnum`
+    stays a string.
     """
     return cast("T", _decode(data, kind, "$"))
+
+
+class Decoded(Generic[T]):
+    """A decoded `value` with its `json`, so that -format=json can print all that the agent sent."""
+
+    def __init__(self, data: Any, kind: type[T]) -> None:
+        self.value = decode(data, kind)
+        self.json = data
 
 
 class _Fields(dict[str, Any]):
@@ -93,6 +104,8 @@ def _decode_with_msgspec(data: object, kind: Any, path: str) -> Any:
     try:
         return msgspec.convert(data, kind)
     except msgspec.ValidationError as error:
+        if isinstance(kind, type) and issubclass(kind, StrEnum):
+            return _expect(data, str, path)
         if not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
             raise _shape_error(f"{path}: {error}") from error
     # Decode each field, which accepts a new word, or else finds the field that is wrong.

@@ -10,7 +10,7 @@ from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import DEGRADED, Reader, refusal_text
 from registry.cli.output import print_json
-from registry.cli.responses import decode
+from registry.cli.responses import Decoded, decode
 from registry.client import ApiError
 
 PATH = "/v1/operator/compare"
@@ -29,13 +29,14 @@ def compare(call: Invocation) -> int:
     """
     call.validate_argument_count(0)
     with fails_as("Error comparing the servers"):
-        answer, report = _ask(call, None)
-        while running := report.running:  # no pause: each request blocks for two seconds
+        answer = _ask(call, None)
+        while running := answer.value.running:  # no pause: each request blocks for two seconds
             done = f"the slowest server has read {running.rows:,} rows"
             print(f"Comparing: {done if running.rows else 'waiting'}...", file=sys.stderr)
-            answer, report = _ask(call, running.id)
+            answer = _ask(call, running.id)
+    report = answer.value
     if call.wants_json:
-        print_json(answer)
+        print_json(answer.json)
     else:
         print_comparison(report)
     if has_difference(report):
@@ -44,10 +45,8 @@ def compare(call: Invocation) -> int:
     return 0 if statuses == {"equal"} or len(report.servers) == 1 else DEGRADED
 
 
-def _ask(call: Invocation, comparison_id: str | None) -> tuple[object, ComparisonObject]:
-    """Return the response as JSON, and decoded."""
-    answer = call.client.put(PATH, {"id": comparison_id}).json()
-    return answer, decode(answer, ComparisonObject)
+def _ask(call: Invocation, comparison_id: str | None) -> Decoded[ComparisonObject]:
+    return Decoded(call.client.put(PATH, {"id": comparison_id}).json(), ComparisonObject)
 
 
 def read_comparison(reader: Reader) -> tuple[ComparisonObject | None, str]:

@@ -4,10 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Any
 
+from registry.api_objects.releases import (
+    ApplicationObject,
+    ReleaseObject,
+    ReleaseStandingObject,
+    UnfinishedObject,
+)
+from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject, RolloutObject
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
+from registry.cli.responses import decode
 from registry.client import key_path
 from registry.values.health.capacity import Fact
 
@@ -27,39 +34,40 @@ class Application(Fact, frozen=True):
     """An application's last `releases`, newest first, and its `reports` by node and instance."""
 
     name: str
-    releases: list[Any]
-    reports: dict[str, dict[str, Any]]
+    releases: list[ReleaseObject]
+    reports: dict[str, dict[str, ReleaseReportObject]]
 
 
-def state_of(standing: Any) -> str:
+def state_of(standing: ReleaseStandingObject | RolloutObject | UnfinishedObject) -> str:
     """Return a release's state for one application, or "paused", "withdrawn" or "removed"."""
-    state: str = standing["State"]
-    if state in ("applied", "promoted", "untried") and standing.get("Withdrawn"):
-        return "withdrawn"
-    if state == "applied" and standing.get("Removed"):
-        return "removed"
-    return "paused" if state == "running" and standing["Paused"] else state
+    state: str = standing.state
+    if isinstance(standing, ReleaseStandingObject):
+        if state in ("applied", "promoted", "untried") and standing.withdrawn:
+            return "withdrawn"
+        if state == "applied" and standing.removed:
+            return "removed"
+    return "paused" if state == "running" and standing.paused else state
 
 
-def state_text(standing: Any) -> str:
+def state_text(standing: ReleaseStandingObject | RolloutObject | UnfinishedObject) -> str:
     state = state_of(standing)
     return _STATE_NAMES.get(state, state)
 
 
 def read_applications(reader: Reader, service: str) -> list[Application]:
     """The applications to which the service belongs, as far as the token may read them."""
-    found = reader.optional("/v1/release/applications", {"service": service}) or ()
-    return [_read_application(reader, each["Name"]) for each in found]
+    found = reader.optional("/v1/release/applications", {"service": service}) or []
+    return [_read_application(reader, each.name) for each in decode(found, list[ApplicationObject])]
 
 
 def _read_application(reader: Reader, name: str) -> Application:
     releases = reader.optional("/v1/release/list", {"app": name}) or []
-    status = reader.optional(key_path("/v1/release/status", name)) or {}
-    reports: dict[str, dict[str, Any]] = {}
-    for each in status.get("Instances", ()):
-        if each.get("Release"):
-            reports.setdefault(each["Node"].lower(), {})[each["Instance"]] = each
-    return Application(name, releases[:_RELEASES_MAX], reports)
+    status = reader.optional(key_path("/v1/release/status", name))
+    reports: dict[str, dict[str, ReleaseReportObject]] = {}
+    for each in decode(status, ReleaseStatusObject).instances if status else ():
+        if each.release:
+            reports.setdefault(each.node.lower(), {})[each.instance] = each
+    return Application(name, decode(releases, list[ReleaseObject])[:_RELEASES_MAX], reports)
 
 
 def instance_lines(
@@ -69,8 +77,8 @@ def instance_lines(
     lines = []
     for each in applications:
         if report := each.reports.get(node.lower(), {}).get(instance):
-            since = screen.since(datetime.fromisoformat(report["Time"]))
-            lines.append(("", ["release", f"{report['Release']} of {each.name}, {since}"]))
+            since = screen.since(datetime.fromisoformat(report.time))
+            lines.append(("", ["release", f"{report.release} of {each.name}, {since}"]))
     return lines
 
 
@@ -79,11 +87,11 @@ def print_releases(applications: Sequence[Application]) -> None:
         screen.say_section(f"Last releases of {each.name}", list(map(_row, each.releases)))
 
 
-def _row(release: Any) -> tuple[str, list[str]]:
+def _row(release: ReleaseObject) -> tuple[str, list[str]]:
     # If the release does not list the application, it was served at once, without a rollout.
-    state, time = "applied", release["Time"]
-    for each in release["Applications"]:
-        state, time = state_text(each), each["Time"]
-    made, changed = (screen.clock(datetime.fromisoformat(it)) for it in (release["Time"], time))
+    state, time = "applied", release.time
+    for each in release.applications:
+        state, time = state_text(each), each.time
+    made, changed = (screen.clock(datetime.fromisoformat(it)) for it in (release.time, time))
     outcome = state if made == changed else f"{state} ({changed})"
-    return "", [str(release["Number"]), made, outcome, screen.excerpt(release["Message"])]
+    return "", [str(release.number), made, outcome, screen.excerpt(release.message)]

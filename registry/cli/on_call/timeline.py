@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -21,7 +21,7 @@ from registry.cli.on_call import screen
 from registry.cli.on_call.reading import TIMEOUT_S, Reader, stale_s, stale_text
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals
-from registry.cli.responses import decode
+from registry.cli.responses import Decoded
 from registry.client import AgentUnreachable, ApiError, Client, Response
 from registry.runtime.backoff import retry_pause_s
 from registry.values.text.goflags import Flag, switch, unsigned
@@ -59,9 +59,7 @@ _OF_RELEASES = {
 }
 
 
-class _Entry(NamedTuple):
-    value: TimelineEntryObject
-    json: object  # as the agent sent it, for -format=json
+_Entry = Decoded[TimelineEntryObject]
 
 
 @command(
@@ -145,9 +143,8 @@ def for_api(text: str, now: datetime) -> str:
 
 def _decode_page(answer: Response) -> tuple[list[_Entry], bool]:
     """Return the entries of a response, and whether there are more."""
-    data = answer.json()
-    page = decode(data, TimelineObject)
-    return list(map(_Entry, page.entries, data["Entries"])), page.more
+    page = Decoded(answer.json(), TimelineObject)
+    return [Decoded(each, TimelineEntryObject) for each in page.json["Entries"]], page.value.more
 
 
 def _read_newest(reader: Reader, filters: dict[str, Any], limit: int) -> tuple[list[_Entry], bool]:

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.commits import COMMIT_PATTERN, CommitObject, CommitState
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
@@ -26,11 +27,11 @@ from registry.cli.release.outcomes import (
     WAIT_S,
     Follower,
     read_through_outage,
+    validate_states,
 )
 from registry.cli.release.plans import GROUPS_MAX, names_text
 from registry.cli.responses import decode
 from registry.client import ApiError
-from registry.values.commits import COMMIT_PATTERN, CommitObject, CommitState
 from registry.values.text.durations import SECOND
 
 #: The exit status if the commit has no result when the time is up.
@@ -112,7 +113,9 @@ def _limit_s(call: Invocation, results: list[CommitObject]) -> float:
 
 
 def _statuses(results: list[CommitObject]) -> set[int]:
-    found = {_STATES[each.state][0] for result in results for each in result.applications}
+    states = {each.state for result in results for each in result.applications}
+    validate_states(states, _STATES)
+    found = {_STATES[state][0] for state in states}
     return found if results else {NO_RESULT}
 
 

@@ -5,8 +5,13 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
+from registry.api_objects.release_plans import (
+    ManifestObject,
+    ReleaseOutcomeObject,
+    ReleasePlanObject,
+)
 from registry.cli.command import (
     FORMAT,
     CommandError,
@@ -23,8 +28,11 @@ from registry.cli.release.directory import MANIFEST, Directory
 from registry.cli.release.outcomes import REFUSED, TAKEN_BACK, Follower, statuses_of
 from registry.cli.release.plans import names_text, print_forecast, print_plan, print_stopped, warn
 from registry.cli.release.rollouts import REASON, application_argument, put, release_number
+from registry.cli.responses import Decoded, decode
 from registry.values.text.durations import format_duration
 from registry.values.text.goflags import Flag, switch
+
+_Answer = TypeVar("_Answer", ManifestObject, ReleasePlanObject)
 
 #: The exit status of a plan with changes.
 HAS_CHANGES: Final = 2
@@ -88,10 +96,12 @@ def init(call: Invocation) -> None:
     directory = Directory(Path(call.only_argument("DIRECTORY")))
     if os.path.lexists(file := directory.root / MANIFEST):
         raise CommandError(f"{file} exists: edit it, or delete it to get a new proposal")
-    _, found = _send_directory(call, "init", directory, {"Framework": call["framework"]})
+    fields = {"Framework": call["framework"]}
+    _, answer = _send_directory(call, "init", directory, fields, ManifestObject)
+    found = answer.value
     with file_fails_as("Error writing the manifest", str(file)), file.open("xb") as manifest:
-        manifest.write(found["Manifest"].encode())
-    for line in found.get("Summary", ()):  # an agent of 0.9.0 sends none
+        manifest.write(found.manifest.encode())
+    for line in found.summary:
         print(line)
     print(f"Wrote {file}. Review it with `registry release plan {directory.root}`.")
 
@@ -108,19 +118,20 @@ def plan(call: Invocation) -> int:
 
     $ registry release plan config/
     """
-    _, found = _plan_directory(call, {})
+    _, answer = _plan_directory(call, {})
+    found = answer.value
     if call.wants_json:
-        print_json(found)
+        print_json(answer.json)
     else:
-        screen.say(f"Repository {found['Repository']}", screen.BOLD)
+        screen.say(f"Repository {found.repository}", screen.BOLD)
         print_plan(found, lists_all_files=True)
         print_forecast(found)
-        if found["Changed"]:
-            print(f"To refuse it if another release comes first, apply with -base={found['Base']}")
-        elif not found["Stopped"]:
+        if found.changed:
+            print(f"To refuse it if another release comes first, apply with -base={found.base}")
+        elif not found.stopped:
             print("No changes.")
     print_stopped(found)
-    return REFUSED if found["Stopped"] else HAS_CHANGES if found["Changed"] else 0
+    return REFUSED if found.stopped else HAS_CHANGES if found.changed else 0
 
 
 @command(
@@ -144,12 +155,13 @@ def apply(call: Invocation) -> int:
     """
     if not call["m"]:
         raise UsageError("Missing -m with the reason for the release")
-    body, found = _plan_directory(call, {"Message": call["m"]})
+    body, answer = _plan_directory(call, {"Message": call["m"]})
+    found = answer.value
     _review(call, found)
     # An empty -base is probably a script's unset variable.
-    if found["Changed"] and "base" in call.flags.given and not call["base"]:
+    if found.changed and "base" in call.flags.given and not call["base"]:
         raise CommandError("Error! There are changes, but -base is empty: pass that of a new plan")
-    outcome = _send(call, "apply", {**body, "Base": call["base"] or found["Base"]})
+    outcome = _apply(call, {**body, "Base": call["base"] or found.base})
     return _report(call, outcome, waits=not call["detach"])
 
 
@@ -177,14 +189,15 @@ def rollback(call: Invocation) -> int:
     app, number = application_argument(call, advice), call["to"] and release_number(call["to"])
     body = {"Rollback": {"Application": app, "To": number or 0}, "Now": call["now"]}
     body["Message"] = call["m"] or screen.excerpt(f"Roll back {app}")
-    _review(call, found := _send(call, "plan", body))
-    if not found["Changed"]:
+    found = decode(_send(call, "plan", body), ReleasePlanObject)
+    _review(call, found)
+    if not found.changed:
         raise CommandError(
             f"Error! Nothing was rolled back: {app} is on release {number}. To undo that release, "
             "leave out -to"
         )
     # Send no `Base`, because a concurrent release must not stop a rollback.
-    return _report(call, _send(call, "apply", body), waits=False)
+    return _report(call, _apply(call, body), waits=False)
 
 
 @command(
@@ -226,10 +239,10 @@ def remove(call: Invocation) -> int:
     """
     name = call.only_argument("REPOSITORY")
     body = {"Remove": name, "Message": call["m"] or screen.excerpt(f"Remove {name}")}
-    outcome = _send(call, "apply", body)
-    if outcome["Applications"] or call.wants_json:
+    outcome = _apply(call, body)
+    if outcome.value.applications or call.wants_json:
         return _report(call, outcome, waits=False)
-    screen.say(f"Success! Release {outcome['Number']} has removed the repository {name}")
+    screen.say(f"Success! Release {outcome.value.number} has removed the repository {name}")
     return 0
 
 
@@ -255,8 +268,9 @@ def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
 def _override(call: Invocation, action: str, values: list[dict[str, Any]]) -> int:
     message = call["m"] or screen.excerpt(f"{action} {', '.join(it['Name'] for it in values)}")
     body = {action: values, "Message": message, **_terms(call)}
-    _review(call, found := _send(call, "plan", body))
-    outcome = _send(call, "apply", {**body, "Base": found["Base"]})
+    found = decode(_send(call, "plan", body), ReleasePlanObject)
+    _review(call, found)
+    outcome = _apply(call, {**body, "Base": found.base})
     return _report(call, outcome, waits=not call["detach"])
 
 
@@ -272,30 +286,34 @@ def _terms(call: Invocation) -> dict[str, Any]:
     return {"Now": call["now"], "Rollout": terms or None}
 
 
-def _send(call: Invocation, action: str, body: dict[str, Any]) -> Any:
+def _send(call: Invocation, action: str, body: dict[str, Any]) -> object:
     return put(call, f"{action} the release", f"/v1/release/{action}", json_body=body).json()
 
 
 def _send_directory(
-    call: Invocation, action: str, directory: Directory, fields: dict[str, Any]
-) -> tuple[dict[str, Any], Any]:
+    call: Invocation, action: str, directory: Directory, fields: dict[str, Any], kind: type[_Answer]
+) -> tuple[dict[str, Any], Decoded[_Answer]]:
     """Send the files that the agent lacks. Return the request's body and the answer."""
     sent = set[str]()
     try:
         while True:
             body = fields | directory.body(sent)
-            if sent.issuperset((found := _send(call, action, body))["Missing"]):
-                if needed := directory.unreadable.keys() & found["Missing"]:  # a leader of 0.9.0
+            answer = Decoded(_send(call, action, body), kind)
+            missing = answer.value.missing
+            if sent.issuperset(missing):
+                if needed := directory.unreadable.keys() & missing:  # a leader of 0.9.0
                     raise CommandError(directory.unreadable[min(needed)])
-                return body, found
-            sent.update(found["Missing"])
+                return body, answer
+            sent.update(missing)
     finally:
         # A link that the release needs is an error. Any other may have been meant as a folder.
         for path in sorted(directory.bad_links - sent - {MANIFEST}):
             warn(f"left out: {directory.unreadable[path]}")
 
 
-def _plan_directory(call: Invocation, fields: dict[str, Any]) -> tuple[dict[str, Any], Any]:
+def _plan_directory(
+    call: Invocation, fields: dict[str, Any]
+) -> tuple[dict[str, Any], Decoded[ReleasePlanObject]]:
     fields |= _terms(call)
     directory = Directory(Path(call.only_argument("DIRECTORY")))
     if ignored := sorted(each for each in directory.ignored if not each.endswith("/")):
@@ -308,36 +326,41 @@ def _plan_directory(call: Invocation, fields: dict[str, Any]) -> tuple[dict[str,
         "Prune": call["prune"],
         "TakeOver": call["take-over"],
     }
-    return _send_directory(call, "plan", directory, fields)
+    return _send_directory(call, "plan", directory, fields, ReleasePlanObject)
 
 
-def _review(call: Invocation, found: Any) -> None:
+def _review(call: Invocation, found: ReleasePlanObject) -> None:
     if not call.wants_json:
         print_plan(found, lists_all_files=False)
 
 
-def _report(call: Invocation, outcome: Any, *, waits: bool) -> int:
+def _apply(call: Invocation, body: dict[str, Any]) -> Decoded[ReleaseOutcomeObject]:
+    return Decoded(_send(call, "apply", body), ReleaseOutcomeObject)
+
+
+def _report(call: Invocation, answer: Decoded[ReleaseOutcomeObject], *, waits: bool) -> int:
     """Print the result for each application, after its rollout if `waits`.
 
     Return the exit status.
     """
-    statuses = {TAKEN_BACK if it["Kind"] == "withdrawn" else REFUSED for it in outcome["Stopped"]}
+    outcome = answer.value
+    statuses = {TAKEN_BACK if it.kind == "withdrawn" else REFUSED for it in outcome.stopped}
     # Group the applications by release number. If the same files were applied before, some are
     # still in the rollout of that earlier release.
     by_release: dict[int, dict[str, Any]] = defaultdict(dict)
-    for each in outcome["Applications"]:
-        if each["Action"] != "ends":
-            by_release[each["Release"]][each["Application"]] = each
+    for planned, as_json in zip(outcome.applications, answer.json["Applications"], strict=True):
+        if planned.action != "ends":
+            by_release[planned.release][planned.application] = as_json
     results = []
-    for number, planned in sorted(by_release.items()):
-        follower = Follower(call, number, planned)
-        standings = follower.wait(["running"] if waits else [])["Applications"]
+    for number, json_by_app in sorted(by_release.items()):
+        follower = Follower(call, number, json_by_app)
+        standings = follower.standings(follower.wait(["running"] if waits else []).value)
         for each in standings:
-            planned[each["Application"]] |= {"State": each["State"], "Reason": each["Reason"]}
+            json_by_app[each.application] |= {"State": each.state, "Reason": each.reason}
         statuses |= statuses_of(standings)
         results.append((follower, standings))
     if call.wants_json:
-        print_json(outcome)
+        print_json(answer.json)
     else:
         _print_without_rollouts(outcome, is_success=not statuses)
         for follower, standings in results:
@@ -346,17 +369,17 @@ def _report(call: Invocation, outcome: Any, *, waits: bool) -> int:
     return min(statuses, default=0)
 
 
-def _print_without_rollouts(outcome: Any, *, is_success: bool) -> None:
+def _print_without_rollouts(outcome: ReleaseOutcomeObject, *, is_success: bool) -> None:
     """Print the parts of the outcome that have no rollout to follow."""
-    success, apps = "Success! " * is_success, outcome["Applications"]
-    if ended := [each["Application"] for each in apps if each["Action"] == "ends"]:
+    success, apps = "Success! " * is_success, outcome.applications
+    if ended := [each.application for each in apps if each.action == "ends"]:
         screen.say(f"{success}The unfinished release was taken back from {names_text(ended)}")
-    if outcome["Number"] and all(each["Release"] != outcome["Number"] for each in apps):
+    if outcome.number and all(each.release != outcome.number for each in apps):
         result = (
             "is stored, but no known application gets it."
-            if outcome["Stopped"]
+            if outcome.stopped
             else "is served. It changes no known application, so it has no rollout."
         )
-        screen.say(f"{success}Release {outcome['Number']} of {outcome['Repository']} {result}")
-    if not (outcome["Changed"] or apps or outcome["Stopped"]):
+        screen.say(f"{success}Release {outcome.number} of {outcome.repository} {result}")
+    if not (outcome.changed or apps or outcome.stopped):
         print("No changes.")

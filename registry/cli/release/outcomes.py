@@ -14,14 +14,14 @@ from collections.abc import Callable, Collection, Iterable
 from datetime import UTC, datetime
 from typing import Any, Final
 
-import msgspec
-
+from registry.api_objects.releases import ReleaseObject, ReleaseStandingObject
+from registry.api_objects.rollouts import RolloutInstanceObject, RolloutObject
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_of, state_text
 from registry.cli.output import replace_line
 from registry.cli.release.plans import GROUPS_MAX, names_text, print_gaps
-from registry.cli.responses import decode
+from registry.cli.responses import Decoded, decode
 from registry.client import ApiError, Response, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
@@ -70,41 +70,43 @@ DETAILED_MAX: Final = 3
 _INSTANCES_MAX: Final = 5
 
 
-def statuses_of(standings: Iterable[Any]) -> set[int]:
+def validate_states(states: Iterable[str], known: Collection[str]) -> None:
+    """Raise `CommandError` for a state of a newer agent, because its exit status is unknown."""
+    if unknown := set(states).difference(known):
+        raise CommandError(
+            f"The agent reports the unknown state {min(unknown)!r}: use the command of its version"
+        )
+
+
+def statuses_of(standings: Iterable[ReleaseStandingObject]) -> set[int]:
     """Return the non-zero exit statuses for a release's per-application states."""
     return {_STATES[state_of(each)][0] for each in standings} - {0}
 
 
-def progress_text(rollout: Any) -> str:
+def progress_text(rollout: RolloutObject) -> str:
     """One line about an unfinished rollout."""
-    app, number = rollout["Application"], rollout["Release"]
-    if rollout["State"] == "waiting":
-        asker = f" (asked by {rollout['RequestedBy']})" if rollout["RequestedBy"] else ""
+    app, number = rollout.application, rollout.release
+    if rollout.state == "waiting":
+        asker = f" (asked by {rollout.requested_by})" if rollout.requested_by else ""
         return f"{app} waits for `registry release approve {number}`{asker}"
-    states = [each["State"] for each in rollout["Steps"]]
-    text: str = app
+    states = [each.state for each in rollout.steps]
+    text = app
     if "current" in states:
         text += f", step {states.index('current') + 1} of {len(states)}"
-    if rollout["Paused"]:
+    if rollout.paused:
         return f"{text}: paused until `registry release resume {app}`"
-    if rollout["Held"]:
-        return f"{text}: held: {rollout['Held']}"
-    text += f": {_PHASES.get(rollout['Phase'], rollout['Phase'])}"
-    text += f" (now on {screen.counted(rollout['Taken'], 'instance')})"
-    if failing := [each for each in rollout["Instances"] if each["Health"] == "critical"]:
-        text += f", {failing[0]['Instance']} is critical"
+    if rollout.held:
+        return f"{text}: held: {rollout.held}"
+    text += f": {_PHASES.get(rollout.phase, rollout.phase)}"
+    text += f" (now on {screen.counted(rollout.taken, 'instance')})"
+    if failing := [each for each in rollout.instances if each.health == "critical"]:
+        text += f", {failing[0].instance} is critical"
     return text
 
 
-class _Watch(msgspec.Struct, frozen=True, rename="pascal"):
-    """The fields of a rollout that tell whether an untried release is still watched."""
-
-    state: str
-    phase: str
-
-    @property
-    def is_open(self) -> bool:
-        return self.state == "untried" and self.phase in _PHASES
+def _is_watched(rollout: RolloutObject) -> bool:
+    """Whether the release is served untried, and a failing check can still take it back."""
+    return rollout.state == "untried" and rollout.phase in _PHASES
 
 
 class Follower:
@@ -116,7 +118,7 @@ class Follower:
         self._is_live = sys.stdout.isatty() and not call.wants_json
         self._shown = ""
 
-    def wait(self, states: Collection[str]) -> Any:
+    def wait(self, states: Collection[str]) -> Decoded[ReleaseObject]:
         """Show the progress while an application is in one of these states. Returns the release.
 
         "running" includes the watch of an untried release, which can still take it back.
@@ -125,15 +127,13 @@ class Follower:
         watched = set[str]()
         try:
             while True:
-                release, index = self._read(f"/v1/release/state/{self._number}", index)
-                own = release["Applications"] = [
-                    each
-                    for each in release["Applications"]
-                    if not self._apps or each["Application"] in self._apps
-                ]
-                awaited = [each["Application"] for each in own if state_of(each) in states]
+                answer, index = self._read(f"/v1/release/state/{self._number}", index)
+                release = Decoded(answer, ReleaseObject)
+                own = self.standings(release.value)
+                validate_states(map(state_of, own), _STATES)
+                awaited = [each.application for each in own if state_of(each) in states]
                 if not awaited:
-                    untried = {it["Application"] for it in own if state_of(it) == "untried"}
+                    untried = {it.application for it in own if state_of(it) == "untried"}
                     if "running" not in states or untried <= watched:
                         return release
                     for app in sorted(untried - watched):
@@ -153,33 +153,35 @@ class Follower:
             if self._is_live and self._shown:
                 replace_line("")
 
-    def _wait_for(self, app: str, is_awaited: Callable[[Any], bool]) -> None:
-        path = key_path("/v1/release/rollout", app)
-        rollout, index = self._read(path, release=self._number)
+    def standings(self, release: ReleaseObject) -> list[ReleaseStandingObject]:
+        """Return the standings of the applications that are followed."""
+        return [it for it in release.applications if not self._apps or it.application in self._apps]
+
+    def _wait_for(self, app: str, is_awaited: Callable[[RolloutObject], bool]) -> None:
+        rollout, index = self._read_rollout(app, release=self._number)
         logged = None
         while is_awaited(rollout):
             text, wait_s = progress_text(rollout), WAIT_S
-            if self._is_live and rollout["Until"]:
-                left = datetime.fromisoformat(rollout["Until"]) - datetime.now(UTC)
+            if self._is_live and rollout.until:
+                left = datetime.fromisoformat(rollout.until) - datetime.now(UTC)
                 text, wait_s = f"{text}, {screen.span(round(left.total_seconds()))} left", 1
             # Without a terminal, print a line for each phase and not for each instance.
-            news = [rollout[each] for each in ("State", "Steps", "Phase", "Paused", "Held")]
-            has_begun = rollout["Taken"] or state_of(rollout) != "running"
+            news = rollout.state, rollout.steps, rollout.phase, rollout.paused, rollout.held
+            has_begun = rollout.taken or state_of(rollout) != "running"
             if self._is_live or (has_begun and news != logged):
                 self._show(text)
                 logged = news
-            rollout, index = self._read(path, index, wait_s, release=self._number)
+            rollout, index = self._read_rollout(app, index, wait_s, release=self._number)
 
     def _wait_for_watch(self, app: str) -> None:
         """Wait for the watch of this release, and of later untried releases that share its fate."""
-        path = key_path("/v1/release/rollout", app)
         for number in (self._number, None):
-            rollout, index = self._read(path, release=number)
-            if not decode(rollout, _Watch).is_open:
+            rollout, index = self._read_rollout(app, release=number)
+            if not _is_watched(rollout):
                 return
             self._show(f"{app} has release {self._number} untried: watching health")
-            while decode(rollout, _Watch).is_open:
-                rollout, index = self._read(path, index, release=number)
+            while _is_watched(rollout):
+                rollout, index = self._read_rollout(app, index, release=number)
 
     def _show(self, text: str) -> None:
         if self._is_live:
@@ -189,21 +191,23 @@ class Follower:
         self._shown = text
         sys.stdout.flush()
 
-    def print_results(self, standings: list[Any], *, is_success: bool) -> None:
+    def print_results(self, standings: list[ReleaseStandingObject], *, is_success: bool) -> None:
         """Print one paragraph for each state, the worst last."""
-        by_state: dict[str, list[Any]] = defaultdict(list)
+        by_state: dict[str, list[ReleaseStandingObject]] = defaultdict(list)
         for each in standings:
             by_state[state_of(each)].append(each)
         for state in sorted(by_state, key=lambda each: -(_STATES[each][0] or 9)):
             self._print_state(state, by_state[state], is_success and "running" not in by_state)
 
-    def _print_state(self, state: str, standings: list[Any], is_success: bool) -> None:
+    def _print_state(
+        self, state: str, standings: list[ReleaseStandingObject], is_success: bool
+    ) -> None:
         status, sentence = _STATES[state]
-        apps = [each["Application"] for each in standings]
+        apps = [each.application for each in standings]
         by_reason: dict[str, list[str]] = defaultdict(list)
         for each in standings:
             has_reason = state not in ("waiting", "running", "withdrawn", "removed")
-            by_reason[each["Reason"] if has_reason else ""].append(each["Application"])
+            by_reason[each.reason if has_reason else ""].append(each.application)
         text = (
             f"{'Success! ' * is_success}Release {self._number} {sentence.format(names_text(apps))}"
         )
@@ -224,18 +228,26 @@ class Follower:
             screen.say(_NEXT_STEPS[state].format(number=self._number, app=app))
 
     def print_evidence(self, app: str) -> None:
-        rollout, _ = self._read(key_path("/v1/release/rollout", app), release=self._number)
-        shown = rollout["Instances"][:_INSTANCES_MAX]
+        rollout, _ = self._read_rollout(app, release=self._number)
+        shown = rollout.instances[:_INSTANCES_MAX]
         for each in shown:
-            screen.say(f"  {each['Instance']} ({each['Node']}): {_evidence(each)}")
-        if shown and rollout["Taken"] > len(shown):
-            print(f"  and {rollout['Taken'] - len(shown)} more")
-        if rollout["State"] == "promoted":
+            screen.say(f"  {each.instance} ({each.node}): {_evidence(each)}")
+        if shown and rollout.taken > len(shown):
+            print(f"  and {rollout.taken - len(shown)} more")
+        if rollout.state == "promoted":
             print_gaps([rollout])
+
+    def _read_rollout(
+        self, app: str, index: int = 0, wait_s: int = WAIT_S, *, release: int | None
+    ) -> tuple[RolloutObject, int]:
+        """Read the rollout of a release, or with None the application's last rollout."""
+        path = key_path("/v1/release/rollout", app)
+        answer, index = self._read(path, index, wait_s, release=release)
+        return decode(answer, RolloutObject), index
 
     def _read(
         self, path: str, index: int = 0, wait_s: int = WAIT_S, **parameters: Any
-    ) -> tuple[Any, int]:
+    ) -> tuple[object, int]:
         """Make a blocking read, and return (JSON, index).
 
         Retries through an election or restart.
@@ -285,21 +297,21 @@ def read_through_outage(
             time.sleep(retry_pause_s(failures, random.Random()))
 
 
-def summary_text(standings: list[Any]) -> str:
+def summary_text(standings: list[ReleaseStandingObject]) -> str:
     """Return a summary such as "rolled out (mail, web); failed (jobs)"."""
     apps: dict[str, list[str]] = defaultdict(list)
     for each in standings:
-        apps[state_text(each)].append(each["Application"])
+        apps[state_text(each)].append(each.application)
     return "; ".join(f"{state} ({names_text(named)})" for state, named in apps.items())
 
 
-def _evidence(instance: Any) -> str:
-    if instance["Error"]:
-        return f"rejected it: {instance['Error']}"
-    if instance["Problem"] and not instance["Ready"]:
-        return " ".join(instance["Problem"].split())
-    if instance["Follows"] and not instance["State"]:
+def _evidence(instance: RolloutInstanceObject) -> str:
+    if instance.error:
+        return f"rejected it: {instance.error}"
+    if instance.problem and not instance.ready:
+        return " ".join(instance.problem.split())
+    if instance.follows and not instance.state:
         return "did not report the release"
-    what = f"{instance['State']} the release" if instance["State"] else "was only watched"
-    checks = "its checks passed" if instance["Ready"] else "its checks had not passed yet"
-    return f"{what}; {checks if instance['HasChecks'] else 'it has no check'}"
+    what = f"{instance.state} the release" if instance.state else "was only watched"
+    checks = "its checks passed" if instance.ready else "its checks had not passed yet"
+    return f"{what}; {checks if instance.has_checks else 'it has no check'}"

@@ -11,6 +11,17 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any, Final
 
+from msgspec import UNSET
+
+from registry.api_objects.release_plans import (
+    PlannedApplicationObject,
+    ReleaseChangeObject,
+    ReleaseComparisonObject,
+    ReleaseDriftObject,
+    ReleaseOutcomeObject,
+    ReleasePlanObject,
+)
+from registry.api_objects.rollouts import RolloutGapObject, RolloutObject
 from registry.cli.on_call import screen
 from registry.values.text.quote import first_few
 
@@ -36,77 +47,75 @@ _DRIFT: Final = {
     "dropped": "is dropped",
     "contained": "ends, because the files now have its value",
 }
-_REMARKS: Final = {
-    "TakenOver": "Taken over from another repository: {}.",
-    "Foreign": "Left alone, because another repository has taken over: {}.",
-    "Unclaimed": "No longer in the repository {repository}, but served until -prune: {}.",
-}
 
 
-def print_plan(plan: Any, *, lists_all_files: bool) -> None:
+def print_plan(plan: ReleasePlanObject, *, lists_all_files: bool) -> None:
     """Print the changes, and the rollouts that they would begin or end."""
     print_difference(plan, lists_all_files=lists_all_files)
-    apps = plan["Applications"]
-    _print_grouped((each["Application"], text) for each in apps for text in _rollout_texts(each))
+    apps = plan.applications
+    _print_grouped((each.application, text) for each in apps for text in _rollout_texts(each))
     print_gaps(apps)
-    for field, text in _REMARKS.items():
-        if plan[field]:
-            names = names_text(plan[field])
-            screen.say(text.format(names, repository=plan["Repository"]), screen.YELLOW)
-    if plan["Unclaimed"] and plan["Repository"] == UNNAMED:
+    for remark, names in (
+        ("Taken over from another repository", plan.taken_over),
+        ("Left alone, because another repository has taken over", plan.foreign),
+        (f"No longer in the repository {plan.repository}, but served until -prune", plan.unclaimed),
+    ):
+        if names:
+            screen.say(f"{remark}: {names_text(names)}.", screen.YELLOW)
+    if plan.unclaimed and plan.repository == UNNAMED:
         text = (
             "If they are in another directory, name this one with -repository. To remove one, "
             "apply with -prune -app=NAME."
         )
         screen.say(text, screen.YELLOW)
-    for text in plan["Warnings"][:GROUPS_MAX]:
+    for text in plan.warnings[:GROUPS_MAX]:
         warn(text)
-    if len(plan["Warnings"]) > GROUPS_MAX:
-        warn(f"and {len(plan['Warnings']) - GROUPS_MAX} more: -format=json lists them")
+    if len(plan.warnings) > GROUPS_MAX:
+        warn(f"and {len(plan.warnings) - GROUPS_MAX} more: -format=json lists them")
 
 
-def _rollout_texts(planned: Any) -> Iterable[str]:
-    if planned["Action"] == "continues":
-        yield f"release {planned['Release']} has the same content, and its rollout goes on"
-    if planned["Action"] == "ends":
-        yield f"this ends the rollout of release {planned['Release']}"
-    if planned["Replaces"]:
-        yield f"this replaces the unfinished release {planned['Replaces']}"
-    if planned["Steps"]:
-        steps = ", ".join(f"{each['Name']} (+{each['Count']})" for each in planned["Steps"])
-        yield f"a rollout in the steps {steps}, each watched for {planned['Bake']}"
+def _rollout_texts(planned: PlannedApplicationObject) -> Iterable[str]:
+    if planned.action == "continues":
+        yield f"release {planned.release} has the same content, and its rollout goes on"
+    if planned.action == "ends":
+        yield f"this ends the rollout of release {planned.release}"
+    if planned.replaces:
+        yield f"this replaces the unfinished release {planned.replaces}"
+    if planned.steps:
+        steps = ", ".join(f"{each.name} (+{each.count})" for each in planned.steps)
+        yield f"a rollout in the steps {steps}, each watched for {planned.bake}"
 
 
-def print_forecast(plan: Any) -> None:
+def print_forecast(plan: ReleasePlanObject) -> None:
     """Print what `apply` would say about the applications that get no rollout."""
 
-    def texts(planned: Any) -> Iterable[str]:
-        if planned["State"] == "waiting":
+    def texts(planned: PlannedApplicationObject) -> Iterable[str]:
+        if planned.state == "waiting":
             yield "somebody else has to approve it"
-        if planned["Action"] == "removes":
+        if planned.action == "removes":
             yield "it is removed"
-        elif planned["Action"] == "releases" and not planned["Steps"]:
-            is_untried = "untried" in (planned["State"], planned["AfterApproval"])
-            yield f"served {'untried' if is_untried else 'at once'}: {planned['Reason']}"
+        elif planned.action == "releases" and not planned.steps:
+            is_untried = "untried" in (planned.state, planned.after_approval)
+            yield f"served {'untried' if is_untried else 'at once'}: {planned.reason}"
 
-    _print_grouped((it["Application"], text) for it in plan["Applications"] for text in texts(it))
+    _print_grouped((it.application, text) for it in plan.applications for text in texts(it))
 
 
-def print_gaps(rollouts: list[Any]) -> None:
+def print_gaps(rollouts: Iterable[PlannedApplicationObject | RolloutObject]) -> None:
     """Print why these rollouts do not fully test the release."""
 
-    def text(gap: Any) -> str:
-        count = f" for {screen.counted(gap['Count'], 'instance')}" if gap["Count"] else ""
-        return f"not fully tested{count}: {gap['Reason']}"
+    def text(gap: RolloutGapObject) -> str:
+        count = f" for {screen.counted(gap.count, 'instance')}" if gap.count else ""
+        return f"not fully tested{count}: {gap.reason}"
 
-    gaps = ((each["Application"], text(gap)) for each in rollouts for gap in each["Gaps"])
+    gaps = ((each.application, text(gap)) for each in rollouts for gap in each.gaps)
     _print_grouped(gaps, screen.YELLOW)
 
 
-def print_stopped(outcome: Any) -> None:
+def print_stopped(outcome: ReleaseOutcomeObject) -> None:
     """Print the applications that a release skips, or leaves with older files."""
-    stopped = {each["Application"]: each["Reason"] for each in outcome["Stopped"]}
-    if behind := [app for app in outcome["Behind"] if app not in stopped]:
+    stopped = {each.application: each.reason for each in outcome.stopped}
+    if behind := [app for app in outcome.behind if app not in stopped]:
         warn(
             f"behind the repository, until its files are reverted or applied: {names_text(behind)}"
         )
@@ -131,33 +140,40 @@ def _print_grouped(remarks: Iterable[tuple[str, str]], style: str = "") -> None:
         screen.say(line, style)
 
 
-def print_difference(found: Any, *, lists_all_files: bool = False) -> None:
-    lists_all_files &= len(found["Files"]) <= _FILES_MAX
-    if files := [each for each in found["Files"] if each["Action"] or lists_all_files]:
+def print_difference(
+    found: ReleasePlanObject | ReleaseComparisonObject, *, lists_all_files: bool = False
+) -> None:
+    lists_all_files &= len(found.files) <= _FILES_MAX
+    if files := [each for each in found.files if each.action or lists_all_files]:
         screen.say("Files", screen.BOLD)
     for each in files:
-        mark, style = _MARKS[each["Action"]]
-        screen.say(f"  {mark} {each['Path']} ({each['Meaning']})".removesuffix(" ()"), style)
-    _print_changes(found["Changes"])
-    for each in found["Overrides"]:
-        kind = "Override" if "Value" in each else "Secret"
-        name = f"{each['Name']}={value_text(each['Value'])}" if "Value" in each else each["Name"]
-        where = f"{each['Application']} ({each['Profile']})"
-        hidden = f" {value_text(each['FileValue'])}" if "FileValue" in each else ""
-        screen.say(f"{kind} {name} of {where} {_DRIFT[each['Action']]}{hidden}.", screen.YELLOW)
-    for line in found.get("Lines", ()):
+        mark, style = _MARKS[each.action]
+        screen.say(f"  {mark} {each.path} ({each.meaning})".removesuffix(" ()"), style)
+    _print_changes(found.changes)
+    for override in found.overrides:
+        screen.say(_drift_text(override), screen.YELLOW)
+    for line in found.lines if isinstance(found, ReleaseComparisonObject) else ():
         screen.say(line.expandtabs(), {"+": screen.GREEN, "-": screen.RED}.get(line[:1], ""))
-    if found["More"]:
+    if found.more:
         print("Some changes may be missing: they are too many, or the token may not read them.")
 
 
-def _print_changes(changes: list[Any]) -> None:
+def _drift_text(drift: ReleaseDriftObject) -> str:
+    if drift.value is UNSET:
+        subject = f"Secret {drift.name}"
+    else:
+        subject = f"Override {drift.name}={value_text(drift.value)}"
+    hidden = "" if drift.file_value is UNSET else f" {value_text(drift.file_value)}"
+    return f"{subject} of {drift.application} ({drift.profile}) {_DRIFT[drift.action]}{hidden}."
+
+
+def _print_changes(changes: list[ReleaseChangeObject]) -> None:
     """Print the changes. Configurations with the same changes share one heading."""
     lines_of: dict[str, list[tuple[str, str]]] = defaultdict(list)
     for each in changes:
-        mark, style = _MARKS[each["Action"]]
-        where = f"{each['Application'] or each['Path']} ({each['Profile']})".removesuffix(" ()")
-        lines_of[where].append((f"  {mark} {each['Name']}: {_values(each)}", style))
+        mark, style = _MARKS[each.action]
+        where = f"{each.application or each.path} ({each.profile})".removesuffix(" ()")
+        lines_of[where].append((f"  {mark} {each.name}: {_values(each)}", style))
     places: dict[tuple[tuple[str, str], ...], list[str]] = defaultdict(list)
     for where, lines in lines_of.items():
         places[tuple(lines)].append(where)
@@ -167,9 +183,10 @@ def _print_changes(changes: list[Any]) -> None:
             screen.say(line, style)
 
 
-def _values(change: Any) -> str:
-    sides = {"added": ["New"], "removed": ["Old"]}.get(change["Action"], ["Old", "New"])
-    return " -> ".join(value_text(change[each]) if each in change else "(secret)" for each in sides)
+def _values(change: ReleaseChangeObject) -> str:
+    one_side = {"added": [change.new], "removed": [change.old]}
+    sides = one_side.get(change.action, [change.old, change.new])
+    return " -> ".join("(secret)" if each is UNSET else value_text(each) for each in sides)
 
 
 def value_text(value: Any) -> str:

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from registry.api_objects.base import AuthorObject
+import msgspec
+
+from registry.api_objects.release_plans import ReleaseComparisonObject
+from registry.api_objects.releases import (
+    ApplicationObject,
+    OverrideObject,
+    ReleaseContentObject,
+    ReleaseObject,
+    RepositoryObject,
+)
+from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject, RolloutObject
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_text
@@ -18,9 +27,12 @@ from registry.cli.release.directory import write_directory
 from registry.cli.release.outcomes import progress_text, summary_text
 from registry.cli.release.plans import names_text, print_difference, value_text, warn
 from registry.cli.release.rollouts import put, release_number
-from registry.cli.responses import decode
+from registry.cli.responses import Decoded, decode
 from registry.client import ApiError, key_path
+from registry.values.findings import Finding
 from registry.values.text.goflags import Flag
+
+T = TypeVar("T")
 
 #: With more applications than this, `status` lists only those that need attention.
 _APPLICATIONS_MAX: Final = 20
@@ -29,76 +41,75 @@ _APP = Flag("app", "Only this application.", default="", metavar="name")
 _WHY_PURGED = Flag("m", "Why they are purged, for the timeline.", default="")
 
 
-def _read(call: Invocation, path: str, **parameters: Any) -> Any:
+def _read(call: Invocation, path: str, kind: type[T], **parameters: Any) -> Decoded[T]:
     with fails_as("Error reading releases"):
-        return call.client.get(path, {"app": call["app"] or None, **parameters}).json()
+        response = call.client.get(path, {"app": call["app"] or None, **parameters})
+        return Decoded(response.json(), kind)
 
 
 @command("release list [options]", _APP, FORMAT)
 def list_(call: Invocation) -> None:
     """Lists the stored releases, the newest first."""
     call.validate_argument_count(0)
-    releases = _read(call, "/v1/release/list")
+    answer = _read(call, "/v1/release/list", list[ReleaseObject])
     if call.wants_json:
-        print_json(releases)
-    elif releases:
+        print_json(answer.json)
+    elif releases := answer.value:
         heading = ("Release", "Time", "Result", "Author", "Message")
         screen.say_table([(screen.BOLD, heading), *(("", _row(each)) for each in releases)])
     else:
         print("No releases.")
 
 
-def _row(release: Any) -> list[str]:
-    time = screen.clock(datetime.fromisoformat(release["Time"]))
-    result = summary_text(release["Applications"]) or "no rollout"
-    result += ", purged" * release["Purged"]
-    author = author_text(decode(release["Author"] or {}, AuthorObject))
-    if committer := release["CommitAuthor"].partition(" <")[0]:
+def _row(release: ReleaseObject) -> list[str]:
+    time = screen.clock(datetime.fromisoformat(release.time))
+    result = summary_text(release.applications) or "no rollout"
+    result += ", purged" * release.purged
+    author = author_text(release.author)
+    if committer := release.commit_author.partition(" <")[0]:
         author = f"{committer}, through {author}" if author else committer
-    return [str(release["Number"]), time, result, author, screen.excerpt(release["Message"])]
+    return [str(release.number), time, result, author, screen.excerpt(release.message)]
 
 
 @command("release show [options] NUMBER", _APP, FORMAT, flags_anywhere=True)
 def show(call: Invocation) -> None:
     """Shows a release with its overrides and files."""
-    found = _read(call, f"/v1/release/info/{release_number(call.only_argument('NUMBER'))}")
+    wanted = release_number(call.only_argument("NUMBER"))
+    answer = _read(call, f"/v1/release/info/{wanted}", ReleaseContentObject)
     if call.wants_json:
-        print_json(found)
+        print_json(answer.json)
         return
-    release = found["Release"]
+    found = answer.value
+    release = found.release
     number, time, result, author, _ = _row(release)
     facts = {
         "Release": number,
-        "Repository": release["Repository"],
+        "Repository": release.repository,
         "Result": result,
         "Time": time,
-        "Index": str(release["Index"]),
+        "Index": str(release.index),
         "Author": author,
-        "Message": release["Message"],
-        "Commit": release["Commit"],
-        "Commit by": release["CommitAuthor"],
+        "Message": release.message,
+        "Commit": release.commit,
+        "Commit by": release.commit_author,
     }
     screen.say_table([("", (f"{name}:", text)) for name, text in facts.items() if text])
-    _print_overrides(found["Overrides"])
-    for path, text in (found["Files"] | dict.fromkeys(found["Binary"], "(not UTF-8)")).items():
+    _print_overrides(found.overrides)
+    for path, text in (found.files | dict.fromkeys(found.binary, "(not UTF-8)")).items():
         print()
         screen.say(f"# {path}", screen.BOLD)
         for line in text.expandtabs().splitlines():
             screen.say(line)
 
 
-def _print_overrides(overrides: list[Any]) -> None:
-    def row(each: Any) -> tuple[str, list[str]]:
-        where = each["Profile"] or "default"
-        value = "(secret)" if each["Secret"] else screen.excerpt(value_text(each["Value"]))
-        time = screen.clock(datetime.fromisoformat(each["Time"]))
-        cells = [each["Name"], value, f"{each['Application']} ({where})", time]
-        style = "" if each["Secret"] else screen.YELLOW
-        return style, [
-            *cells,
-            author_text(decode(each["Author"] or {}, AuthorObject)),
-            screen.excerpt(each["Message"]),
-        ]
+def _print_overrides(overrides: list[OverrideObject]) -> None:
+    def row(each: OverrideObject) -> tuple[str, list[str]]:
+        where = each.profile or "default"
+        value = "(secret)" if each.secret else screen.excerpt(value_text(each.value))
+        time = screen.clock(datetime.fromisoformat(each.time))
+        cells = [each.name, value, f"{each.application} ({where})", time]
+        style = "" if each.secret else screen.YELLOW
+        return style, [*cells, author_text(each.author), screen.excerpt(each.message)]
 
     if overrides:
         heading = ("Override", "Value", "For", "Since", "Author", "Message")
@@ -110,33 +121,35 @@ def _print_overrides(overrides: list[Any]) -> None:
 def diff(call: Invocation) -> None:
     """Shows what a release changes for each of its applications."""
     number = release_number(call.only_argument("NUMBER"))
-    found = _read(call, f"/v1/release/diff/{number}")
+    answer = _read(call, f"/v1/release/diff/{number}", ReleaseComparisonObject)
     if call.wants_json:
-        print_json(found)
+        print_json(answer.json)
         return
-    if any(found.values()):
+    found = answer.value
+    if any(msgspec.structs.astuple(found)):
         print_difference(found)
     else:
         print("No changes.")
-    for text in found.get("Warnings", ()):
+    for text in found.warnings:
         warn(text)
-    standings = _read(call, f"/v1/release/state/{number}", app=None)["Applications"]
-    waiting = [each["Application"] for each in standings if each["State"] == "waiting"]
+    release = _read(call, f"/v1/release/state/{number}", ReleaseObject, app=None).value
+    waiting = [each.application for each in release.applications if each.state == "waiting"]
     for app in [each for each in waiting if call["app"] in ("", each)][:_APPLICATIONS_MAX]:
-        _print_request(_read(call, key_path("/v1/release/rollout", app), app=None, release=number))
+        path = key_path("/v1/release/rollout", app)
+        _print_request(_read(call, path, RolloutObject, app=None, release=number).value)
 
 
-def _print_request(rollout: Any) -> None:
+def _print_request(rollout: RolloutObject) -> None:
     """Show an approver the steps and durations of a rollout that waits for approval.
 
     The diff does not show them if the author has set them with flags.
     """
     screen.say(progress_text(rollout), screen.BOLD)
-    if not (rollout["Steps"] and (terms := rollout["Terms"])):
+    if not (rollout.steps and (terms := rollout.terms)):
         screen.say("  It then reaches all instances at once, with no rollout.", screen.YELLOW)
         return
-    durations = (f"{name.lower()} {terms[name]}" for name in ("Bake", "Grace", "Timeout"))
-    screen.say(f"  Its rollout has the steps {','.join(terms['Steps'])}, {', '.join(durations)}.")
+    durations = f"bake {terms.bake}, grace {terms.grace}, timeout {terms.timeout}"
+    screen.say(f"  Its rollout has the steps {','.join(terms.steps)}, {durations}.")
 
 
 @command("release export [options] NUMBER DIRECTORY", _APP, flags_anywhere=True)
@@ -146,13 +159,13 @@ def export(call: Invocation) -> None:
     if len(call.arguments) < 2:
         raise CommandError("Missing NUMBER or DIRECTORY argument")
     number, root = release_number(call.arguments[0]), call.arguments[1]
-    found = _read(call, f"/v1/release/info/{number}")
-    files = {path: text.encode() for path, text in found["Files"].items()}
-    files |= {path: b64decode(data) for path, data in found["Binary"].items()}
+    found = _read(call, f"/v1/release/info/{number}", ReleaseContentObject).value
+    files = {path: text.encode() for path, text in found.files.items()}
+    files |= found.binary
     write_directory(Path(root), files)
-    if found["Overrides"]:
+    if found.overrides:
         warn(f"its overrides and secrets are in no file: see `registry release show {number}`")
-    if found["More"]:
+    if found.more:
         warn("the token may not read all of its applications")
     print(f"Success! Wrote release {number} to {root}")
 
@@ -195,20 +208,22 @@ def _print_findings(call: Invocation) -> None:
         findings = call.client.get("/v1/operator/findings").json()
     except ApiError:
         return  # `registry status` reports this failure
-    for each in findings:
-        if each["Check"].endswith("-releases"):
-            screen.say(f"{each['Text']} {each['Remedy']}", screen.YELLOW)
+    for each in decode(findings, list[Finding]):
+        if each.check.endswith("-releases"):
+            screen.say(f"{each.text} {each.remedy}", screen.YELLOW)
 
 
 def _print_overview(call: Invocation) -> None:
-    repositories = call.client.get("/v1/release/repositories").json()
-    apps = call.client.get("/v1/release/applications").json()
+    repositories_json = call.client.get("/v1/release/repositories").json()
+    apps_json = call.client.get("/v1/release/applications").json()
+    repositories = decode(repositories_json, list[RepositoryObject])
+    apps = decode(apps_json, list[ApplicationObject])
     if call.wants_json:
-        print_json({"Repositories": repositories, "Applications": apps})
+        print_json({"Repositories": repositories_json, "Applications": apps_json})
         return
     if not (repositories or apps):
         print("No applications. Release a directory with `registry release apply`.")
-    rows = [(it["Name"], str(it["Head"] or "-"), names_text(it["Claims"])) for it in repositories]
+    rows = [(it.name, str(it.head or "-"), names_text(it.claims)) for it in repositories]
     if rows:
         heading: tuple[str, ...] = ("Repository", "Release", "Claims")
         screen.say_table([(screen.BOLD, heading), *(("", each) for each in rows)])
@@ -224,54 +239,57 @@ def _print_overview(call: Invocation) -> None:
     _print_findings(call)
 
 
-def _application_row(app: Any) -> tuple[str, list[str]]:
+def _application_row(app: ApplicationObject) -> tuple[str, list[str]]:
     remarks = "; ".join(_remarks(app))
-    cells = [app["Name"], str(app["Release"] or "-"), app["Repository"] or "-", remarks]
+    cells = [app.name, str(app.release or "-"), app.repository or "-", remarks]
     return screen.YELLOW if remarks else "", cells
 
 
-def _remarks(app: Any) -> list[str]:
+def _remarks(app: ApplicationObject) -> list[str]:
     remarks = []
-    if rollout := app["Rollout"]:
-        state = "waiting for approval" if rollout["State"] == "waiting" else state_text(rollout)
-        remarks.append(f"release {rollout['Release']} is {state}")
-    elif app["Behind"]:
+    if rollout := app.rollout:
+        state = "waiting for approval" if rollout.state == "waiting" else state_text(rollout)
+        remarks.append(f"release {rollout.release} is {state}")
+    elif app.behind:
         remarks.append("behind its repository")
-    if app["Unclaimed"]:
+    if app.unclaimed:
         remarks.append("no longer in its repository")
-    if app["Overrides"]:
-        remarks.append(screen.counted(app["Overrides"], "override"))
+    if app.overrides:
+        remarks.append(screen.counted(app.overrides, "override"))
     return remarks
 
 
 def _print_application(call: Invocation, app: str) -> None:
-    found = call.client.get(key_path("/v1/release/status", app)).json()
-    found["Overrides"] = _overrides(call, app)
+    answer = Decoded(
+        call.client.get(key_path("/v1/release/status", app)).json(), ReleaseStatusObject
+    )
+    overrides = Decoded(_overrides(call, app), list[OverrideObject])
+    found = answer.value
     if call.wants_json:
-        print_json(found)
+        print_json(answer.json | {"Overrides": overrides.json})
         return
-    current, rollout = found["Release"], found.get("Rollout")
-    if not (current or rollout or found["Instances"]):
+    current, rollout = found.release, found.rollout
+    if not (current or rollout or found.instances):
         text = f"There is no configuration for {screen.plain(app)}: see `registry release status`"
         raise CommandError(text)
     screen.say(f"{app} is on release {current}." if current else f"{app} has no release.")
     if rollout:
-        screen.say(f"Release {rollout['Release']} is unfinished. {progress_text(rollout)}.")
-    elif found["Behind"]:
+        screen.say(f"Release {rollout.release} is unfinished. {progress_text(rollout)}.")
+    elif found.behind:
         text = f"It is behind its repository: `registry release plan` shows what {app} lacks."
         screen.say(text, screen.YELLOW)
         _print_findings(call)
-    print_heads(call, app, found.get("Repository", ""))
-    if found["Instances"]:
+    print_heads(call, app, found.repository)
+    if found.instances:
         heading = (
             screen.BOLD,
             ("Instance", "Node", "Health", "Release", "Profiles", "Reported", "Error"),
         )
-        screen.say_table([heading, *(_status_row(each, found) for each in found["Instances"])])
-    _print_overrides(found["Overrides"])
+        screen.say_table([heading, *(_status_row(each, found) for each in found.instances)])
+    _print_overrides(overrides.value)
 
 
-def _overrides(call: Invocation, app: str) -> Any:
+def _overrides(call: Invocation, app: str) -> object:
     """Return the application's overrides, or none if the token may read only some profiles."""
     try:
         return call.client.get(key_path("/v1/release/overrides", app)).json()
@@ -281,16 +299,19 @@ def _overrides(call: Invocation, app: str) -> Any:
         return []
 
 
-def _status_row(instance: Any, status: Any) -> tuple[str, list[str]]:
-    error, release = instance.get("Error", ""), instance.get("Release")
-    time = screen.clock(datetime.fromisoformat(instance["Time"])) if "Time" in instance else "never"
-    is_canary = instance.get("Canary", False)
-    served = (status["Rollout"] if is_canary else status)["Release"]
-    style = screen.RED if error else "" if release in (None, served) else screen.YELLOW
-    name = instance["Instance"] + " (canary)" * is_canary
-    cells = [name, instance["Node"], instance["Health"], str(release or "-")]
-    cells += [
-        ",".join(instance.get("Profiles", ())) or "-",
-        f"{instance.get('State', '')} {time}".strip(),
+def _status_row(
+    instance: ReleaseReportObject, status: ReleaseStatusObject
+) -> tuple[str, list[str]]:
+    time = screen.clock(datetime.fromisoformat(instance.time)) if instance.time else "never"
+    served = status.rollout.release if instance.canary and status.rollout else status.release
+    is_current = instance.release in (0, served)
+    style = screen.RED if instance.error else "" if is_current else screen.YELLOW
+    return style, [
+        instance.instance + " (canary)" * instance.canary,
+        instance.node,
+        instance.health,
+        str(instance.release or "-"),
+        ",".join(instance.profiles) or "-",
+        f"{instance.state} {time}".strip(),
+        screen.excerpt(instance.error),
     ]
-    return style, [*cells, screen.excerpt(error)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from registry.api_objects.releases import ApplicationObject
 from registry.cli.command import (
     FORMAT,
     CommandError,
@@ -18,7 +19,8 @@ from registry.cli.output import print_json
 from registry.cli.release.commits import wait_for_commit
 from registry.cli.release.outcomes import Follower, statuses_of
 from registry.cli.release.plans import names_text
-from registry.client import ApiError, key_path
+from registry.cli.responses import decode
+from registry.client import ApiError, Response, key_path
 from registry.values.text.goflags import Flag
 
 REASON = Flag("m", "The reason, for the list of releases and the timeline.", default="")
@@ -40,13 +42,13 @@ def application_argument(call: Invocation, advice: str) -> str:
     if app.isdigit():
         with fails_as("Error reading the applications"):
             found = call.client.get("/v1/release/applications", {"app": app}).json()
-        if not any(each["Known"] for each in found):
+        if not any(each.known for each in decode(found, list[ApplicationObject])):
             advice = advice.format(number=app)
             raise CommandError(f"Name an application, not the release {app}: {advice}")
     return app
 
 
-def put(call: Invocation, failure: str, path: str, *parameters: Any, **options: Any) -> Any:
+def put(call: Invocation, failure: str, path: str, *parameters: Any, **options: Any) -> Response:
     """Send a PUT request. If it is refused, raise `CommandError` with the servers' reason."""
     with fails_as(f"Error! Failed to {failure}"):
         try:
@@ -98,14 +100,15 @@ def wait(call: Invocation) -> int:
     if any(each.name in call.flags.given for each in _OF_COMMIT):
         raise UsageError("-app, -repository and -timeout need -commit")
     follower = Follower(call, release_number(call.only_argument("NUMBER")))
-    release = follower.wait(("waiting", "running", "paused"))
-    status = min(statuses_of(release["Applications"]), default=0)
+    answer = follower.wait(("waiting", "running", "paused"))
+    release = answer.value
+    status = min(statuses_of(release.applications), default=0)
     if call.wants_json:
-        print_json(release)
-    elif release["Applications"]:
-        follower.print_results(release["Applications"], is_success=not status)
+        print_json(answer.json)
+    elif release.applications:
+        follower.print_results(release.applications, is_success=not status)
     else:
-        print(f"Release {release['Number']} has no rollout: it concerns no known application.")
+        print(f"Release {release.number} has no rollout: it concerns no known application.")
     return status
 
 
@@ -120,9 +123,9 @@ def approve(call: Invocation) -> None:
     number = release_number(call.only_argument("NUMBER"))
     parameters = {"reason": call["m"] or None, "app": call["app"]}
     apps = put(call, "approve the release", f"/v1/release/approve/{number}", parameters).json()
-    screen.say(f"Approved release {number} for {names_text(apps)}.")
+    screen.say(f"Approved release {number} for {names_text(decode(apps, list[str]))}.")
     follower = Follower(call, number)
-    follower.print_results(follower.wait(())["Applications"], is_success=False)
+    follower.print_results(follower.wait(()).value.applications, is_success=False)
 
 
 @command("release promote [options] APP", REASON, flags_anywhere=True)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from typing import Any
 
-from registry.http.schemas.objects import ApiObject
+from registry.api_objects.base import ApiObject
 
 #: Styles of all pages. All colours have a contrast of at least 4.5 to 1.
 _COLOURS = """

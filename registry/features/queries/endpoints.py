@@ -10,6 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.agent.reading import has_view
+from registry.api_objects.base import ApiObject
 from registry.errors import NoPath, Unavailable
 from registry.features.queries.access import validate_query_write
 from registry.features.queries.definitions import (
@@ -94,7 +95,7 @@ from registry.http.schemas.catalog_objects import (
     node_object,
     service_object,
 )
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.fields.decoding import ObjectKind

@@ -23,6 +23,7 @@ from registry.agent.local.anti_entropy import catalog_service
 from registry.agent.local.permissions import LocalPermissions
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck, LocalService
+from registry.api_objects.base import ApiObject
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service
@@ -63,7 +64,6 @@ from registry.http.schemas.catalog_objects import (
 )
 from registry.http.schemas.definition_schemas import service_schema
 from registry.http.schemas.mesh_settings import proxy_object
-from registry.http.schemas.objects import ApiObject
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
 from registry.values.definitions import ServiceDefinition

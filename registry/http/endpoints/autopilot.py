@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.agent.autopilot import configured_autopilot
+from registry.api_objects.base import ApiObject
 from registry.calls.cluster import AutopilotCall, FactsCall, ServerHealth
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, SuccessResponse
@@ -23,7 +24,7 @@ from registry.http.schemas.log_status import (
     condition_field,
     log_field,
 )
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.state.operator import (
     NO_MIN_QUORUM,
     UNSET_INDEX,

@@ -7,6 +7,7 @@ from typing import TypedDict
 
 import msgspec
 
+from registry.api_objects.base import ApiObject
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes, index_headers
 from registry.http.operations import ErrorResponse, Parameter, argument
 from registry.http.reads import ask, read_response
@@ -14,7 +15,6 @@ from registry.http.requests.bodies import json_body
 from registry.http.requests.params import DATACENTER, READ
 from registry.http.requests.targets import in_datacenter, validate_datacenter, write
 from registry.http.schemas.body_readers import fields, number, object_schema, read_body, text
-from registry.http.schemas.objects import ApiObject
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import (
     GetCoordinates,

@@ -10,6 +10,7 @@ import msgspec
 from registry.acl.filtering import FilteringPermissions
 from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.gossip.events import AgentEvent
+from registry.api_objects.base import ApiObject
 from registry.errors import TooLarge
 from registry.http.api import (
     ApiRequest,
@@ -36,7 +37,7 @@ from registry.http.operations import (
 )
 from registry.http.requests.bodies import BODY_TOO_LARGE
 from registry.http.requests.params import BLOCKING, DATACENTER
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.values.watch_types import event_index
 
 routes = Routes()

@@ -16,6 +16,7 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from registry.api_objects.base import ApiObject
 from registry.errors import PermissionDenied
 from registry.http import subjects
 from registry.http.api import (
@@ -57,7 +58,6 @@ from registry.http.requests.params import (
 )
 from registry.http.requests.targets import with_origin, write, write_or_try
 from registry.http.responses.long_responses import set_list
-from registry.http.schemas.objects import ApiObject
 from registry.runtime.shares import LARGE_BYTES
 from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from registry.agent.self_checks.asking import read_findings
+from registry.api_objects.base import ApiObject
 from registry.http.api import ApiRequest, Routes
 from registry.http.requests.params import DATACENTER
 from registry.http.requests.targets import validate_datacenter
-from registry.http.schemas.objects import ApiObject
 from registry.values.findings import Severity
 
 routes = Routes()

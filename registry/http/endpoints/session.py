@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, TypedDict
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from registry.api_objects.base import ApiObject
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse, argument, rejections
@@ -17,7 +18,7 @@ from registry.http.requests.bodies import UNDECODABLE, decode_json, json_body, j
 from registry.http.requests.params import DATACENTER, READ, REASON
 from registry.http.requests.targets import denial_first, validate_datacenter, with_origin, write
 from registry.http.schemas.body_readers import STRICT_BODY, anything, fields_of, ignore_unknown
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,

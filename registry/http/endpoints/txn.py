@@ -8,6 +8,7 @@ from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 
+from registry.api_objects.base import ApiObject
 from registry.errors import OperationsDenied
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
@@ -52,7 +53,7 @@ from registry.http.schemas.catalog_objects import (
     node_object,
     service_object,
 )
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.runtime.background import Throttle, in_background
 from registry.state.base import ReadResult
 from registry.state.txn import (

@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from registry.api_objects.base import ApiObject
 from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, proxy_object
-from registry.http.schemas.objects import ApiObject
 from registry.redaction import redact_urls
 from registry.state.catalog.queries import ServiceInstance
 from registry.values.catalog import (

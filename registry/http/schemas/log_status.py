@@ -7,8 +7,9 @@ from typing import TypedDict
 
 from msgspec import UNSET, UnsetType
 
+from registry.api_objects.base import ApiObject
 from registry.api_objects.operator import LogStatusObject
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
 

@@ -9,8 +9,6 @@ import msgspec
 
 from registry.api_objects.base import ApiObject
 
-__all__ = ["ApiObject", "derived_from"]
-
 _Object = TypeVar("_Object", bound=ApiObject)
 
 

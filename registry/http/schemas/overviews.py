@@ -7,6 +7,7 @@ from typing import Any, NotRequired, TypedDict, TypeVar
 
 import msgspec
 
+from registry.api_objects.base import ApiObject
 from registry.http.api import encode_json
 from registry.http.operations import INDEX_HEADERS, SuccessResponse
 from registry.http.schemas.catalog_objects import (
@@ -17,7 +18,6 @@ from registry.http.schemas.catalog_objects import (
     locality_object,
     service_object,
 )
-from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background
 from registry.state.base import ReadResult
 from registry.state.catalog.health import NodeOverview

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
 from registry.features.appconfig.rollouts import leader, storage
@@ -18,7 +19,7 @@ from registry.features.appconfig.rollouts.commands import LeaderCommand, Promote
 from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
 from registry.features.appconfig.rollouts.planning import with_first_state
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.serving.query import ReadSources, Served
 from registry.features.appconfig.store.current import current_of
 from registry.runtime.tasks import is_set_within

@@ -15,18 +15,13 @@ from typing import Any, Final
 
 import msgspec
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.releases.branches import RecordCommit
 from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.rollouts import commands as rollouts
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
-from registry.features.appconfig.rollouts.records import (
-    BAKING,
-    CONFIRMING,
-    STARTING,
-    Instance,
-    State,
-)
+from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, STARTING, Instance
 from registry.features.appconfig.store.commits import Commit
 from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override

@@ -9,13 +9,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.documents.merging import merge
 from registry.features.appconfig.documents.sources import Style
 from registry.features.appconfig.documents.writing import write
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases import uploads
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.serving.query import Served
 from registry.features.appconfig.serving.recording import Notice, StoreReports
 from registry.features.appconfig.store.objects import Stored, encode_object

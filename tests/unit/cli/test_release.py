@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 
 from registry.cli import output
-from registry.cli.release import making, outcomes, reading
+from registry.cli.release import making, outcomes
 from registry.cli.table import COMMANDS
 from registry.runtime.disk_tree import remote_name
-from registry.testing.command_line import RunCommand, command_process
+from registry.testing.command_line import RunCommand, Stub, command_process
 from registry.testing.process import AgentProcess, wait_until
 from support.access.guarded import ROOT, guarded_thread
 from support.agents.services import register
@@ -217,7 +217,24 @@ def test_init_proposes_a_manifest_that_works(registry: RunCommand) -> None:
 def standing(app: str, state: str, **fields: Any) -> dict[str, Any]:
     """It serves as a standing and as a rollout."""
     found = {"Application": app, "Release": 7, "State": state, "Reason": "why", "Paused": False}
-    return found | {"Instances": [], "Gaps": [], "Taken": 0, "Until": "", "Phase": ""} | fields
+    found |= {"Instances": [], "Gaps": [], "Steps": [], "Taken": 0, "Ready": 0, "Terms": None}
+    found |= dict.fromkeys(("Time", "Message", "Until", "Phase", "Held", "RequestedBy"), "")
+    return found | dict.fromkeys(("Withdrawn", "Removed", "MayApprove"), False) | fields
+
+
+def release_of(*standings: dict[str, Any]) -> dict[str, Any]:
+    found = {"Number": 7, "Index": 1, "Author": None, "Head": True, "Purged": False}
+    texts = dict.fromkeys(("Message", "Commit", "CommitAuthor", "Repository"), "")
+    return found | texts | {"Time": "2025-01-31T10:00:00Z", "Applications": list(standings)}
+
+
+def test_a_state_of_a_newer_agent_is_listed_but_is_no_success(cli: RunCommand, stub: Stub) -> None:
+    release = release_of(standing("web", "frozen"))
+    stub.answer("GET /v1/release/list", [release])
+    stub.answer("GET /v1/release/state/7", release)
+    assert "frozen (web)" in cli("release", "list").out
+    done = cli("release", "wait", "7")
+    assert (done.status, "unknown state 'frozen'" in done.err) == (1, True)
 
 
 @pytest.mark.parametrize(
@@ -235,7 +252,7 @@ def test_the_worst_outcome_is_the_exit_status(
     cli: RunCommand, monkeypatch: pytest.MonkeyPatch, states: str, status: int
 ) -> None:
     apps = [standing(f"app-{state}", state) for state in states.split()]
-    answer = apps[0] | {"Applications": apps}
+    answer = apps[0] | release_of(*apps)
     monkeypatch.setattr(outcomes.Follower, "_read", lambda *_, **__: (answer, 1))
     done = cli("release", "wait", "7")
     assert (done.status, "Success" in done.out, "-now" in done.out) == (status, not status, False)
@@ -248,7 +265,7 @@ def test_an_interrupted_wait_says_that_the_rollout_continues(
     def read(follower: object, path: str, index: int) -> Any:
         if index:
             raise KeyboardInterrupt
-        return {"Applications": [standing("a", "running"), standing("b", "running")]}, 1
+        return release_of(standing("a", "running"), standing("b", "running")), 1
 
     monkeypatch.setattr(outcomes.Follower, "_read", read)
     done = cli("release", "wait", "7")
@@ -262,11 +279,12 @@ def test_a_terminal_gets_one_live_line(monkeypatch: pytest.MonkeyPatch) -> None:
             return True
 
     def held(*steps: str) -> Any:
-        return standing("web", "running", Held="why", Steps=[{"State": each} for each in steps])
+        listed = [{"Step": 1, "Name": "1", "Count": 1, "State": each} for each in steps]
+        return standing("web", "running", Held="why", Steps=listed)
 
     first, last = held("current", "pending"), standing("web", "aborted")
-    answers = [{"Applications": [first]}, first, held("done", "current"), last]
-    answers.append({"Applications": [last]})
+    answers = [release_of(first), first, held("done", "current"), last]
+    answers.append(release_of(last))
     monkeypatch.setattr(outcomes.Follower, "_read", lambda *_, **__: (answers.pop(0), 1))
     monkeypatch.setattr(sys, "stdout", output._Terminal(screen := Screen()))
     outcomes.Follower(SimpleNamespace(wants_json=False), 7).wait(["running"])
@@ -390,18 +408,10 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert registry("release", "list", "-app=shop").out.count(", purged") == 2
 
 
-def test_a_diff_with_hidden_changes_does_not_deny_them(
-    cli: RunCommand, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(
-        reading,
-        "_read",
-        lambda _, path, **__: (
-            {"Files": [], "Changes": [], "Overrides": [], "More": True}
-            if "diff" in path
-            else {"Applications": []}
-        ),
-    )
+def test_a_diff_with_hidden_changes_does_not_deny_them(cli: RunCommand, stub: Stub) -> None:
+    nothing = {"Files": [], "Changes": [], "Overrides": [], "Lines": [], "Warnings": []}
+    stub.answer("GET /v1/release/diff/2", nothing | {"More": True})
+    stub.answer("GET /v1/release/state/2", release_of())
     assert cli("release", "diff", "2").out.startswith("Some changes may be missing")
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.api_objects.base import ApiObject
 from registry.http.api import HttpError
 from registry.http.schemas import catalog_objects
 from registry.http.schemas.body_readers import (
@@ -16,7 +17,7 @@ from registry.http.schemas.body_readers import (
     object_schema,
     record,
 )
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.values import catalog
 from registry.values.fields.bounds import Unsigned
 from support.http_api.filters import compile_filter

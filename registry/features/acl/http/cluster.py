@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from registry.api_objects.base import ApiObject
 from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall
 from registry.features.acl.http.common import AclRoutes
 from registry.features.acl.http.objects import TokenObject, token_object
@@ -17,7 +18,7 @@ from registry.http.schemas.body_readers import (
     object_schema,
     read_fields,
 )
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.values.acl import AclReplicationStatus
 from registry.values.text.times import time_text
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, TypedDict
 
+from registry.api_objects.base import ApiObject
 from registry.features.acl.http.common import AclRoutes, find_one
 from registry.features.acl.state.legacy import (
     DestroyLegacyToken,
@@ -19,7 +20,6 @@ from registry.http.requests.bodies import UNDECODABLE, decode_json, json_body, j
 from registry.http.requests.params import KNOWN_DATACENTER, READ
 from registry.http.requests.targets import write
 from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
-from registry.http.schemas.objects import ApiObject
 from registry.values.acl import Token
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)

@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from registry.api_objects.base import ApiObject
 from registry.features.acl.calls import LoginCall
 from registry.features.acl.http.common import (
     BAD_LOGIN,
@@ -49,7 +50,7 @@ from registry.http.schemas.body_readers import (
     leaf,
     read_body,
 )
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.state.base import ReadOptions
 from registry.values.fields.decoding import MapKind
 from registry.values.text.durations import format_duration

@@ -9,8 +9,9 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 
 from registry.acl.templates import RenderedPolicy, rendered_policies
+from registry.api_objects.base import ApiObject
 from registry.features.acl.state.tokens import ExpandedToken
-from registry.http.schemas.objects import ApiObject, derived_from
+from registry.http.schemas.objects import derived_from
 from registry.state.acl.tables import content_hash
 from registry.values.acl import (
     DISPLAY_FIELDS,

@@ -8,6 +8,7 @@ from typing import Final
 from registry.acl.legacy import translate_rules
 from registry.acl.permissions import ACCESSES, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX
+from registry.api_objects.base import ApiObject
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NO_UUID, NOT_FOUND, TOO_LARGE, AclRoutes, find_one
 from registry.features.acl.http.tokens import ACCESSOR
@@ -17,7 +18,6 @@ from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, ErrorRe
 from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.params import READ
 from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
-from registry.http.schemas.objects import ApiObject
 from registry.values.fields.decoding import ListKind
 
 routes = AclRoutes()

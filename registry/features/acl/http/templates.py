@@ -6,13 +6,13 @@ import json
 from typing import Final
 
 from registry.acl.templates import TEMPLATES, render_template, template_error
+from registry.api_objects.base import ApiObject
 from registry.features.acl.http.common import AclRoutes
 from registry.features.acl.http.objects import PolicyObject, synthetic_policy_object
 from registry.http.api import ApiRequest
 from registry.http.operations import ErrorResponse, argument
 from registry.http.requests.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
-from registry.http.schemas.objects import ApiObject
 from registry.values.acl import TemplatedPolicy, TemplateVariables
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)

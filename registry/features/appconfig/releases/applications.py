@@ -7,11 +7,11 @@ from collections.abc import Generator
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.releases import ApplicationObject, RepositoryObject, UnfinishedObject
 from registry.features.appconfig.releases.comparing import Case, needed_objects
 from registry.features.appconfig.releases.queries import shown_time
 from registry.features.appconfig.rollouts.queries import is_approvable
 from registry.features.appconfig.rollouts.queueing import queued_rollouts
-from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
 from registry.features.appconfig.store.current import (
     Current,
@@ -38,43 +38,11 @@ from registry.features.appconfig.store.rights import (
     shown_revision,
     validate_reader,
 )
-from registry.http.schemas.objects import ApiObject
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
 from registry.state.catalog.records import fold
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-
-
-class UnfinishedObject(ApiObject, frozen=True):
-    """A release that is `waiting` for approval, or `running`."""
-
-    release: int
-    state: State
-    paused: bool
-    may_approve: bool
-
-
-class ApplicationObject(ApiObject, frozen=True):
-    """An application, with the release that it is served.
-
-    `Time` and `Message` describe that `Release`. Without `HasDefault`, a reader must name one of
-    the `Profiles`. `Behind` means that the repository has newer files, and `Unclaimed` that it no
-    longer has the application. `Overrides` does not count secrets.
-    """
-
-    name: str
-    profiles: list[str]
-    has_default: bool
-    known: bool
-    repository: str
-    release: int
-    time: str
-    message: str
-    behind: bool
-    unclaimed: bool
-    overrides: int
-    rollout: UnfinishedObject | None
 
 
 class ListApplications(
@@ -156,17 +124,6 @@ def _unfinished(permissions: Permissions, reader: Reader, app: str) -> Unfinishe
         return None
     may_approve = is_approvable(permissions, reader, rollout, release)
     return UnfinishedObject(rollout.number, rollout.state, rollout.is_paused, may_approve)
-
-
-class RepositoryObject(ApiObject, frozen=True):
-    """A repository. `Time`, `Message` and `Commit` describe `Head`, its last full release."""
-
-    name: str
-    claims: list[str]
-    head: int
-    time: str
-    message: str
-    commit: str
 
 
 class ListRepositories(

@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.releases.branches import note_files
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
@@ -21,7 +22,7 @@ from registry.features.appconfig.rollouts.lifecycle import (
     end_activity,
     end_rollout,
 )
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import (
     activity_of,
     get_rollout,

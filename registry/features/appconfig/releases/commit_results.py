@@ -12,13 +12,15 @@ from functools import partial
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.commits import CommitObject, CommitStandingObject, CommitState
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.files.tree import ANY, Tree
 from registry.features.appconfig.releases.branches import is_by_plugin
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.rollouts import storage
 from registry.features.appconfig.rollouts.queries import may_read_instance
-from registry.features.appconfig.rollouts.records import Instance, Rollout, State
+from registry.features.appconfig.rollouts.records import Instance, Rollout
 from registry.features.appconfig.store import commits, releases
 from registry.features.appconfig.store.commits import COMMITS, Commit, last_commit, last_commits
 from registry.features.appconfig.store.current import CURRENT, Current, current_of, revision_of
@@ -34,7 +36,6 @@ from registry.features.appconfig.store.rights import (
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
 from registry.storage.store import Reader
-from registry.values.commits import CommitObject, CommitStandingObject, CommitState
 
 
 class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
+from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
 from registry.features.appconfig.releases.drafting import Attempt
@@ -22,7 +23,7 @@ from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts import storage
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.rollouts.queueing import next_in_queue
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.store import releases
 from registry.features.appconfig.store.current import CURRENT
 from registry.features.appconfig.store.objects import get_revision

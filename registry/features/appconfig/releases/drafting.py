@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.files.content import MANIFEST, Content, is_name, validate_name
 from registry.features.appconfig.files.tree import ANY, Tree
@@ -21,7 +22,6 @@ from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
-from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.store.current import Current, current_of, known_applications
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import (

@@ -14,20 +14,17 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.release_plans import DriftAction, FileAction, ReleaseFileObject
+from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.applying import Prepared
 from registry.features.appconfig.releases.comparing import Case, needed_objects
-from registry.features.appconfig.releases.proposals import (
-    Drift,
-    DriftAction,
-    FileAction,
-    ReleaseFileObject,
-)
+from registry.features.appconfig.releases.proposals import Drift
 from registry.features.appconfig.releases.uploads import too_large, validate_packed_size
 from registry.features.appconfig.rollouts.lifecycle import Continuation
 from registry.features.appconfig.rollouts.queueing import queued_rollouts
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
 from registry.features.appconfig.store.current import Current, current_of, revision_of
 from registry.features.appconfig.store.edits import Edit, surviving

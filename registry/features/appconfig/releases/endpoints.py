@@ -11,14 +11,27 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.commits import COMMIT_PATTERN, CommitObject
+from registry.api_objects.release_plans import (
+    ManifestObject,
+    ReleaseComparisonObject,
+    ReleaseOutcomeObject,
+    ReleasePlanObject,
+)
+from registry.api_objects.releases import (
+    ApplicationObject,
+    OverrideObject,
+    ReleaseContentObject,
+    ReleaseObject,
+    RepositoryObject,
+)
+from registry.api_objects.rollouts import State
 from registry.errors import OverLimit
 from registry.features.appconfig.releases import differences
 from registry.features.appconfig.releases.applications import (
-    ApplicationObject,
     GetOverrides,
     ListApplications,
     ListRepositories,
-    RepositoryObject,
 )
 from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.commit_results import ListCommits
@@ -42,14 +55,7 @@ from registry.features.appconfig.releases.queries import (
 from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.releases.schemas import (
     InitBody,
-    ManifestObject,
-    OverrideObject,
     ReleaseBody,
-    ReleaseComparisonObject,
-    ReleaseContentObject,
-    ReleaseObject,
-    ReleaseOutcomeObject,
-    ReleasePlanObject,
     content_object,
     outcome_object,
     override_object,
@@ -66,7 +72,6 @@ from registry.features.appconfig.rollouts.endpoints import (
     UNKNOWN,
     subjects_of,
 )
-from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.store.rights import validate_any
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
 from registry.http.operations import UINT64, Parameter, argument
@@ -78,7 +83,6 @@ from registry.http.responses.errors import accepted, to_error
 from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import Query, Refused
-from registry.values.commits import COMMIT_PATTERN, CommitObject
 
 Row = TypeVar("Row")
 T = TypeVar("T")

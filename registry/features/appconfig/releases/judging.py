@@ -8,6 +8,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.release_plans import (
+    Action,
+    DriftAction,
+    ReleaseStepObject,
+    StopKind,
+    StoppedObject,
+)
+from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases import comparing
@@ -15,18 +23,11 @@ from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft, drift
 from registry.features.appconfig.releases.overlapping import coming_revisions, fit_in, overruled
-from registry.features.appconfig.releases.proposals import (
-    Action,
-    DriftAction,
-    PlannedApplication,
-    ReleaseStepObject,
-    StopKind,
-    StoppedObject,
-)
+from registry.features.appconfig.releases.proposals import PlannedApplication
 from registry.features.appconfig.rollouts.fleet import reported_profiles
 from registry.features.appconfig.rollouts.planning import Planned, plan_rollout
 from registry.features.appconfig.rollouts.queries import may_read_instance
-from registry.features.appconfig.rollouts.records import Instance, Rollout, State
+from registry.features.appconfig.rollouts.records import Instance, Rollout
 from registry.features.appconfig.rollouts.storage import rollouts_of
 from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.current import Current

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput
 from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.comparing import Comparison
@@ -21,7 +22,7 @@ from registry.features.appconfig.rollouts.queueing import (
     rest_of,
     rollout_on_trial,
 )
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import activity_of, trials_of
 from registry.features.appconfig.store.edits import Edit, surviving
 from registry.features.appconfig.store.objects import get_revision

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 
+from registry.api_objects.release_plans import (
+    Action,
+    DriftAction,
+    ReleaseFileObject,
+    ReleaseStepObject,
+    StoppedObject,
+)
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.rollouts.records import Gap, State
-from registry.http.schemas.objects import ApiObject
+from registry.features.appconfig.rollouts.records import Gap
 from registry.values.fields.levels import Since
 
 
@@ -61,22 +68,6 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     new: bytes | None
 
 
-FileAction = Literal["", "added", "changed", "removed"]
-
-
-class ReleaseFileObject(ApiObject, frozen=True):
-    """A file of a release. `Meaning` describes its role, such as "web, profile prod: yaml"."""
-
-    path: str
-    action: FileAction
-    meaning: str
-
-
-#: What a release does to an override. "hides": the override stays, and hides a change in the files.
-#: "contained": the override is dropped, because the files now have its value.
-DriftAction = Literal["set", "kept", "hides", "dropped", "contained"]
-
-
 class Drift(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a release does with an override or a secret."""
 
@@ -86,35 +77,6 @@ class Drift(msgspec.Struct, frozen=True, array_like=True, gc=False):
     value: str  # JSON; empty for a secret
     action: DriftAction
     file_value: bytes | None = None  # the JSON value in the files that the override hides
-
-
-StopKind = Literal["broken", "invalid", "withdrawn", "empty"]
-
-
-class StoppedObject(ApiObject, frozen=True):
-    """An application that stays on its present release.
-
-    `Kind` gives the cause: one of its files is `broken`, its configuration would be `invalid` or
-    `empty`, or the same changes were rolled back before (`withdrawn`).
-    """
-
-    application: str
-    kind: StopKind
-    reason: str
-
-
-class ReleaseStepObject(ApiObject, frozen=True):
-    """A planned step of a rollout. It adds `Count` instances, and `Instances` has the first few."""
-
-    step: int
-    name: str
-    count: int
-    instances: list[str]
-
-
-#: What a release does to an application. "continues": an unfinished rollout is already delivering
-#: the same change. "ends": the unfinished rollout is aborted, and no new one starts.
-Action = Literal["releases", "removes", "continues", "ends"]
 
 
 class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,12 +11,14 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.releases import ReleaseStandingObject
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.history import revision_as_of, was_head_for
 from registry.features.appconfig.releases.retention import rollouts_in
 from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.fleet import reported_profiles
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import carrier_of, get_rollout
 from registry.features.appconfig.store.current import current_of, revision_of
 from registry.features.appconfig.store.objects import SECRET, get_tree, packed_object
@@ -39,7 +41,6 @@ from registry.features.appconfig.store.rights import (
     shown_revision,
     validate_reader,
 )
-from registry.http.schemas.objects import ApiObject
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, Refused
@@ -50,23 +51,6 @@ from registry.values.text.times import time_text
 
 def shown_time(time_ms: int) -> str:
     return time_text(time_ms, digits_min=3) if time_ms else ""
-
-
-class ReleaseStandingObject(ApiObject, frozen=True):
-    """The outcome of a release for one application, which has been in `State` since `Time`.
-
-    `Withdrawn`: the release was rolled back, during its rollout or later. `Removed`: the release
-    removes the application. `MayApprove`: it waits for an approval that this token can give.
-    """
-
-    application: str
-    state: State
-    reason: str
-    time: str
-    paused: bool
-    withdrawn: bool
-    removed: bool
-    may_approve: bool
 
 
 class Summary(msgspec.Struct, frozen=True):

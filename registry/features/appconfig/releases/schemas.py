@@ -8,38 +8,34 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, field
 
-from registry.api_objects.base import AuthorObject
+from registry.api_objects.base import ApiObject, AuthorObject
+from registry.api_objects.release_plans import (
+    PlannedApplicationObject,
+    ReleaseChangeObject,
+    ReleaseDriftObject,
+    ReleaseOutcomeObject,
+    ReleasePlanObject,
+)
+from registry.api_objects.releases import (
+    OverrideObject,
+    ReleaseContentObject,
+    ReleaseObject,
+)
 from registry.errors import InvalidInput
 from registry.features.appconfig.releases.drafts import digests_of
 from registry.features.appconfig.releases.proposals import (
-    Action,
     Assignment,
     Change,
-    DriftAction,
     Plan,
     PlannedApplication,
     Proposal,
-    ReleaseFileObject,
-    ReleaseStepObject,
-    StoppedObject,
 )
-from registry.features.appconfig.releases.queries import (
-    ReleaseStandingObject,
-    StoredRelease,
-    Summary,
-    shown_time,
-)
+from registry.features.appconfig.releases.queries import StoredRelease, Summary, shown_time
 from registry.features.appconfig.releases.uploads import Upload, pack
 from registry.features.appconfig.rollouts.deciding import duration_text
-from registry.features.appconfig.rollouts.records import State
-from registry.features.appconfig.rollouts.schemas import (
-    RolloutBody,
-    RolloutGapObject,
-    gap_objects,
-)
+from registry.features.appconfig.rollouts.schemas import RolloutBody, gap_objects
 from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.features.appconfig.store.revisions import Override
-from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import Throttle
 from registry.state.authors import Author
 
@@ -151,123 +147,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
         )
 
 
-class ManifestObject(ApiObject, frozen=True):
-    """A proposed manifest. If files are `Missing`, ask again with their content."""
-
-    manifest: str
-    missing: list[str]
-    summary: list[str]
-
-
 # Plans
-
-
-class ReleaseChangeObject(ApiObject, frozen=True):
-    """A changed setting, in the configuration of an `Application` or in the file at `Path`.
-
-    `Profile` can also be `default`, or a list such as `prod,eu`. `Old` or `New` is omitted if the
-    setting does not exist on that side, or contains a secret.
-    """
-
-    application: str
-    path: str
-    profile: str
-    name: str
-    action: Literal["added", "changed", "removed"]
-    old: Any = UNSET
-    new: Any = UNSET
-
-
-class ReleaseDriftObject(ApiObject, frozen=True):
-    """What a release does to an override.
-
-    The `Action` is `contained` if the override is dropped because the files now have its value. It
-    is `hides` if the override masks a change in the files, whose new value is `FileValue`. A secret
-    has no `Value`.
-    """
-
-    application: str
-    profile: str
-    name: str
-    action: DriftAction
-    value: Any = UNSET
-    file_value: Any = UNSET
-
-
-class ReleaseComparisonObject(ApiObject, frozen=True):
-    """How a release differs from what was served before. `Lines` is a unified diff of the files.
-
-    `More`: changes may be missing, because they are too many or the token may not read them.
-    """
-
-    files: list[ReleaseFileObject]
-    changes: list[ReleaseChangeObject]
-    overrides: list[ReleaseDriftObject]
-    more: bool
-    lines: list[str]
-    warnings: list[str]
-
-
-class PlannedApplicationObject(ApiObject, frozen=True):
-    """What a release does to one application.
-
-    The `Action` `releases` or `removes` makes a new release, whose number is 0 in a plan.
-    `Replaces` is the unfinished rollout that the new release replaces. `continues` means that an
-    unfinished rollout already delivers this content. `ends` means that the content is already
-    served, so the unfinished rollout is aborted. In these two cases, `Release` is that rollout's
-    number.
-
-    `State` is the release's state for this application. If there are no `Steps`, `Reason` says why
-    the release is served at once. A release that is `waiting` for approval enters the state
-    `AfterApproval` once it is approved.
-    """
-
-    application: str
-    action: Action
-    release: int
-    state: State
-    reason: str
-    after_approval: State | None
-    replaces: int
-    rollback_of: int
-    steps: list[ReleaseStepObject]
-    bake: str
-    gaps: list[RolloutGapObject]
-
-
-class ReleaseOutcomeObject(ApiObject, frozen=True):
-    """The result of `apply`. `Number` is the new release, or 0 if none was made.
-
-    `Changed` says whether anything is written. Applications in `Behind` are left with older files
-    than their repository. `Unclaimed` applications are no longer in the directory. `Foreign`
-    applications are in it, but belong to another repository and are left alone.
-    """
-
-    number: int
-    repository: str
-    changed: bool
-    applications: list[PlannedApplicationObject]
-    stopped: list[StoppedObject]
-    behind: list[str]
-    unclaimed: list[str]
-    foreign: list[str]
-    taken_over: list[str]
-    warnings: list[str]
-
-
-class ReleasePlanObject(ReleaseOutcomeObject, frozen=True):
-    """What `apply` would answer, with the changes. Pass `Base` to `apply` to detect a stale plan.
-
-    `More`: changes may be missing, because they are too many or the token may not read them. If
-    files are `Missing`, nothing else is known yet: ask again with their content.
-    """
-
-    missing: list[str]
-    base: str
-    files: list[ReleaseFileObject]
-    changes: list[ReleaseChangeObject]
-    overrides: list[ReleaseDriftObject]
-    more: bool
 
 
 def outcome_object(plan: Plan, number: int, throttle: Throttle) -> ReleaseOutcomeObject:
@@ -311,26 +191,6 @@ def _change_object(change: Change) -> ReleaseChangeObject:
 # Stored releases
 
 
-class ReleaseObject(ApiObject, frozen=True):
-    """A stored release, with the known `Applications` that it concerns.
-
-    `Head` means that it has the whole directory of its `Repository`, from which all other claimed
-    names are served. `Purged` means that its files were erased.
-    """
-
-    number: int
-    index: int
-    time: str
-    message: str
-    commit: str
-    commit_author: str
-    author: AuthorObject | None
-    repository: str
-    head: bool
-    purged: bool
-    applications: list[ReleaseStandingObject]
-
-
 def release_object(summary: Summary) -> ReleaseObject:
     release = summary.release
     return ReleaseObject.of(
@@ -344,23 +204,6 @@ def release_object(summary: Summary) -> ReleaseObject:
     )
 
 
-class OverrideObject(ApiObject, frozen=True):
-    """An override: a value that is set on top of the files. A `Secret` has no `Value` here.
-
-    In the list of overrides, `FileValue` is the value in the files that the override replaces.
-    """
-
-    application: str
-    profile: str
-    name: str
-    secret: bool
-    time: str
-    message: str
-    author: AuthorObject | None
-    value: Any = UNSET
-    file_value: Any = UNSET
-
-
 def override_object(app: str, override: Override, file_value: bytes | None) -> OverrideObject:
     return OverrideObject.of(
         override,
@@ -371,20 +214,6 @@ def override_object(app: str, override: Override, file_value: bytes | None) -> O
         value=_raw(override.value),
         file_value=_raw(file_value),
     )
-
-
-class ReleaseContentObject(ApiObject, frozen=True):
-    """A release with its files. `Files`, `Binary` and `Digests` are as in `apply`.
-
-    `More` means that the token may not read all files.
-    """
-
-    release: ReleaseObject
-    files: dict[str, str]
-    binary: dict[str, bytes]
-    digests: dict[str, str]
-    overrides: list[OverrideObject]
-    more: bool
 
 
 def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentObject:

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.rollouts import State
 from registry.errors import NotFound, PermissionDenied
 from registry.features.appconfig.rollouts.lifecycle import (
     begin_rollout,
@@ -26,7 +27,6 @@ from registry.features.appconfig.rollouts.records import (
     Instance,
     Place,
     Rollout,
-    State,
     Step,
     Trial,
 )

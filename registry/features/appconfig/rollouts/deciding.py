@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.choosing import Group, grouped, groups_of, paced
 from registry.features.appconfig.rollouts.fleet import Candidate
@@ -21,7 +22,6 @@ from registry.features.appconfig.rollouts.records import (
     Instance,
     Place,
     Rollout,
-    State,
     Trial,
 )
 from registry.values.text.durations import MILLISECOND, format_duration

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from registry.api_objects.rollouts import RolloutObject
 from registry.features.appconfig.files.content import validate_name
 from registry.features.appconfig.rollouts.commands import (
     PauseRollout,
@@ -12,7 +13,6 @@ from registry.features.appconfig.rollouts.commands import (
     ResumeRollout,
 )
 from registry.features.appconfig.rollouts.queries import GetRollout
-from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.store.rights import claim_prefix
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from registry.agent.telemetry.server_gauges import StateGauge
-from registry.features.appconfig.rollouts.records import State
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.storage import ROLLOUTS, running_rollouts
 from registry.storage.store import Reader
 

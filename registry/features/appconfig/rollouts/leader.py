@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.features.appconfig.rollouts.commands import (
     AbandonRollout,
@@ -32,7 +33,7 @@ from registry.features.appconfig.rollouts.fleet import (
 )
 from registry.features.appconfig.rollouts.judging import Answers, Judges, Question
 from registry.features.appconfig.rollouts.planning import forecast, gaps_of
-from registry.features.appconfig.rollouts.records import Rollout, State, Trial
+from registry.features.appconfig.rollouts.records import Rollout, Trial
 from registry.features.appconfig.rollouts.renewals import Renewals, lease_confirmations
 from registry.features.appconfig.rollouts.storage import (
     ACTIVITIES,

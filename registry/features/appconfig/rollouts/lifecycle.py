@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.evidence import new_trial
 from registry.features.appconfig.rollouts.fleet import read_fleet
 from registry.features.appconfig.rollouts.records import (
@@ -15,7 +16,6 @@ from registry.features.appconfig.rollouts.records import (
     STARTING,
     Instance,
     Rollout,
-    State,
     Trial,
 )
 from registry.features.appconfig.rollouts.storage import (

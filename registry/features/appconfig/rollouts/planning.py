@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.choosing import groups_of
 from registry.features.appconfig.rollouts.fleet import (
     Candidate,
@@ -15,7 +16,7 @@ from registry.features.appconfig.rollouts.fleet import (
     read_fleet,
     services_of,
 )
-from registry.features.appconfig.rollouts.records import Gap, Instance, Rollout, State, Step, Trial
+from registry.features.appconfig.rollouts.records import Gap, Instance, Rollout, Step, Trial
 from registry.features.appconfig.rollouts.storage import trials_of
 from registry.storage.store import Reader
 

@@ -7,23 +7,11 @@ from typing import Literal
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.rollouts import RolloutObject, RolloutStepObject, State
 from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.queueing import queued_rollouts, rollout_on_trial
-from registry.features.appconfig.rollouts.records import (
-    BAKING,
-    RETURNING,
-    Instance,
-    Rollout,
-    State,
-    Trial,
-)
-from registry.features.appconfig.rollouts.schemas import (
-    RolloutObject,
-    RolloutStepObject,
-    gap_objects,
-    instance_object,
-    terms_object,
-)
+from registry.features.appconfig.rollouts.records import BAKING, RETURNING, Instance, Rollout, Trial
+from registry.features.appconfig.rollouts.schemas import gap_objects, instance_object, terms_object
 from registry.features.appconfig.rollouts.storage import (
     RESULTS,
     Evidence,

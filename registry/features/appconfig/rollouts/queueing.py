@@ -14,8 +14,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.lifecycle import ROLLED_BACK, announce
-from registry.features.appconfig.rollouts.records import RETURNING, Rollout, State
+from registry.features.appconfig.rollouts.records import RETURNING, Rollout
 from registry.features.appconfig.rollouts.storage import (
     activity_of,
     attended_rollout,

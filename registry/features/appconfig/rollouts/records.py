@@ -11,11 +11,11 @@ while instances switch back after a rollback.
 
 from __future__ import annotations
 
-import enum
 from typing import Annotated, Final
 
 import msgspec
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.revisions import Profiles
@@ -33,28 +33,6 @@ STARTING, BAKING, CONFIRMING, RETURNING = "starting", "baking", "confirming", "r
 
 #: The node and the id of an instance, in lower case.
 Place = tuple[str, str]
-
-
-class State(enum.StrEnum):
-    WAITING = "waiting"  # for approval
-    RUNNING = "running"
-    APPLIED = "applied"  # served at once
-    PROMOTED = "promoted"  # rolled out
-    UNTRIED = "untried"  # served at once, because no instance could try it
-    FAILED = "failed"  # the release has harmed an instance, or a judge has rejected it
-    # Rolled back, because a step timed out without proof that the release works.
-    UNCONFIRMED = "unconfirmed"
-    ABORTED = "aborted"  # by a person, a revert or a restore
-    REPLACED = "replaced"  # by a later release
-
-    @property
-    def is_unfinished(self) -> bool:
-        return self in (State.WAITING, State.RUNNING)
-
-    @property
-    def is_published(self) -> bool:
-        """Whether a release in this state has become its application's current release."""
-        return self in (State.APPLIED, State.PROMOTED, State.UNTRIED)
 
 
 class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

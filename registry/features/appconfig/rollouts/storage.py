@@ -17,15 +17,9 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.choosing import grouped
-from registry.features.appconfig.rollouts.records import (
-    BAKING,
-    STARTING,
-    Place,
-    Rollout,
-    State,
-    Trial,
-)
+from registry.features.appconfig.rollouts.records import BAKING, STARTING, Place, Rollout, Trial
 from registry.features.appconfig.store.current import CURRENT, Current, current_of
 from registry.features.appconfig.store.objects import discard, retain
 from registry.features.appconfig.store.releases import part_of

@@ -10,8 +10,9 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered
+from registry.api_objects.base import ApiObject
+from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
 from registry.features.appconfig.documents.sources import MEDIA, Style
-from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import Form, Reading, read_configuration
 from registry.features.appconfig.serving.recording import (
@@ -48,7 +49,6 @@ from registry.http.operations import (
 from registry.http.reads import ask, read_response
 from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.params import READ
-from registry.http.schemas.objects import ApiObject
 from registry.http.subjects import of_key, of_service
 from registry.runtime.background import Throttle, in_background
 from registry.values.text.times import time_text
@@ -294,43 +294,6 @@ async def running(request: ApiRequest) -> ApiResponse:
 
 
 # The status
-
-
-class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
-    """The report of one instance, which has had its `Release` since `Time`.
-
-    `State` is fetched, applied or rejected.
-
-    `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
-    release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
-    """
-
-    node: str
-    instance: str
-    service: str
-    health: str
-    canary: bool = False
-    follows: bool = False
-    release: int = 0
-    profiles: list[str] = msgspec.field(default_factory=list)
-    digest: str = ""
-    state: str = ""
-    error: str = ""
-    rejected: int = 0
-    time: str = ""
-
-
-class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
-    """The current `Release` of an application. During a `Rollout`, canaries get a newer release.
-
-    `Behind` means that the `Repository` has newer files for the application.
-    """
-
-    release: int
-    repository: str
-    behind: bool
-    instances: list[ReleaseReportObject]
-    rollout: RolloutObject | None = None
 
 
 @routes.get("/v1/release/status/", _APP, *READ, is_namespaced=True)

@@ -6,11 +6,11 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.rollouts import RolloutObject
 from registry.features.appconfig.releases.applications import stays_behind
 from registry.features.appconfig.rollouts.fleet import health_by_place
 from registry.features.appconfig.rollouts.queries import progress_of
 from registry.features.appconfig.rollouts.records import GONE, Place
-from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.rollouts.storage import (
     activity_of,
     pins_topic,

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Sequence
 from typing import Literal, cast
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
+from registry.api_objects.base import ApiObject
 from registry.calls.cluster import FactsCall
 from registry.errors import NoLeader, NotLeader, TokenNotFound
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
 from registry.http.requests.params import CONSISTENCY, DATACENTER
-from registry.http.schemas.objects import ApiObject
 from registry.membership.addresses import format_address
 from registry.raft.shell.reports import NEVER_MS, LogStatus
 from registry.state.base import ReadOptions

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import UnsetType
 
 from registry import __version__, version_in_build
+from registry.api_objects.base import ApiObject
 from registry.api_objects.diagnostics import AbsentNode, BlockedRecord
 from registry.calls.cluster import (
     AbsentNodesCall,
@@ -32,7 +33,6 @@ from registry.http.operations import (
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import CONSISTENCY, DATACENTER, READ
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
-from registry.http.schemas.objects import ApiObject
 from registry.state.catalog.queries import CountUsage
 
 routes = Routes(is_namespaced=True)

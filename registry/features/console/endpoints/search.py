@@ -6,6 +6,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
+from registry.api_objects.base import ApiObject
 from registry.features.console.state.search import CatalogSearch, KvSearch, Place
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
@@ -13,7 +14,6 @@ from registry.http.endpoints.kv import key_json
 from registry.http.operations import Parameter
 from registry.http.reads import ask
 from registry.http.requests.params import CONSISTENCY, DATACENTER
-from registry.http.schemas.objects import ApiObject
 
 routes = Routes(is_namespaced=True)
 

@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.releases import retention
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
 from registry.features.appconfig.releases.queries import GetRelease, ListReleases
 from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRollout
-from registry.features.appconfig.rollouts.records import BAKING, State
+from registry.features.appconfig.rollouts.records import BAKING
 from registry.features.appconfig.rollouts.storage import ACTIVITIES, ROLLOUTS
 from registry.features.appconfig.serving.query import ReadSources
 from registry.features.appconfig.serving.status import ReleaseStatus

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
 from registry.features.appconfig.rollouts.commands import (
@@ -21,7 +22,7 @@ from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
 from registry.features.appconfig.rollouts.leader import next_command
 from registry.features.appconfig.rollouts.planning import with_first_state
-from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import attended_rollout, last_rollout, trials_of
 from registry.features.appconfig.serving.query import ReadSources
 from registry.state.catalog.commands import Deregister, Register
