@@ -76,6 +76,15 @@ class PluginTasks(Protocol):
         failure is reported, and the plugin's other tasks continue."""
         ...
 
+    def report_attempt(self, problem: str | None) -> None:
+        """Report why the calling task's last attempt failed, or None if it succeeded.
+
+        Use it in a task that retries by itself. `registry status` warns, also for a client agent,
+        until the task reports None or ends. It shows the first 60 characters to everybody who may
+        read the node, so leave out secrets and URLs.
+        """
+        ...
+
 
 class PluginMetrics(Protocol):
     """Records the metric `plugins.PLUGIN.NAME` among the agent's own. Any thread may call it.

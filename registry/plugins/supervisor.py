@@ -21,6 +21,9 @@ PAUSE_S_MAX = 60.0
 #: After a task has run this long without failing, its backoff is reset.
 HEALTHY_AFTER_S = 60.0
 
+#: The most characters of a reported problem. Client agents pass it on in a gossip tag.
+PROBLEM_LENGTH_MAX = 60
+
 
 class PluginSupervisor:
     """The `registry.hooks.PluginTasks` of one plugin.
@@ -33,6 +36,7 @@ class PluginSupervisor:
         self._agent_loop = asyncio.get_running_loop()
         self._agent_supervisor = current_supervisor()
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._problems: dict[asyncio.Task[Any], str] = {}
 
     def create_task(self, coroutine: Coroutine[Any, Any, Any], *, name: str = "") -> Any:
         loop = asyncio.get_running_loop()
@@ -45,6 +49,24 @@ class PluginSupervisor:
         if not callable(function):
             raise TypeError("supervise needs a function, which it can call again: omit the ()")
         return self.create_task(self._keep_running(function, name), name=name)
+
+    def report_attempt(self, problem: str | None) -> None:
+        task = asyncio.current_task()
+        if task is None:
+            raise RuntimeError("report_attempt must be called in a task")
+        if not problem:
+            self._clear_problem(task)
+        elif problem != self._problems.get(task):
+            if task not in self._problems:
+                task.add_done_callback(self._clear_problem)
+            self._problems[task] = problem
+            self._note_failing(task, problem[:PROBLEM_LENGTH_MAX])
+            self._on_agent_loop(self._record.failed, f"task {task.get_name()}", problem)
+
+    def _clear_problem(self, task: asyncio.Task[Any]) -> None:
+        if self._problems.pop(task, None):
+            task.remove_done_callback(self._clear_problem)
+            self._on_agent_loop(self._agent_supervisor.forget, task)
 
     async def cancel(self, limit_s: float) -> None:
         """Cancel all tasks, and wait at most `limit_s` until they have ended."""
@@ -72,7 +94,7 @@ class PluginSupervisor:
                     retries = 0
                 # Plugins may leave it to a restart to get over a lost connection or an outage.
                 if retries and not isinstance(error, Unavailable):
-                    self._note_failing(status, error)
+                    self._note_failing(status, type(error).__name__)
                 status.is_running = False
                 self._on_agent_loop(self._record.task_failed, status, error)
                 await asyncio.sleep(backoff.pause_s(retries, rng))
@@ -85,10 +107,10 @@ class PluginSupervisor:
             forget()
             self._record.tasks.remove(status)
 
-    def _note_failing(self, status: TaskStatus, error: BaseException) -> None:
+    def _note_failing(self, task: object, problem: str) -> None:
         # Anybody may read this, and a task's own name can come from the plugin's settings.
         name = f"plugin {self._record.name}"
-        self._on_agent_loop(self._agent_supervisor.note_failing, status, name, error)
+        self._on_agent_loop(self._agent_supervisor.note_failing, task, name, problem)
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)

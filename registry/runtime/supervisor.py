@@ -151,7 +151,7 @@ class Supervisor:
         task.last_error = type(error)
         self._log(task, error)
         if not isinstance(error, Unavailable) or task.failures >= UNAVAILABLE_MAX:
-            self.note_failing(task, task.name, error)
+            self.note_failing(task, task.name, type(error).__name__)
         if task.on_failure is not None:
             try:
                 task.on_failure(error)
@@ -171,9 +171,9 @@ class Supervisor:
             logger.info("a background task has recovered: task=%s", task.name)
             self.forget(task)
 
-    def note_failing(self, task: Hashable, name: str, error: BaseException) -> None:
+    def note_failing(self, task: Hashable, name: str, problem: str) -> None:
         """List a task in `failing`. Plugins call this, because their tasks run on other loops."""
-        text = f"{name} ({type(error).__name__})"
+        text = f"{name} ({problem})"
         if self._failing.get(task) != text:
             self._failing[task] = text
             self.changed.publish(None)

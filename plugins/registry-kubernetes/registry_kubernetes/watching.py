@@ -64,6 +64,7 @@ class Watcher:
                 client = await asyncio.to_thread(_connect, self._context.settings.kubeconfig)
                 async with client:
                     version = await self._list(client)
+                    self._context.tasks.report_attempt(None)
                     while True:
                         version = await self._watch(client, version)
             except _FAILURES as error:
@@ -127,6 +128,9 @@ class Watcher:
                 text,
             )
         self._failures += 1
+        if self._failures > 1:  # a single lost connection is normal
+            problem = f"cannot watch Kubernetes: {status or type(error).__name__}"
+            self._context.tasks.report_attempt(problem)
         is_refused = status is not None or isinstance(error, ConfigError)
         is_lasting = is_refused and self._failures > _QUICK_RETRIES
         backoff = _AFTER_REFUSAL if is_lasting else _IN_OUTAGE

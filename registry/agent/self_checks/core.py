@@ -176,7 +176,7 @@ async def failing_tasks(server: Server, agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f"A background task is failing on {node}: {task}.",
-            remedy="The agent keeps restarting it. The agent's log has the cause.",
+            remedy="The agent keeps trying. The agent's log has the cause.",
             node=node,
             is_public=True,
         )
