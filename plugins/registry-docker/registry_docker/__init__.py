@@ -1,6 +1,7 @@
 """Registers the containers of Docker as services of this agent, by their labels.
 
 `engine` follows Docker's events, and `instances` turns one container into its service instances.
+`lifecycle` decides when these instances are listed.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ async def registry_settings_changed(context: PluginContext) -> None:
 def _watch(
     context: PluginContext, current: Sequence[SourcedService]
 ) -> AsyncIterator[Sequence[SourcedService]]:
-    lists: AsyncIterator[Sequence[SourcedService]] = context.state.lists()
+    lists: AsyncIterator[Sequence[SourcedService]] = context.state.lists(current)
     return lists
 
 

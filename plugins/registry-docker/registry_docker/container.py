@@ -6,7 +6,15 @@ Source: https://docs.docker.com/reference/api/engine/
 
 from __future__ import annotations
 
+import math
+import re
+import signal
+from datetime import UTC, datetime
+
 import msgspec
+
+#: Docker's default for the time between the stop signal and SIGKILL.
+STOP_TIMEOUT_S = 10
 
 
 class Health(msgspec.Struct, rename="pascal"):
@@ -16,12 +24,36 @@ class Health(msgspec.Struct, rename="pascal"):
 class State(msgspec.Struct, rename="pascal"):
     status: str  # running, paused, restarting, exited, …
     health: Health | None = None
+    exit_code: int = 0
+    oom_killed: bool = msgspec.field(default=False, name="OOMKilled")
+    finished_at: datetime = datetime.fromtimestamp(0, UTC)
+
+    @property
+    def is_running(self) -> bool:
+        return self.status in ("running", "paused")
 
 
 class Config(msgspec.Struct, rename="pascal"):
     env: list[str] | None = None
     labels: dict[str, str] | None = None
     exposed_ports: dict[str, object] | None = None  # keys look like "80/tcp"
+    stop_signal: str | int = ""  # such as "SIGQUIT", "quit", "3" or "SIGRTMIN+3"
+    stop_timeout: int | None = None  # in seconds; negative for no limit
+
+    @property
+    def stop_signal_number(self) -> int:
+        name = str(self.stop_signal).upper().removeprefix("SIG")
+        if re.fullmatch("[0-9]{1,2}", name):
+            return int(name)
+        if match := re.fullmatch("RT(MIN|MAX)([+-][0-9]{1,2})?", name):
+            return {"MIN": 34, "MAX": 64}[match[1]] + int(match[2] or 0)
+        return signal.Signals.__members__.get(f"SIG{name}", signal.SIGTERM)
+
+    @property
+    def stop_timeout_s(self) -> float:
+        if self.stop_timeout is None:
+            return STOP_TIMEOUT_S
+        return math.inf if self.stop_timeout < 0 else self.stop_timeout
 
 
 class Binding(msgspec.Struct, rename="pascal"):
@@ -39,9 +71,16 @@ class NetworkSettings(msgspec.Struct, rename="pascal"):
     networks: dict[str, Network] | None = None
 
 
+class HostConfig(msgspec.Struct, rename="pascal"):
+    auto_remove: bool = False
+    publish_all_ports: bool = False
+    port_bindings: dict[str, object] | None = None  # keys look like "80/tcp"
+
+
 class Container(msgspec.Struct, rename="pascal"):
     name: str  # with a leading slash
     created: str
     state: State
     config: Config
     network_settings: NetworkSettings
+    host_config: HostConfig = msgspec.field(default_factory=HostConfig)

@@ -1,4 +1,4 @@
-"""Watches Docker's events, and maintains the list of service instances in running containers.
+"""Watches Docker's events, and maintains the list of service instances in its containers.
 
 After each event its container is read again, so repeated and late events do no harm. Each
 container is read in a task of its own: Docker can hang on one container and answer for the others.
@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import time
-from collections.abc import AsyncIterator
+from collections import defaultdict
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -21,6 +24,7 @@ from registry.plugin_api import Backoff, task_group
 
 from .container import Container
 from .instances import id_prefix, instances_of
+from .lifecycle import Lifecycle
 from .settings import Settings
 
 #: The timeout of a request to Docker. At startup, it also limits the wait for slow containers
@@ -31,11 +35,14 @@ RECONNECT, REREAD = Backoff(0.1, 1.0), Backoff(0.1, 30.0)
 #: The most services that the agent accepts from one source. It refuses a longer list entirely.
 SERVICES_MAX = 4096
 
+#: After a restart of the agent, the newest exited containers are searched for failures.
+_EXITED = {"filters": json.dumps({"status": ["exited"]}), "limit": "256"}
+
 _FILTERS = {
     "type": ["container", "network"],
     "event": [
-        *("start", "die", "destroy", "pause", "unpause", "rename", "health_status"),
-        *("connect", "disconnect"),
+        *("start", "kill", "die", "stop", "destroy", "pause", "unpause", "rename"),
+        *("health_status", "connect", "disconnect"),
     ],
 }
 
@@ -43,6 +50,7 @@ _FILTERS = {
 class Entry(NamedTuple):
     """A service instance with its sort keys. Of two with the same id, the agent keeps the first."""
 
+    has_failed: bool
     #: Whether a label sets the id. Such entries sort last, so that a label cannot steal another
     #: container's default id.
     has_own_id: bool
@@ -56,7 +64,10 @@ class Follower:
     def __init__(self, context: PluginContext) -> None:
         self._context = context
         self._task: asyncio.Task[Any] | None = None
-        self._entries: dict[str, list[Entry]] = {}  # by the id of the container
+        self._containers: defaultdict[str, Lifecycle] = defaultdict(Lifecycle)  # by id
+        #: By service id: the instances from before the agent's restart, until the first listing.
+        self._inherited: dict[str, SourcedService] = {}
+        self._has_inherited = asyncio.Event()
         self._changed = asyncio.Event()
         self._has_listed = asyncio.Event()  # set when the first listing of containers has ended
         self._last_error = ""
@@ -67,17 +78,56 @@ class Follower:
             self._task.cancel()
         self._task = self._context.tasks.supervise(self._run, name="events")
 
-    async def lists(self) -> AsyncIterator[list[SourcedService]]:
-        """Yield all instances, and again after each change."""
+    async def lists(self, current: Sequence[SourcedService]) -> AsyncIterator[list[SourcedService]]:
+        """Yield all instances, and again after each change. `current` is registered already."""
+        self._inherited = {each.id: each for each in current}
+        self._has_inherited.set()
         await self._has_listed.wait()
+        self._inherited = {}
+        previous = None
         while True:
             self._changed.clear()
-            entries = [entry for each in self._entries.values() for entry in each]
-            entries.sort(key=lambda entry: (entry.has_own_id, entry.created))
-            if len(entries) > SERVICES_MAX:
-                self._context.logger.warning("only %d instances are registered", SERVICES_MAX)
-            yield [entry.service for entry in entries[:SERVICES_MAX]]
-            await self._changed.wait()
+            now_s = time.time()
+            self._prune(now_s)
+            if (services := self._services(now_s)) != previous:
+                if len(services) > SERVICES_MAX:
+                    self._context.logger.warning("only %d instances are registered", SERVICES_MAX)
+                yield services[:SERVICES_MAX]
+            previous = services
+            await self._wait_for_change(now_s)
+
+    async def _wait_for_change(self, since_s: float) -> None:
+        keep_s = self._context.settings.keep_failed_s
+        times_s = (each.changes_at_s(keep_s) for each in self._containers.values())
+        waits_s = (each - time.time() for each in times_s if since_s < each < math.inf)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(waits_s, default=None)):
+                await self._changed.wait()
+
+    def _prune(self, now_s: float) -> None:
+        """Drop the failed instances whose id has a successor, and forget removed containers."""
+        keep_s = self._context.settings.keep_failed_s
+        taken: set[str] = set()
+        by_exit = sorted(self._containers.items(), key=lambda it: it[1].exited_s or math.inf)
+        for container_id, each in reversed(by_exit):
+            if each.has_failed:
+                each.services = [it for it in each.services if it.id not in taken]
+            listed = each.listed(now_s, keep_s)
+            taken.update(it.id for it in listed)
+            if each.is_removed and (not listed or len(taken) > SERVICES_MAX):
+                del self._containers[container_id]
+
+    def _services(self, now_s: float) -> list[SourcedService]:
+        entries = []
+        for each in self._containers.values():
+            if container := each.container:
+                prefix = id_prefix(container, self._context.node_name)
+                entries += [
+                    Entry(each.has_failed, not it.id.startswith(prefix), container.created, it)
+                    for it in each.listed(now_s, self._context.settings.keep_failed_s)
+                ]
+        entries.sort(key=lambda entry: (entry.has_failed, entry.has_own_id, entry.created))
+        return [entry.service for entry in entries]
 
     async def _run(self) -> None:
         """Watch Docker's events, and reconnect after errors.
@@ -85,15 +135,16 @@ class Follower:
         Leaving that to the task's supervisor could delay the reconnect by a minute.
         """
         settings: Settings = self._context.settings
+        await self._has_inherited.wait()
         async with _client(settings.host) as docker:
             for retries in count():
                 try:
                     await self._follow(docker)
                 except httpx.HTTPError as error:
-                    self._warn_once(settings.host, error)
+                    self._report(settings.host, error)
                 await asyncio.sleep(RECONNECT.pause_s(retries))
 
-    def _warn_once(self, host: str, error: Exception) -> None:
+    def _report(self, host: str, error: Exception) -> None:
         # httpx hides the reason, such as "Permission denied", in the cause.
         cause: BaseException = error
         while deeper := cause.__cause__ or cause.__context__:
@@ -103,6 +154,7 @@ class Follower:
             message = "cannot follow Docker, so its services stay as they are: host=%s error=%s"
             self._context.logger.warning(message, host, text.splitlines()[0])
         self._last_error = text
+        self._context.tasks.report_attempt(f"cannot follow Docker: {type(cause).__name__}")
 
     async def _follow(self, docker: httpx.AsyncClient) -> None:
         """Read all containers, then each one that an event names, until the stream ends."""
@@ -111,8 +163,8 @@ class Follower:
         endless = httpx.Timeout(TIMEOUT_S, read=None)
         readers: dict[str, asyncio.Task[None]] = {}
 
-        async def read(container_id: str) -> None:
-            await self._read(docker, container_id)
+        async def read(container_id: str, missed_events: bool) -> None:
+            await self._read(docker, container_id, missed_events)
             del readers[container_id]
             if not readers:
                 self._has_listed.set()
@@ -121,65 +173,81 @@ class Follower:
             await asyncio.sleep(TIMEOUT_S if readers else 0)
             self._has_listed.set()
 
-        def start_reading(container_id: str) -> None:
+        def start_reading(container_id: str, *, missed_events: bool = False) -> None:
             if earlier := readers.get(container_id):
                 earlier.cancel()  # the earlier read may return the state from before the event
-            readers[container_id] = group.create_task(read(container_id))
+            readers[container_id] = group.create_task(read(container_id, missed_events))
 
         async with (
             docker.stream("GET", "/events", params=query, timeout=endless) as events,
             task_group() as group,
         ):
             events.raise_for_status()
-            running = (await docker.get("/containers/json")).raise_for_status().json()
-            for container_id in {*self._entries, *(each["Id"] for each in running)}:
-                start_reading(container_id)
+            running = _ids(await docker.get("/containers/json"))
+            known = set(self._containers)
+            if self._inherited:
+                known |= _ids(await docker.get("/containers/json", params=_EXITED))
+            for container_id in running | known:
+                start_reading(container_id, missed_events=True)
             group.create_task(list_at_the_latest())
             self._last_error = ""
+            self._context.tasks.report_attempt(None)
             self._context.logger.info("following Docker: containers=%d", len(running))
             async for event in _json_lines(events):
                 actor = event["Actor"]
                 if event["Type"] == "container":
-                    # Deregister at once: if Docker is shutting down, the read below gets no answer.
-                    if event["Action"] == "die":
-                        self._put(actor["ID"], [])
+                    # Act at once: if Docker is shutting down, the read below gets no answer.
+                    lifecycle = self._containers[actor["ID"]]
+                    lifecycle.note_event(event["Action"], actor["Attributes"], time.time())
+                    self._changed.set()
                     start_reading(actor["ID"])
                 elif container_id := actor["Attributes"].get("container"):
                     start_reading(container_id)
             raise httpx.ReadError("Docker has closed the connection")
 
-    async def _read(self, docker: httpx.AsyncClient, container_id: str) -> None:
+    async def _read(
+        self, docker: httpx.AsyncClient, container_id: str, missed_events: bool
+    ) -> None:
         """Update the instances of one container. Retries until Docker answers."""
         for retries in count():
             try:
                 response = await docker.get(f"/containers/{container_id}/json")
-                is_gone = response.status_code == httpx.codes.NOT_FOUND
-                entries = [] if is_gone else self._entries_of(response.raise_for_status().content)
+                if response.status_code != httpx.codes.NOT_FOUND:
+                    self._update(container_id, response.raise_for_status().content, missed_events)
+                elif missed_events:  # otherwise the events that tell how it ended will follow
+                    self._containers[container_id].note_removal()
                 break
             except httpx.HTTPError as error:
                 if not retries:
                     message = "cannot read a container, retrying: id=%.12s error=%r"
                     self._context.logger.warning(message, container_id, error)
                 await asyncio.sleep(REREAD.pause_s(retries))
-        self._put(container_id, entries)
+        self._changed.set()
 
-    def _put(self, container_id: str, entries: list[Entry]) -> None:
-        if entries != self._entries.pop(container_id, []):
-            self._changed.set()
-        if entries:
-            self._entries[container_id] = entries
-
-    def _entries_of(self, answer: bytes) -> list[Entry]:
-        context, name = self._context, "unknown"
+    def _update(self, container_id: str, answer: bytes, missed_events: bool) -> None:
+        context = self._context
+        warning = "a container is not registered: name=%s error=%s"
         try:
             container = msgspec.json.decode(answer, type=Container)
-            name = container.name.removeprefix("/")
+        except msgspec.DecodeError as error:
+            context.logger.warning(warning, container_id, error)
+            self._containers.pop(container_id, None)
+            return
+        try:
             services = instances_of(container, context.settings, context.node_name)
-        except (ValueError, msgspec.DecodeError) as error:
-            context.logger.warning("a container is not registered: name=%s error=%s", name, error)
-            return []
-        prefix = id_prefix(container, context.node_name)
-        return [Entry(not each.id.startswith(prefix), container.created, each) for each in services]
+        except ValueError as error:
+            services = []
+            if container.state.is_running:
+                context.logger.warning(warning, container.name.removeprefix("/"), error)
+        lifecycle = self._containers[container_id]
+        if lifecycle.container is None:
+            inherited = self._inherited
+            lifecycle.services = [inherited[it.id] for it in services if it.id in inherited]
+        lifecycle.note_state(container, services, missed_events=missed_events)
+
+
+def _ids(listing: httpx.Response) -> set[str]:
+    return {each["Id"] for each in listing.raise_for_status().json()}
 
 
 def _client(host: str) -> httpx.AsyncClient:

@@ -53,12 +53,15 @@ def id_prefix(container: Container, node: str) -> str:
 def instances_of(container: Container, settings: Settings, node: str) -> list[SourcedService]:
     """Return a service instance for each port to which the labels give a service name.
 
+    A container that does not run has lost its address and its published ports. Its instances have
+    the same names and ids, but cannot be reached.
+
     Raises `ValueError` if a labelled container cannot be registered, for example without a port.
     """
     by_port = _options(container, settings)
     common = by_port.pop(None, {})
     is_named = any(each.get("name") for each in (common, *by_port.values()))
-    if container.state.status not in ("running", "paused") or not is_named or common.get("ignore"):
+    if not is_named or common.get("ignore"):
         return []
     endpoints = _endpoints(container, settings, {port for port in by_port if port})
     if not endpoints:
@@ -108,9 +111,9 @@ def _endpoints(container: Container, settings: Settings, labelled: set[int]) -> 
     elif settings.internal:
         usable = [networks[name] for name in sorted(networks) if settings.network in ("", name)]
         addresses = [each.ipv4 or each.ipv6 for each in usable if each.ipv4 or each.ipv6]
-        if not addresses:
+        if not (addresses if container.state.is_running else usable):
             return []
-        address = addresses[0]
+        address = addresses[0] if addresses else ""
     else:
         return _published(container, settings)
     ports = {_split_port(each) for each in container.config.exposed_ports or ()}
@@ -119,6 +122,11 @@ def _endpoints(container: Container, settings: Settings, labelled: set[int]) -> 
 
 
 def _published(container: Container, settings: Settings) -> list[Endpoint]:
+    if not container.state.is_running:
+        ports = set(container.host_config.port_bindings or ())
+        if container.host_config.publish_all_ports:
+            ports.update(container.config.exposed_ports or ())
+        return sorted(Endpoint(*_split_port(port), settings.address, 0) for port in ports)
     endpoints = []
     for port, bindings in (container.network_settings.ports or {}).items():
         if bindings:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from typing import Annotated
 
 import msgspec
 
@@ -26,6 +27,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     address: str = ""
     #: The environment variables that become metadata, such as `SERVICE_REGION`.
     meta_variables: tuple[str, ...] = ()
+    #: How long a failed container stays listed as critical.
+    keep_failed_s: Annotated[float, msgspec.Meta(ge=0, le=30 * 86_400)] = 3600.0
 
     def __post_init__(self) -> None:
         if not (match := _HOST.fullmatch(self.host)) or int(match[1] or 0) > PORT_MAX:

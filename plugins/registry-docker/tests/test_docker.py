@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -22,6 +23,7 @@ import registry_docker
 from registry_docker import engine
 from registry_docker.container import Container
 from registry_docker.instances import instances_of
+from registry_docker.lifecycle import Lifecycle
 from registry_docker.settings import Settings
 
 from registry.errors import ConfigError
@@ -163,6 +165,54 @@ def test_an_unusable_check_is_critical(labels: dict[str, str], reason: str) -> N
     assert reason in found.output
 
 
+@pytest.mark.parametrize(
+    ("options", "story", "expected"),
+    [
+        ({}, "die=1", "critical"),
+        ({}, "die=1 wait=3600", ""),
+        ({}, "die=1 destroy", ""),
+        ({}, "die=1 start", "critical"),
+        ({}, "die=1 start die=1 stop", ""),
+        ({}, "die=0", ""),
+        ({}, "die=130", ""),
+        ({}, "die=143", "critical"),
+        ({}, "kill=9 die=137", "critical"),
+        ({}, "kill=1", "passing"),
+        ({}, "kill=1 die=129", "critical"),
+        ({}, "kill=15", ""),
+        ({}, "kill=15 die=1", ""),
+        ({}, "kill=15 wait=10 kill=9 die=137", ""),
+        ({}, "kill=15 wait=60 kill=9 stop die=137", ""),
+        ({}, "kill=15 die=143 stop start", ""),
+        ({}, "kill=15 die=143 stop start read die=1", "critical"),
+        ({}, "kill=15 wait=13", "passing"),
+        ({}, "kill=15 wait=13 die=1", "critical"),
+        ({"StopTimeout": 60}, "kill=15 wait=59", ""),
+        ({"StopSignal": "SIGQUIT"}, "kill=15", "passing"),
+        ({"StopSignal": "quit"}, "kill=3", ""),
+        ({"StopSignal": "3"}, "kill=3", ""),
+        ({"StopSignal": "SIGRTMIN+3"}, "kill=37", ""),
+        ({"AutoRemove": True}, "die=1 destroy", "critical"),
+        ({"AutoRemove": True}, "kill=9 die=137 destroy", ""),
+    ],
+)
+def test_a_failure_is_told_from_a_stop(options: Json, story: str, expected: str) -> None:
+    answer = container(NAME="web") | {"HostConfig": options}
+    answer["Config"] |= options
+    running = msgspec.convert(answer, Container)
+    lifecycle = Lifecycle()
+    now_s = 1000
+    for step in ("read", *story.split()):
+        action, _, value = step.partition("=")
+        if action == "wait":
+            now_s += int(value)
+        elif action == "read":
+            lifecycle.note_state(running, instances(answer), missed_events=False)
+        else:
+            lifecycle.note_event(action, {"signal": value, "exitCode": value}, now_s)
+    assert "".join(each.status for each in lifecycle.listed(now_s, 3600)) == expected
+
+
 class Docker:
     """Serves the three calls that the plugin makes, on a Unix socket."""
 
@@ -190,8 +240,15 @@ class Docker:
 
     def change(self, name: str, **state: object) -> None:
         self.containers[name]["State"] = state
-        labels = self.containers[name]["Config"]["Labels"]
-        action = "die" if state["Status"] == "exited" else "start"
+        action = "die" if state["Status"] in ("exited", "restarting") else "start"
+        self.emit(name, action, exitCode=str(state.get("ExitCode", 0)))
+
+    def exit(self, name: str, code: int, status: str = "exited") -> None:
+        self.containers[name]["NetworkSettings"] = {"Networks": {"bridge": {}}}
+        self.change(name, Status=status, ExitCode=code, FinishedAt=datetime.now(UTC).isoformat())
+
+    def emit(self, name: str, action: str, **attributes: str) -> None:
+        labels = self.containers[name]["Config"]["Labels"] | attributes
         event = {"Type": "container", "Action": action, "Actor": {"ID": name, "Attributes": labels}}
         for stream in self._streams:
             stream.write(json.dumps(event, ensure_ascii=False).encode() + b"\n")
@@ -207,13 +264,14 @@ class Docker:
         self._connections.remove(writer)
 
     def _answer(self, path: str, writer: asyncio.StreamWriter) -> None:
-        name = path.removeprefix("/containers/").removesuffix("/json")
+        name = path.partition("?")[0].removeprefix("/containers/").removesuffix("/json")
         if path.startswith("/events?"):
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
             self._streams.append(writer)
         elif name not in self.hanging:
-            running = [k for k, v in self.containers.items() if v["State"]["Status"] != "exited"]
-            answer = [{"Id": k} for k in running] if name == "json" else self.containers.get(name)
+            exited = {k for k, v in self.containers.items() if v["State"]["Status"] == "exited"}
+            ids = exited if "exited" in path else self.containers.keys() - exited
+            answer = [{"Id": k} for k in ids] if name == "json" else self.containers.get(name)
             body, status = json.dumps(answer), 404 if answer is None else 200
             writer.write(f"HTTP/1.1 {status} \r\nContent-Length: {len(body)}\r\n\r\n".encode())
             writer.write(body.encode())
@@ -267,6 +325,70 @@ async def test_instances_follow_the_events(docker: Docker) -> None:
         await healthy(agent, "10.0.0.1")
         assert len((await agent.http.get("/v1/agent/services")).json()) == 1
         assert agent.report("docker")["Errors"] == []
+
+
+async def listed(agent: InProcessAgent, **expected: str) -> None:
+    """Wait until exactly these containers are registered, with these statuses."""
+
+    async def is_shown() -> bool:
+        checks = (await agent.http.get("/v1/agent/checks")).json().values()
+        return {each["ServiceID"].split(":")[1]: each["Status"] for each in checks} == expected
+
+    await until(is_shown, str(expected))
+
+
+async def test_failures_outlast_the_agent_but_not_their_time(
+    docker: Docker, tmp_path: Path
+) -> None:
+    arguments = ("-server", "-bootstrap", "-node=n1", "-bind=127.0.0.1")
+    options = {"arguments": arguments, "data_dir": tmp_path}
+    docker.run(*map(web, range(1, 6)))
+    docker.exit("web4", 1, "restarting")
+    docker.exit("web5", 1)
+    async with agent_of(section(docker.host), **options) as agent:
+        await listed(agent, web1="passing", web2="passing", web3="passing", web4="critical")
+        docker.exit("web1", 137)
+        await listed(agent, web1="critical", web2="passing", web3="passing", web4="critical")
+    docker.exit("web2", 1)
+    docker.exit("web3", 143)
+    async with agent_of(section(docker.host), **options) as agent:
+        await listed(agent, web1="critical", web2="critical", web4="critical")
+        docker.run(web(1))
+        await listed(agent, web1="passing", web2="critical", web4="critical")
+    async with agent_of(section(docker.host, keep_failed_s=0.1), **options) as agent:
+        await listed(agent, web1="passing")
+        docker.exit("web1", 1)
+        await listed(agent)
+
+
+async def test_a_successor_ends_the_failure(docker: Docker) -> None:
+    docker.run(web(1, ID="n:same"))
+    async with agent_of(section(docker.host)) as agent:
+        await listed(agent, same="passing")
+        docker.exit("web1", 1)
+        await listed(agent, same="critical")
+        docker.run(web(2, ID="n:same"))
+        await healthy(agent, "10.0.0.2")
+        docker.emit("web2", "kill", signal="15")
+        await listed(agent)
+        assert agent.report("docker")["Errors"] == []
+
+
+async def test_status_warns_while_docker_cannot_be_reached(docker: Docker) -> None:
+    async def warns(expected: bool) -> bool:
+        findings = await agent.http.get("/v1/operator/findings")
+        return ("plugin docker (cannot follow Docker" in findings.text) == expected
+
+    await docker.stop()
+    async with agent_of({}) as agent:
+        agent.write_config("docker.json", section(docker.host))
+        await until(lambda: warns(True))
+        await docker.start()
+        await until(lambda: warns(False))
+        await docker.stop()
+        await until(lambda: warns(True))
+        agent.write_config("docker.json", {})
+        await until(lambda: warns(False))
 
 
 async def test_a_container_goes_though_docker_answers_no_more(docker: Docker) -> None:
