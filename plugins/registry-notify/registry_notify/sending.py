@@ -1,8 +1,4 @@
-"""Delivers the messages of the outbox, in order and at least once.
-
-A failed delivery ends the task. The agent then shows the error, and starts the task again after a
-pause that grows to a minute.
-"""
+"""Delivers the messages of the outbox, and reports each attempt to `registry status`."""
 
 from __future__ import annotations
 
@@ -10,19 +6,25 @@ import asyncio
 import hashlib
 import hmac
 import time
+from contextlib import suppress
 
 import msgspec
 
 from registry.hooks import PluginContext
+from registry.plugin_api import Backoff
 
+from .backlog import Backlog, Delivery
 from .messages import SENT_KEY, STATE_KEY, Message, State, sent_number
 from .settings import apprise_for
 
 TIMEOUT_S = 10.0
+RETRY = Backoff(1.0, 60.0)
 
 #: A message refused with one of these HTTP statuses is skipped. A retry would fail too, and hold up
 #: all later messages.
 BAD_CONTENT = (400, 413, 422)
+#: These HTTP statuses say nothing about the message, so no later message is tried in its place.
+UNAVAILABLE = (429, 502, 503, 504)
 
 #: Event -> Apprise's notification type, which chats show as a colour or an icon.
 APPRISE_TYPES = {"down": "failure", "back": "success", "rolled-back": "warning"}
@@ -32,16 +34,58 @@ class DeliveryFailed(Exception):
     """The receiver has not accepted a message. The text never contains the URL."""
 
 
+class Refused(DeliveryFailed):
+    """The message itself may be the reason."""
+
+
+class BadContent(Refused):
+    """The receiver says that the message is the reason."""
+
+
 async def send_messages(context: PluginContext, term: int) -> None:
-    async for stored in context.store.get(STATE_KEY).watch():
-        if stored is None:
+    store = context.store
+    backlog = Backlog(0)
+    retries = 0
+    while True:
+        found = await store.get(STATE_KEY).fetch()
+        sent = sent_number(await store.get(SENT_KEY))
+        backlog.sent = sent  # a restore may have changed it
+        if found.value is not None:
+            backlog.update(msgspec.json.decode(found.value.value, type=State).outbox)
+        due = backlog.due()
+        if await _finish_one(context, backlog, due):
+            retries = 0
+            if backlog.sent != sent:
+                await store.put(SENT_KEY, b"%d" % backlog.sent)
             continue
-        sent = sent_number(await context.store.get(SENT_KEY))
-        for number, message in msgspec.json.decode(stored.value, type=State).outbox.items():
-            if number > sent:
-                send = _send_signed if context.settings.secret else _send_with_apprise
-                await send(context, message)
-                await context.store.put(SENT_KEY, b"%d" % number)
+        with suppress(TimeoutError):  # a new message ends the pause
+            async with asyncio.timeout(RETRY.pause_s(retries) if due else None):
+                await store.get(STATE_KEY).fetch(index=found.index)
+        retries = retries + 1 if due else 0
+
+
+async def _finish_one(context: PluginContext, backlog: Backlog, due: list[Delivery]) -> bool:
+    """Try these messages until one is accepted or skipped. Returns whether that happened."""
+    send = _send_signed if context.settings.secret else _send_with_apprise
+    for delivery in due:
+        try:
+            await send(context, delivery.message)
+        except Refused as error:
+            backlog.note_refused(delivery, is_final=isinstance(error, BadContent))
+            # If the receiver has just accepted a later message, it works.
+            context.tasks.report_attempt(None if delivery.is_overtaken else str(error))
+            if delivery.is_done:
+                text = "skipping a refused message: error=%s text=%r"
+                context.logger.error(text, error, delivery.message.text)
+                return True
+        except DeliveryFailed as error:
+            context.tasks.report_attempt(str(error))
+            return False
+        else:
+            context.tasks.report_attempt(None)
+            backlog.note_accepted(delivery)
+            return True
+    return False
 
 
 async def _send_with_apprise(context: PluginContext, message: Message) -> None:
@@ -51,7 +95,7 @@ async def _send_with_apprise(context: PluginContext, message: Message) -> None:
         return bool(sender.notify(message.text, notify_type=kind, body_format="text"))
 
     if not await asyncio.to_thread(send):
-        raise DeliveryFailed("Apprise could not send; `apprise -vv -b test URL` shows the reason")
+        raise Refused("Apprise could not send; try `apprise -vv -b test URL`")
 
 
 async def _send_signed(context: PluginContext, message: Message) -> None:
@@ -73,7 +117,10 @@ async def _send_signed(context: PluginContext, message: Message) -> None:
             status = response.status_code  # the body is not read, since it may be endless
     except (httpx.HTTPError, TimeoutError) as error:
         raise DeliveryFailed(f"the receiver did not answer: {type(error).__name__}") from None
+    problem = f"the receiver answered {status}"
     if status in BAD_CONTENT:
-        context.logger.error("skipping a refused message: status=%d text=%r", status, message.text)
-    elif not response.is_success:
-        raise DeliveryFailed(f"the receiver answered {status}")
+        raise BadContent(problem)
+    if status in UNAVAILABLE:
+        raise DeliveryFailed(problem)
+    if not response.is_success:
+        raise Refused(problem)

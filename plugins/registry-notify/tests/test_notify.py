@@ -15,9 +15,12 @@ from typing import Any
 import pytest
 import registry_git
 import registry_notify
-from registry_notify import following
+from registry_notify import following, sending
+from registry_notify.backlog import REFUSALS_MAX, Backlog
+from registry_notify.messages import Message
 
 from registry.errors import ConfigError
+from registry.plugin_api import Backoff
 from registry.plugins import supervisor
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
@@ -27,6 +30,7 @@ from support.timing.waiting import until
 
 SECRET, KEY = "a secret of the tests", "k3y-of-the-chat"
 WAIT_S = 0.5
+FINDINGS = "operator/findings"
 
 # Apprise imports this module for its e-mails.
 pytestmark = pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")
@@ -41,6 +45,8 @@ class Chat:
         stub.answers[f"POST /{KEY}"] = self._receive
 
     def _receive(self, request: StubRequest) -> tuple[int, bytes]:
+        if b"forbidden" in request.body:
+            return 403, b""
         if (status := self.status) == 200:
             self.messages.append(json.loads(request.body))
         return status, b""
@@ -64,6 +70,7 @@ class Chat:
 def chat(monkeypatch: pytest.MonkeyPatch) -> Iterator[Chat]:
     monkeypatch.setattr(supervisor, "PAUSE_S_FIRST", 0.02)
     monkeypatch.setattr(supervisor, "PAUSE_S_MAX", 0.1)
+    monkeypatch.setattr(sending, "RETRY", Backoff(0.02, 0.1))
     monkeypatch.setattr(following, "PAUSE_S_MAX", 0.01)
     with Stub() as stub:
         yield Chat(stub)
@@ -253,6 +260,48 @@ async def test_a_refused_message_does_not_hold_up_the_next(chat: Chat, agent: Gu
     await put(agent, "web", "n1", "passing")
     await until(lambda: b"web is back" in chat.stub.requests[-1].body)
     assert len(chat.stub.requests) == 2
+
+
+@pytest.mark.parametrize("is_signed", [True, False])
+async def test_messages_pass_those_that_the_chat_never_accepts(chat: Chat, is_signed: bool) -> None:
+    section = chat.section(wait_s=0.05)
+    if not is_signed:
+        section["settings"]["notify"] = {"url": f"json://{chat.stub.address}/{KEY}", "wait_s": 0.05}
+    async with notifying(section) as agent:
+        for service in ("forbidden-1", "forbidden-2", "web"):
+            await put(agent, service, "n1", "passing", "critical")
+        await until(lambda: chat.messages)
+        await put(agent, "web", "n1", "passing")
+        await until(lambda: len(chat.messages) == 2)
+        assert re.findall(r"web is (\w+)", str(chat.messages)) == ["down", "back"]
+        await agent.until(FINDINGS, lambda it: "plugin notify" not in str(it))
+
+
+@pytest.mark.parametrize("status", [400, 403, 503])
+async def test_status_shows_the_last_attempt(chat: Chat, status: int) -> None:
+    chat.status = status
+    async with notifying(chat.section(wait_s=0.05)) as agent:
+        await put(agent, "web", "n1", "passing", "critical")
+        await agent.until(FINDINGS, lambda it: f"notify (the receiver answered {status}" in str(it))
+        chat.status = 200
+        await put(agent, "web", "n1", "passing")
+        await agent.until(FINDINGS, lambda it: "plugin notify" not in str(it))
+
+
+def test_an_outage_that_ends_between_two_attempts_loses_nothing() -> None:
+    common: dict[str, Any] = {"time_ms": 0, "datacenter": "dc1", "text": "", "services": ("web",)}
+    alarm = Message(id="a", event="down", **common)
+    recovery = Message(id="b", event="back", **common)
+    backlog = Backlog(0)
+    backlog.update({1: alarm, 2: recovery})
+    for _ in range(10 * REFUSALS_MAX):
+        for each in backlog.due():
+            backlog.note_refused(each, is_final=False)
+    accepted = []
+    while due := backlog.due():
+        accepted.append(due[-1].message)
+        backlog.note_accepted(due[-1])
+    assert (accepted, backlog.sent) == ([recovery, alarm, recovery], 2)
 
 
 async def test_apprise_sends_the_text_and_retries(chat: Chat) -> None:
