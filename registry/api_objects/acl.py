@@ -1,6 +1,8 @@
-"""The responses of `/v1/acl/explain` and `/v1/acl/suggest`, and the explanation of a denial."""
+"""The responses of the ACL endpoints that Consul lacks, and the explanation of a denial."""
 
 from typing import TypedDict
+
+import msgspec
 
 
 class RuleObject(TypedDict):
@@ -50,3 +52,11 @@ class DenialObject(TypedDict):
     AccessorID: str
     Rule: str
     Policy: str
+
+
+class TokensInUse(msgspec.Struct, frozen=True, rename="pascal"):
+    """The agent, default and DNS tokens of a datacenter's live agents."""
+
+    accessors: list[str]
+    #: False while the leader awaits an agent's report, as after an election or the agent's start.
+    complete: bool

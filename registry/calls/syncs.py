@@ -7,6 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.acl import TokensInUse
 from registry.api_objects.diagnostics import BlockedRecord
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
@@ -122,6 +123,14 @@ class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
             if permissions.allows("node", each.node, "read")
             and (not each.service or permissions.allows("service", each.service, "read"))
         ]
+
+
+class AgentTokensCall(LeaderCall[TokensInUse], frozen=True, array_like=True):
+    """Asks which tokens the live agents have in their configuration."""
+
+    method = "agent-tokens"
+    level = 2
+    authorize = needs("acl", "read")
 
 
 class CheckLossCall(LeaderCall[int], frozen=True, array_like=True):

@@ -23,6 +23,7 @@ from registry.calls.cluster import AbsentNodesCall, LeavingCall, PeersCall, Ping
 from registry.calls.credentials import ServerTokenCall
 from registry.calls.log_engines import MigrateCall, MovedCall, SealCall
 from registry.calls.syncs import (
+    AgentTokensCall,
     BlockedRecordsCall,
     CheckLossCall,
     OwnRecordsCall,
@@ -640,6 +641,7 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         AbsentNodesCall: cluster.reconciler.absent_nodes,
         SyncReportCall: cluster.syncs.report,
         OwnRecordsCall: cluster.syncs.own_records,
+        AgentTokensCall: cluster.syncs.agent_tokens,
         BlockedRecordsCall: cluster.syncs.blocked_records,
         CheckLossCall: core.cold.check_loss,
         LeavingCall: core.departure.answer,

@@ -224,8 +224,13 @@ def replace_clients(operator: Operator) -> None:
 def replace_a_token(operator: Operator) -> None:
     leaked = operator.run("k get secret $secret -o jsonpath='{.data.dns-token}' | base64 -d")
     assert leaked in operator.run("admin acl token list -format=json")
-    operator.run(*steps("Replace a token"))
-    assert leaked not in operator.run("admin acl token list -format=json")
+    with operator.unnoticed():
+        operator.run(*steps("Replace a token"))
+
+    def assert_revoked() -> None:
+        assert leaked not in operator.run("admin acl token list -format=json")
+
+    eventually(assert_revoked)
 
 
 def restore(operator: Operator) -> None:

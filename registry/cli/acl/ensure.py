@@ -3,9 +3,9 @@
 A restore replaces all tokens, so creating them once is not enough. The Helm chart runs this
 command, and `registry init -create-tokens` uses its functions.
 
-The accessor of a token is derived from its name. So the cluster itself allows only one token for
-each name, however many commands run at once, and the command recognizes its tokens without storing
-anything.
+The accessor of a token is derived from its name, so the command recognizes its tokens without
+storing anything. If the former token still has that accessor, the accessor of the new token is
+derived from its name and secret.
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ import itertools
 import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
 from typing import Annotated, NoReturn, TypeVar
 
 import msgspec
 
+from registry.api_objects.acl import TokensInUse
 from registry.cli.acl.objects import Fields, read_text
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
 from registry.cli.output import say_now, warn
@@ -39,6 +41,7 @@ _ANSWER_S = 30.0
 #: Accessor IDs are derived from this UUID and the token's name. Never change it, or the command
 #: would no longer recognize the tokens that it has created.
 _ACCESSOR_NAMESPACE = uuid.UUID("6d1c0b0e-52f4-4c7b-9a35-e8b7f3a94d21")
+_KEPT = "Former tokens stay valid while agents may use them"
 
 
 class _Declared(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fields=True):
@@ -50,6 +53,7 @@ class _Declared(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fie
 @command(
     "acl token ensure [options] FILE",
     duration_flag("wait", "How long to wait for a leader; default 1m.", 60),
+    duration_flag("grace", "Keep a former token while agents use it, for at most this long.", 0),
     switch("watch", "Keep running, and repeat when tokens or secrets change, as after a restore."),
 )
 def ensure(call: Invocation) -> None:
@@ -69,17 +73,20 @@ def ensure(call: Invocation) -> None:
         raise CommandError(f"{path}: {error}") from error
     if len({each.name for each in declared}) < len(declared):
         raise CommandError(f"{path}: two tokens have the same Name")
+    grace_s = call["grace"] / SECOND
     if call["watch"]:
-        _watch(call.client, declared)
-    with_leader(
+        _watch(call.client, declared, grace_s)
+    kept = with_leader(
         [call.client],
         call["wait"] / SECOND,
-        lambda client: _ensure_all(client, declared, tokens_by_secret(client)),
+        lambda client: _ensure_all(client, declared, tokens_by_secret(client), grace_s),
     )
     print(f"The tokens exist: {', '.join(each.name for each in declared)}")
+    if kept:
+        print(f"{_KEPT}: {', '.join(kept)}. Restart or reload the agents, and repeat this command.")
 
 
-def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
+def _watch(client: Client, declared: Sequence[_Declared], grace_s: float) -> NoReturn:
     """Recreate the declared tokens whenever they are missing or outdated, forever.
 
     Even a denial is retried, because a restore may briefly remove the command's own token.
@@ -90,8 +97,9 @@ def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
             client = Client(client.settings)  # a new client reads the token file again
             waiting = {"index": index, "wait": f"{_REREAD_S}s"}
             answer = client.get("/v1/acl/tokens", waiting, timeout=_REREAD_S + _ANSWER_S)
-            _ensure_all(client, declared, _by_secret(answer.json()))
-            index, outcome = answer.index, "The tokens exist."
+            kept = _ensure_all(client, declared, _by_secret(answer.json()), grace_s)
+            index = 0 if kept else answer.index  # an agent's restart does not end a blocking read
+            outcome = f"{_KEPT}: {', '.join(kept)}." if kept else "The tokens exist."
         except (RegistryError, CommandError) as error:
             index, outcome = 0, f"Trying again: {error}"
         if outcome != reported:
@@ -101,9 +109,12 @@ def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
 
 
 def _ensure_all(
-    client: Client, declared: Sequence[_Declared], existing: Mapping[str, Fields]
-) -> None:
-    """Create or replace the tokens. An unusable secret raises `CommandError` before any write."""
+    client: Client, declared: Sequence[_Declared], existing: Mapping[str, Fields], grace_s: float
+) -> list[str]:
+    """Create or replace the tokens, and return the names of the former tokens that still exist.
+
+    An unusable secret raises `CommandError` before any write.
+    """
     wanted = _read_secrets(declared)
     outdated = _outdated_tokens(wanted, existing)
     if own := outdated.get(token_of(client.settings)):
@@ -112,22 +123,72 @@ def _ensure_all(
         )
     for each in declared:
         ensure_policy(client, each.name, each.rules, "Written by `acl token ensure`")
-    for token in outdated.values():
-        client.delete(f"/v1/acl/token/{token['AccessorID']}", timeout=_ANSWER_S)
-        say_now(f'Deleted the former token "{token["Description"]}".')
-    kept = {secret: token for secret, token in existing.items() if secret not in outdated}
+    in_grace = _in_grace(wanted, existing, grace_s)
+    former = {
+        secret: token
+        for secret, token in outdated.items()
+        if secret not in wanted and token["Description"] in in_grace
+    }
+    spared = _used_by_agents(client, former)
+    kept = dict(existing)
+    for secret, token in outdated.items():
+        if secret not in spared:
+            client.delete(f"/v1/acl/token/{token['AccessorID']}", timeout=_ANSWER_S)
+            say_now(f'Deleted the former token "{token["Description"]}".')
+            del kept[secret]
+    taken = {token["AccessorID"] for token in spared.values()}
     for secret, each in wanted.items():
+        usual, spare = _accessors_of(each.name, secret)
         token = {
-            "AccessorID": _accessor_of(each.name),
+            "AccessorID": spare if usual in taken else usual,
             "SecretID": secret,
             "Description": each.name,
             "Policies": [{"Name": each.name}],
         }
         ensure_token(client, token, kept)
+    return sorted({token["Description"] for token in spared.values()})
 
 
-def _accessor_of(name: str) -> str:
-    return str(uuid.uuid5(_ACCESSOR_NAMESPACE, name))
+def _in_grace(
+    wanted: Mapping[str, _Declared], existing: Mapping[str, Fields], grace_s: float
+) -> set[str]:
+    """Return the names whose wanted token has existed for less than `grace_s`."""
+
+    def age_s(secret: str) -> float:
+        if secret not in existing:
+            return 0
+        created = datetime.fromisoformat(existing[secret]["CreateTime"])
+        return max(0, time.time() - created.timestamp())
+
+    return {each.name for secret, each in wanted.items() if age_s(secret) < grace_s}
+
+
+def _used_by_agents(client: Client, tokens: Mapping[str, Fields]) -> Mapping[str, Fields]:
+    """Return the tokens that a live agent uses, or all of them if the leader cannot tell."""
+    if not tokens:
+        return tokens
+    try:
+        answer = client.get("/v1/internal/acl/agent-tokens", timeout=_ANSWER_S)
+    except ApiError:  # as from the servers of an older version
+        return tokens
+    used = msgspec.convert(answer.json(), TokensInUse)
+    if not used.complete:
+        return tokens
+    return {secret: it for secret, it in tokens.items() if it["AccessorID"] in used.accessors}
+
+
+def _accessors_of(name: str, secret: str) -> tuple[str, str]:
+    """Return a token's usual accessor, and its accessor beside a former token."""
+    usual = uuid.uuid5(_ACCESSOR_NAMESPACE, name)
+    return str(usual), str(uuid.uuid5(usual, secret))
+
+
+def _declared_name(token: Fields, secret: str, by_accessor: Mapping[str, str]) -> str | None:
+    """Return the name under which this command has created a token, or None if it has not."""
+    accessor = token["AccessorID"]
+    names = (token["Description"], *(each["Name"] for each in token.get("Policies") or ()))
+    matching = (name for name in names if accessor in _accessors_of(name, secret))
+    return by_accessor.get(accessor) or next(matching, None)
 
 
 def _read_secrets(declared: Sequence[_Declared]) -> dict[str, _Declared]:
@@ -151,19 +212,20 @@ def _outdated_tokens(
 
     Raises `CommandError` if a wanted secret belongs to another token.
     """
-    wanted_secrets = {_accessor_of(each.name): secret for secret, each in wanted.items()}
+    wanted_secrets = {each.name: secret for secret, each in wanted.items()}
+    by_accessor = {_accessors_of(name, "")[0]: name for name in wanted_secrets}
     outdated = {}
     for secret, token in existing.items():
         accessor = token["AccessorID"]
-        if wanted_secrets.get(accessor) == secret:
+        name = _declared_name(token, secret, by_accessor)
+        if name and wanted_secrets.get(name) == secret:
             continue
-        is_ours = accessor in wanted_secrets or accessor == _accessor_of(token["Description"])
-        if taken := wanted.get(accessor) or (None if is_ours else wanted.get(secret)):
+        if taken := wanted.get(accessor) or (None if name else wanted.get(secret)):
             raise CommandError(
                 f"The token {accessor} already uses the UUID in {taken.secret_file}. "
                 "Write a new UUID to that file, or delete that token"
             )
-        if accessor in wanted_secrets or secret in wanted:
+        if name in wanted_secrets or secret in wanted:
             outdated[secret] = token
     return outdated
 

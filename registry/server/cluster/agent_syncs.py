@@ -22,6 +22,7 @@ from itertools import chain, islice
 
 from msgspec.structs import astuple, replace
 
+from registry.api_objects.acl import TokensInUse
 from registry.api_objects.diagnostics import BlockedRecord
 from registry.calls.syncs import (
     BLOCKED_MAX,
@@ -29,6 +30,7 @@ from registry.calls.syncs import (
     REPORT_WAIT_S,
     TEXT_MAX,
     AgentProof,
+    AgentTokensCall,
     BlockedRecordsCall,
     Epoch,
     OwnRecords,
@@ -44,7 +46,7 @@ from registry.server.cluster.former_indexes import FormerIndexes
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
 from registry.state.acl.grants import PERMISSIONS_TOPIC
-from registry.state.acl.tables import acl_index
+from registry.state.acl.tables import acl_index, token_with_secret
 from registry.state.base import ReadOptions, max_index
 from registry.state.catalog.records import (
     adjusted_index,
@@ -69,6 +71,9 @@ NODE_WAIT_S = 1.0
 
 #: The most entries in the list of records that agents could not sync to the catalog.
 LISTED_MAX = 2000
+
+#: Tokens that are looked up in one iteration of the event loop.
+TOKENS_BATCH = 200
 
 #: A live agent counts as silent after this time without a report. The shorter time applies if its
 #: gossip tag says that the catalog has outdated checks.
@@ -199,6 +204,19 @@ class AgentSyncs:
         """The tokens in the last report of each live agent."""
         reported, alive = self._tokens.items(), MemberStatus.ALIVE
         return {name: tokens for name, tokens in reported if self._members[name].status is alive}
+
+    async def agent_tokens(self, call: AgentTokensCall) -> TokensInUse:
+        await self.state.admit(ReadOptions())
+        judged = {*self.silent_agents(), *self._connected}
+        complete = all(name in judged for name, it in self._members.items() if _must_report(it))
+        secrets = {it for each in self.tokens_by_node().values() for it in each.values()}
+        accessors = []
+        for count, secret in enumerate(secrets, 1):
+            if token := token_with_secret(self.state.machine.reader, secret):
+                accessors.append(token.accessor_id)
+            if not count % TOKENS_BATCH:
+                await asyncio.sleep(0)
+        return TokensInUse(sorted(accessors), complete)
 
     def refusing_agents(self) -> dict[str, str]:
         """Return why each connected agent refuses requests, for the agents that do."""

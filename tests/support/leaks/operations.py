@@ -223,6 +223,7 @@ _ACL = [
     *_gets("acl::read", "acl/suggest/<accessor>"),
     *_gets(ACL_W, "acl/list snapshot snapshot/consul?version=1.8"),
     AccessRow("POST /v1/acl/rules/translate", "acl::read", 'operator = "read"'),
+    AccessRow("GET /v1/internal/acl/agent-tokens", "acl::read"),
     AccessRow("POST /v1/acl/explain", "acl::read", {"AccessorID": "<accessor>", "Requests": []}),
     *_rows(ACL_W, "PUT /v1/acl/token", "PUT /v1/acl/token/<accessor>", body={}),
     *_rows(ACL_W, "PUT /v1/acl/token/<accessor>/clone", "PUT /v1/acl/create", body={}),

@@ -144,6 +144,36 @@ def test_a_new_secret_ends_the_former_one(cli: RunCommand, admin: Client) -> Non
         admin.put("/v1/snapshot", body=snapshot)
 
 
+@pytest.mark.parametrize("end", ["the agent changes", "the grace ends"])
+def test_a_former_token_stays_while_an_agent_uses_it(
+    cli: RunCommand, admin: Client, end: str
+) -> None:
+    def ensure(secret: str, grace: str = "1h") -> list[str]:
+        declare("dns", "a", secret)
+        assert cli(*ENSURE, f"-grace={grace}", "tokens.json").status == 0
+        return [each for each in secrets if may_read(admin, each, "a")]
+
+    def use(secret: str) -> None:
+        admin.put("/v1/agent/token/dns", json_body={"Token": secret})
+        wanted = {"Accessors": [tokens_by_secret(admin)[secret]["AccessorID"]], "Complete": True}
+        path = "/v1/internal/acl/agent-tokens"
+        wait_until(lambda: admin.get(path).json() == wanted, "the agent's report")
+
+    secrets = [new_secret() for _ in range(4)]
+    leaked, unused, fresh, last = secrets
+    ensure(leaked, "0s")
+    use(leaked)
+    assert ensure(unused) == [leaked, unused]
+    for _ in range(2):
+        assert ensure(fresh) == [leaked, fresh]
+    if end == "the agent changes":
+        use(fresh)
+        assert ensure(fresh) == [fresh]
+        assert ensure(last) == [fresh, last]
+    else:
+        assert ensure(fresh, "1ms") == [fresh]
+
+
 def test_the_command_does_not_delete_its_own_token(cli: RunCommand, admin: Client) -> None:
     own = {"Name": "own", "SecretFile": "secret", "Rules": 'acl = "write"'}
     Path("tokens.json").write_text(json.dumps([own]))

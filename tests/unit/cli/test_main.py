@@ -126,7 +126,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl token delete": ("accessor-id id", SERVER_FLAGS),
-    "acl token ensure": ("wait watch", SERVER_FLAGS),
+    "acl token ensure": ("grace wait watch", SERVER_FLAGS),
     "acl token list": ("format meta", SERVER_FLAGS),
     "acl token read": ("accessor-id expanded format id meta self", SERVER_FLAGS),
     "acl token update": (

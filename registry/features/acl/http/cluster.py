@@ -1,10 +1,12 @@
-"""`/v1/acl/bootstrap` and `/v1/acl/replication`. Neither needs a token."""
+"""`/v1/acl/bootstrap`, `/v1/acl/replication`, and the tokens that agents use."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from registry.api_objects.acl import TokensInUse
 from registry.api_objects.base import ApiObject
+from registry.calls.syncs import AgentTokensCall
 from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall
 from registry.features.acl.http.common import AclRoutes
 from registry.features.acl.http.objects import TokenObject, token_object
@@ -74,3 +76,9 @@ async def replication(request: ApiRequest) -> AclReplicationObject:
     status = await request.agent.backend.ask(AclReplicationCall())
     success, error = time_text(status.last_success_ms), time_text(status.last_error_ms)
     return AclReplicationObject.of(status, last_success_ms=success, last_error_ms=error)
+
+
+@routes.get("/v1/internal/acl/agent-tokens", DATACENTER)
+async def agent_tokens(request: ApiRequest) -> TokensInUse:
+    """List the accessors of the tokens that live agents use. It needs `acl:read`."""
+    return await request.agent.backend.ask(AgentTokensCall())

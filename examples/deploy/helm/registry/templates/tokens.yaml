@@ -28,7 +28,7 @@ metrics: |
 {{- $ := first . -}}
 name: {{ index . 1 }}
 {{ include "registry.containerDefaults" $ }}
-args: [acl, token, ensure, {{ last . | quote }}, /etc/registry/wanted/tokens.json]
+args: [acl, token, ensure, -grace=1h, {{ last . | quote }}, /etc/registry/wanted/tokens.json]
 env:
   - {name: REGISTRY_HTTP_ADDR, value: {{ include "registry.url" $ | quote }}}
   - {name: REGISTRY_HTTP_TOKEN_FILE, value: /etc/registry/tokens/management-token}
