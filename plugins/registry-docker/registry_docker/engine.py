@@ -149,7 +149,9 @@ class Follower:
         cause: BaseException = error
         while deeper := cause.__cause__ or cause.__context__:
             cause = deeper
-        text = str(cause if isinstance(cause, OSError) else error) or type(error).__name__
+        if not isinstance(cause, OSError):
+            cause = error
+        text = str(cause) or type(cause).__name__
         if text != self._last_error:
             message = "cannot follow Docker, so its services stay as they are: host=%s error=%s"
             self._context.logger.warning(message, host, text.splitlines()[0])
