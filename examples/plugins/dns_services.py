@@ -29,9 +29,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def instances(
-    context: PluginContext, name: str, before: Sequence[SourcedService]
+    context: PluginContext[Settings], name: str, before: Sequence[SourcedService]
 ) -> list[SourcedService]:
-    settings: Settings = context.settings
+    settings = context.settings
     resolver = dns.asyncresolver.Resolver(configure=settings.nameserver is None)
     if settings.nameserver:
         address, port = settings.nameserver.split(":")
@@ -50,7 +50,7 @@ async def instances(
 
 
 async def watch(
-    context: PluginContext, listed: Sequence[SourcedService]
+    context: PluginContext[Settings], listed: Sequence[SourcedService]
 ) -> AsyncIterator[Sequence[SourcedService]]:
     while True:
         settings = context.settings

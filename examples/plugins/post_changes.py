@@ -23,7 +23,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     prefix: str = ""
 
 
-async def deliver(context: PluginContext, changes: Sequence[Change]) -> None:
+async def deliver(context: PluginContext[Settings], changes: Sequence[Change]) -> None:
     # A sink sees all keys. It passes on only those that the plugin has declared.
     permissions = await context.api.permissions()
     wanted = [
@@ -59,14 +59,14 @@ def registry_permissions(settings: Settings) -> list[Rule]:
 
 
 @hookimpl
-async def registry_start(context: PluginContext) -> object:
+async def registry_start(context: PluginContext[Settings]) -> object:
     import httpx  # late: only agents with settings load it
 
     return httpx.AsyncClient()  # it becomes `context.state`
 
 
 @hookimpl
-async def registry_stop(context: PluginContext) -> None:
+async def registry_stop(context: PluginContext[Settings]) -> None:
     await context.state.aclose()
 
 

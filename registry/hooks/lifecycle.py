@@ -16,6 +16,7 @@ from typing import Any, Literal, Protocol, get_origin
 
 import msgspec
 
+from registry.hooks.generics import SettingsT_co
 from registry.hooks.markers import MANAGEMENT_ONLY, RequiredPermission, hookspec
 from registry.plugin_api import Api, HttpRelay, PluginStore, Rule
 
@@ -109,10 +110,11 @@ class PluginMetrics(Protocol):
         ...
 
 
-class PluginContext(Protocol):
+class PluginContext(Protocol[SettingsT_co]):
     """The agent's data and services for a started plugin.
 
-    Use it only on the plugin's own event loop, which also runs `registry_start`.
+    Use it only on the plugin's own event loop, which also runs `registry_start`. Write
+    `PluginContext[Settings]` to tell a type checker the type of `settings`.
     """
 
     @property
@@ -121,7 +123,7 @@ class PluginContext(Protocol):
         ...
 
     @property
-    def settings(self) -> Any:
+    def settings(self) -> SettingsT_co:
         """The plugin's current settings, of the type that `registry_settings` returned."""
         ...
 

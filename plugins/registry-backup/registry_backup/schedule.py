@@ -33,7 +33,7 @@ ERROR_CHARACTERS_MAX = 500
 class Schedule:
     """Makes the scheduled backups while this agent is the leader, and reports on them."""
 
-    def __init__(self, context: PluginContext) -> None:
+    def __init__(self, context: PluginContext[Settings]) -> None:
         self.context = context
         self.is_leading = False
         self._checker = Checker(context)
@@ -113,7 +113,7 @@ class Schedule:
         """Make a backup if it is due. Otherwise wait for the due time or for a change."""
         self._changed.clear()
         status, index = await self._read()
-        settings: Settings = self.context.settings
+        settings = self.context.settings
         self._set_gauges(status.last)
         now_ms = _now_ms()
         left_ms = status.due_ms(settings.interval_s, now_ms) - now_ms

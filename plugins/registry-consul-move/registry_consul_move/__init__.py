@@ -58,7 +58,7 @@ def registry_server_protocols() -> list[ServerProtocol]:
 
 
 @hookimpl
-async def registry_start(context: PluginContext) -> None:
+async def registry_start(context: PluginContext[Settings]) -> None:
     if context.is_server and context.settings.bridge and (gap := _missing(context.config)):
         context.logger.warning(
             "any host that reaches the server port can read and change the cluster, because the"
@@ -68,7 +68,7 @@ async def registry_start(context: PluginContext) -> None:
 
 
 @hookimpl
-async def registry_settings_changed(context: PluginContext) -> None:
+async def registry_settings_changed(context: PluginContext[Settings]) -> None:
     await registry_start(context)
 
 

@@ -53,7 +53,7 @@ class _Kept:
 class Listings:
     """The plugin's state: a listing for each token."""
 
-    def __init__(self, context: PluginContext) -> None:
+    def __init__(self, context: PluginContext[Settings]) -> None:
         self._context = context
         self.has_tokens: bool = context.config["acl"]["enabled"]
         self._kept = BoundedDict[tuple[Settings, str, str], _Kept](_BYTES_MAX)

@@ -30,7 +30,7 @@ from registry.hooks import Finding, PluginContext
 from registry.plugin_api import BranchHead
 
 from . import git
-from .settings import Repository
+from .settings import Repository, Settings
 
 #: The shortest time between two checks of a branch, however many webhooks arrive.
 PAUSE_S = 1.0
@@ -60,7 +60,9 @@ class Applied(msgspec.Struct, frozen=True):
 class Follower:
     """Polls the branch of one repository, and releases its new commits."""
 
-    def __init__(self, context: PluginContext, repository: Repository, clones: Path) -> None:
+    def __init__(
+        self, context: PluginContext[Settings], repository: Repository, clones: Path
+    ) -> None:
         self._context, self._repository, self._clones = context, repository, clones
         self._name = repository.release_name
         self.is_due = asyncio.Event()
@@ -197,7 +199,7 @@ def _warning(text: str, remedy: str) -> Finding:
 class Followers:
     """The followers of all repositories. They exist only while this server leads."""
 
-    def __init__(self, context: PluginContext) -> None:
+    def __init__(self, context: PluginContext[Settings]) -> None:
         self._context = context
         self._by_name: dict[str, Follower] = {}
         self._has_new_settings = asyncio.Event()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 PATH = "/v1/git/webhook"
 
 
-async def _look(context: PluginContext, names: list[str], node: str) -> None:
+async def _look(context: PluginContext[Settings], names: list[str], node: str) -> None:
     context.state.look_at(names)
 
 
@@ -58,7 +58,7 @@ def route() -> HttpRoute:
 
     async def pushed(request: Request) -> Response:
         """Make the leader look at each repository whose `webhook_secret` has signed the request."""
-        context: PluginContext = request.state.context
+        context: PluginContext[Settings] = request.state.context
         body = await request.body()
         names = await asyncio.to_thread(_signed_names, context.settings, request.headers, body)
         if not names:

@@ -39,8 +39,8 @@ class Mirror:
     A new leader or new settings get a new `Mirror`.
     """
 
-    def __init__(self, context: PluginContext) -> None:
-        settings: Settings = context.settings
+    def __init__(self, context: PluginContext[Settings]) -> None:
+        settings = context.settings
         self._context, self._api = context, context.api
         # No client uses the node's address, because each instance has its own.
         self._node = Node(node=settings.node, address="127.0.0.1", meta=SOURCE | OWNER)

@@ -21,6 +21,7 @@ from registry.hooks import PluginContext
 from registry.plugin_api import Backoff
 
 from .instances import Key
+from .settings import Settings
 
 SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 
@@ -45,7 +46,7 @@ class Watcher:
 
     def __init__(
         self,
-        context: PluginContext,
+        context: PluginContext[Settings],
         kind: type[Any],
         namespace: str,
         apply: Callable[[Key, Any], None],

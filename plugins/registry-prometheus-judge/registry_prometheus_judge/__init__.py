@@ -11,7 +11,7 @@ __version__ = "0.9.0"
 INTERVAL_S = 10.0
 
 
-async def _judge(context: PluginContext, step: RolloutStep) -> StepVerdict | None:
+async def _judge(context: PluginContext[Settings], step: RolloutStep) -> StepVerdict | None:
     from .judging import judge  # imported here: only a leader with a rollout loads httpx
 
     return await judge(context.settings, step)

@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from starlette.requests import Request
 
+from registry.hooks import PluginContext
+
 from .ciphers import MARK
 from .settings import Settings
 
@@ -33,7 +35,8 @@ class Decrypter:
         cls, request: Request, app: str, profiles: Sequence[str], repository: str
     ) -> Decrypter:
         """Create a decrypter, which decrypts only if the token may read each profile's secrets."""
-        context, permissions = request.state.context, await request.state.api.permissions()
+        context: PluginContext[Settings] = request.state.context
+        permissions = await request.state.api.permissions()
         parts = ["default", *(f"profile/{it}" for it in profiles if it and it != "default")]
         prefixes = (f"config/{app}/{part}/".encode() for part in parts)
         return cls(

@@ -1,4 +1,4 @@
-"""Mistakes in a check plugin and in a watch handler, which `make types` must find.
+"""Mistakes in a check plugin, a watch handler and a task, which `make types` must find.
 
 This code never runs. Each `type: ignore` names the error that mypy must report on its line, and
 strict mypy fails on an unused comment. The lambdas take their types from the hooks alone.
@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from registry.hooks import CheckRunner, CheckType, WatchHandler, hookimpl
+from registry.hooks import CheckRunner, CheckType, LeaderTask, PluginContext, WatchHandler, hookimpl
 
 
 class Disk(msgspec.Struct):
@@ -58,3 +58,11 @@ def registry_watch_handlers() -> list[WatchHandler[Disk]]:
 
 def a_union_is_no_mistake() -> WatchHandler[str | Disk]:
     return WatchHandler(key="a", settings=str | Disk, create=lambda given, _: handler("", given))
+
+
+async def lead(context: PluginContext[Disk], term: int) -> None:
+    runner(context.settings.pth, term)  # type: ignore[attr-defined]
+
+
+def a_typed_context_is_no_mistake() -> LeaderTask:
+    return LeaderTask(name="a", run=lead)
