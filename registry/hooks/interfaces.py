@@ -41,7 +41,8 @@ class RouteCaller(Protocol):
 
     @property
     def datacenter(self) -> str:
-        """The datacenter that the request is for."""
+        """The datacenter that the request is for. `request.auth` and `api.permissions()` hold only
+        for the agent's own datacenter, so do not use them to reveal the data of another."""
         ...
 
     @property

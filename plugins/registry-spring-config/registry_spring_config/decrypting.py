@@ -24,9 +24,11 @@ class Decrypter:
     """Decrypts the values of one application. Its methods take CPU time: call them in a thread."""
 
     def __init__(
-        self, settings: Settings, repository: str, *, may_read: bool, warn: Callable[[str], None]
+        self, settings: Settings, repository: str, *, denial: str, warn: Callable[[str], None]
     ) -> None:
-        self._key, self._may_read, self._warn = settings.keys.get(repository), may_read, warn
+        self._key = settings.keys.get(repository)
+        self._denial = denial  # why the client gets no plain text, or ""
+        self._warn = warn
         self._repository, self._is_off = repository, repository in settings.decrypted_by_clients
         self._count = 0
 
@@ -39,14 +41,21 @@ class Decrypter:
         permissions = await request.state.api.permissions()
         parts = ["default", *(f"profile/{it}" for it in profiles if it and it != "default")]
         prefixes = (f"config/{app}/{part}/".encode() for part in parts)
+        may_read = all(
+            permissions.allows("key", each, "read-secret")
+            and not permissions.hides_some("secret", each)
+            for each in prefixes
+        )
+        denial = ""
+        if request.state.caller.datacenter != context.datacenter:
+            # The permissions and the keys are those of the agent's own datacenter.
+            denial = "it belongs to another datacenter; ask an agent there"
+        elif not may_read:
+            denial = "the token lacks read-secret on the application and its profiles"
         return cls(
             context.settings,
             repository,
-            may_read=all(
-                permissions.allows("key", each, "read-secret")
-                and not permissions.hides_some("secret", each)
-                for each in prefixes
-            ),
+            denial=denial,
             warn=lambda reason: _warn_once(context.logger, app, reason),
         )
 
@@ -66,8 +75,8 @@ class Decrypter:
         self._count += 1
         if self._key is None:
             self._warn(f"plugins.settings.spring-config.keys lacks {self._repository!r}")
-        elif not self._may_read:
-            self._warn("the token lacks read-secret on the application and its profiles")
+        elif self._denial:
+            self._warn(self._denial)
         elif self._count > VALUES_MAX:
             self._warn(f"it has over {VALUES_MAX} of them")
         elif (plain := self._key.decrypt(value)) is None:

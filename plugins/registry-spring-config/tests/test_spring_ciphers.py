@@ -20,7 +20,7 @@ import registry_spring_config
 from registry_spring_config import decrypting
 from registry_spring_config.settings import Settings
 
-from support.access.guarded import Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent
 
 #: From the `/encrypt` of Spring's server, with this `encrypt.key` and the salt `cafe`.
 KEY, PLAIN = "clé 1", "s3 cr3t"
@@ -79,6 +79,28 @@ async def test_only_a_token_that_may_read_secrets_gets_the_plain_text(
     assert "lacks read-secret" in caplog.text
     assert PLAIN not in caplog.text
     assert KEY not in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_right_in_this_datacenter_decrypts_nothing_of_another(agent: Guarded) -> None:
+    here = {"Name": "here", "Rules": secrets_rule("shop/"), "Datacenters": ["dc1"]}
+    everywhere = {"Name": "everywhere", "Rules": 'key_prefix "config/" { policy = "read" }'}
+    links = [{"ID": (await agent.ok("PUT acl/policy", body=it))["ID"]} for it in (here, everywhere)]
+    token = (await agent.ok("PUT acl/token", body={"Policies": links}))["SecretID"]
+    async with guarded_agent(
+        tokens={"agent": ROOT, "replication": ROOT},
+        datacenter="dc2",
+        primary_datacenter="dc1",
+        retry_join_wan=[f"127.0.0.1:{agent.ports.serf_wan}"],
+    ) as other:
+        await other.until("acl/policy/name/everywhere")
+        files = FILES | {"registry.yaml": "applications: [shop]"}
+        await other.ok("PUT release/apply", body={"Files": files, "Repository": "shop"})
+        await agent.until("catalog/nodes?dc=dc2")
+        for path in PATHS:
+            for name in "dc1", "dc2":
+                answer = await agent.send(f"GET /spring-config/shop{path}?dc={name}", token)
+                assert (answer.status_code, PLAIN in answer.text) == (200, name == "dc1"), path
 
 
 async def test_no_profile_reads_the_file_of_a_listed_application(agent: Guarded) -> None:
