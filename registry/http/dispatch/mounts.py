@@ -195,27 +195,8 @@ class ApiRoute(routing.BaseRoute):
         else:
             argument = str(next(iter(scope["path_params"].values()), ""))
         methods = self._methods or (scope["method"],)
-        receive = _without_waiting_at_end(receive)
         with closing(AsgiCall(scope, self._tasks)) as call:
             handlers = dict.fromkeys(methods, partial(self._serve, call))
             operations = dict.fromkeys(methods, self._operations)
             endpoint = RoutedPattern(self.pattern, dict(handlers), operations, self._token_sources)
             await respond(self._pipeline, Match(endpoint, argument), scope, receive, send)
-
-
-def _without_waiting_at_end(receive: Receive) -> Receive:
-    """Return a `receive` that gives empty parts after the body, and does not await a disconnect.
-
-    A route can read the body through ASGI and through its `ApiRequest`. The second read would hang.
-    """
-    has_ended = False
-
-    async def receive_part() -> Message:
-        nonlocal has_ended
-        if has_ended:
-            return {"type": "http.request", "body": b""}
-        message = await receive()
-        has_ended = message["type"] == "http.request" and not message.get("more_body")
-        return message
-
-    return receive_part
