@@ -7,7 +7,7 @@ import json
 import logging
 import random
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -273,7 +273,7 @@ class LocalState:
         check = LocalCheck(definition, stored.type, FROM_API)
         if not stored.type:
             try:
-                check = self._prepare(definition, await self._plugin_runner(definition))
+                check = await self._prepare_stored(definition)
             # Install a critical placeholder. The definition stays on disk for a later start.
             except (Rejected, DefinitionRefused) as error:
                 check = LocalCheck(stand_in(definition, error), UNUSABLE, FROM_API)
@@ -282,6 +282,19 @@ class LocalState:
             check.output = check.definition.notes
             self._stored_states[definition.id] = unknown
         self._put_check(check)
+
+    async def _prepare_stored(self, check: CheckDefinition) -> LocalCheck:
+        """Prepare a check from the disk. Raises `Rejected` or `DefinitionRefused`."""
+        try:
+            return self._prepare(check, await self._plugin_runner(check))
+        except DefinitionRefused:
+            # Version 0.9.0 stored `"dns": {"dns": "a"}` like `"dns": "a"`, so try the object too.
+            if check.plugin_settings.keys() == {check.plugin_type}:
+                check = replace(check, plugin_settings={check.plugin_type: check.plugin_settings})
+                with suppress(DefinitionRefused):
+                    if (runner := await self._plugin_runner(check)) is not None:
+                        return self._prepare(check, runner)
+            raise
 
     async def run(self) -> None:
         """Run checks, store their states and remove critical services, until cancelled."""

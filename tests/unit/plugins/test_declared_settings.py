@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from registry.agent.local.preparing import prepare_check
+from registry.agent.local.state import LocalState
 from registry.agent.watches.handlers import make_handler
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_watch
@@ -19,6 +20,7 @@ from registry.config.values import AgentConfig
 from registry.errors import RegistryError
 from registry.hooks import CheckDefinition, CheckResult, CheckType, WatchHandler, hookimpl
 from registry.plugins import Plugins
+from registry.values.text.durations import SECOND
 
 
 class Target(msgspec.Struct):
@@ -127,3 +129,27 @@ def test_an_unusable_type_is_an_error_of_the_plugin(kind: Any) -> None:
         plugins.add("mine", Plugin(kind))
         assert plugins.check_types() == []
         assert "CheckType.settings: " in plugins.report()[0]["Errors"][0]
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"), [(str, ["a"]), (Target, [Target("a")]), (str | Target, ["a"]), (int, [])]
+)
+async def test_the_type_decides_what_an_ambiguous_stored_check_means(
+    tmp_path: Path, kind: Any, expected: list[object]
+) -> None:
+    """Version 0.9.0 stored `"mine": "a"` and `"mine": {"mine": "a"}` in this same form."""
+    stored = CheckDefinition(
+        id="c", name="c", interval_ns=SECOND, plugin_type="mine", plugin_settings={"mine": "a"}
+    )
+    with closing(Plugins()) as plugins:
+        plugins.add("mine", Plugin(object))
+        local = LocalState(AgentConfig(), plugins.check_type, data_dir=tmp_path)
+        await local.start()
+        await local.add_check(stored)
+    with closing(Plugins()) as plugins:
+        plugins.add("mine", plugin := Plugin(kind))
+        local = LocalState(AgentConfig(), plugins.check_type, data_dir=tmp_path)
+        await local.start()
+    assert plugin.received == expected
+    assert (local.checks["c"].type_name == "mine") == bool(expected)
+    assert ("Expected `int`, got `str`" in local.checks["c"].output) != bool(expected)
