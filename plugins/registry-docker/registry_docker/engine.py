@@ -61,7 +61,7 @@ class Entry(NamedTuple):
 class Follower:
     """Tracks the instances of one Docker engine. They stay registered while Docker is down."""
 
-    def __init__(self, context: PluginContext) -> None:
+    def __init__(self, context: PluginContext[Settings]) -> None:
         self._context = context
         self._task: asyncio.Task[Any] | None = None
         self._containers: defaultdict[str, Lifecycle] = defaultdict(Lifecycle)  # by id

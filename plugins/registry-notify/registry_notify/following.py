@@ -20,6 +20,7 @@ from . import messages
 from .incidents import Incidents
 from .messages import SENT_KEY, STATE_KEY, State, sent_number
 from .outages import find_outages, is_healthy
+from .settings import Settings
 
 KINDS = ("release", "commit", "check", "service", "node", "member", "maintenance", "drain")
 PAGE = 1000
@@ -31,7 +32,7 @@ ALARMS_MAX = 1000
 STARTING_MAX = 10_000
 
 
-async def follow_timeline(context: PluginContext, term: int) -> None:
+async def follow_timeline(context: PluginContext[Settings], term: int) -> None:
     """Turn timeline entries into messages, from the stored cursor or else from now on."""
     timeline = context.api.timeline
     if await context.store.get(STATE_KEY) is None:
@@ -48,7 +49,7 @@ async def follow_timeline(context: PluginContext, term: int) -> None:
 class Follower:
     """Turns timeline entries into messages. A new leader restarts the timing of outages."""
 
-    def __init__(self, context: PluginContext, state: State, stored_index: int) -> None:
+    def __init__(self, context: PluginContext[Settings], state: State, stored_index: int) -> None:
         self._context = context
         self._state = state
         self._stored_index = stored_index

@@ -15,7 +15,7 @@ from registry.plugin_api import Backoff
 
 from .backlog import Backlog, Delivery
 from .messages import SENT_KEY, STATE_KEY, Message, State, sent_number
-from .settings import apprise_for
+from .settings import Settings, apprise_for
 
 TIMEOUT_S = 10.0
 RETRY = Backoff(1.0, 60.0)
@@ -42,7 +42,7 @@ class BadContent(Refused):
     """The receiver says that the message is the reason."""
 
 
-async def send_messages(context: PluginContext, term: int) -> None:
+async def send_messages(context: PluginContext[Settings], term: int) -> None:
     store = context.store
     backlog = Backlog(0)
     retries = 0
@@ -64,7 +64,9 @@ async def send_messages(context: PluginContext, term: int) -> None:
         retries = retries + 1 if due else 0
 
 
-async def _finish_one(context: PluginContext, backlog: Backlog, due: list[Delivery]) -> bool:
+async def _finish_one(
+    context: PluginContext[Settings], backlog: Backlog, due: list[Delivery]
+) -> bool:
     """Try these messages until one is accepted or skipped. Returns whether that happened."""
     send = _send_signed if context.settings.secret else _send_with_apprise
     for delivery in due:
@@ -88,7 +90,7 @@ async def _finish_one(context: PluginContext, backlog: Backlog, due: list[Delive
     return False
 
 
-async def _send_with_apprise(context: PluginContext, message: Message) -> None:
+async def _send_with_apprise(context: PluginContext[Settings], message: Message) -> None:
     def send() -> bool:
         kind = APPRISE_TYPES.get(message.event, "info")
         sender = apprise_for(context.settings.url)
@@ -98,7 +100,7 @@ async def _send_with_apprise(context: PluginContext, message: Message) -> None:
         raise Refused("Apprise could not send; try `apprise -vv -b test URL`")
 
 
-async def _send_signed(context: PluginContext, message: Message) -> None:
+async def _send_signed(context: PluginContext[Settings], message: Message) -> None:
     import httpx  # imported here: only agents with settings need it
 
     settings, body, now = context.settings, msgspec.json.encode(message), int(time.time())
