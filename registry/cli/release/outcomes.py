@@ -167,7 +167,7 @@ class Follower:
                 text, wait_s = f"{text}, {screen.span(round(left.total_seconds()))} left", 1
             # Without a terminal, print a line for each phase and not for each instance.
             news = rollout.state, rollout.steps, rollout.phase, rollout.paused, rollout.held
-            has_begun = rollout.taken or state_of(rollout) != "running"
+            has_begun = rollout.taken or rollout.held or state_of(rollout) != "running"
             if self._is_live or (has_begun and news != logged):
                 self._show(text)
                 logged = news
