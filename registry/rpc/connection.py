@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
-import struct
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from registry.errors import ConnectionLost, RemoteProtocolError, Unreachable
@@ -15,6 +12,7 @@ from registry.rpc import stream
 from registry.rpc.faults import error_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import AnyFrame, ConnectionLimits, Hello, Side, Stream, StreamPhase
+from registry.runtime import sockets
 from registry.values.wire.source_address import source_address
 
 if TYPE_CHECKING:
@@ -268,9 +266,8 @@ class Connection(asyncio.Protocol):
 
         Otherwise an old write could arrive after a partition heals, and overwrite newer writes.
         """
-        if self._transport and (sock := self._transport.get_extra_info("socket")):
-            with suppress(OSError):
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        if self._transport:
+            sockets.set_reset_on_close(self._transport, is_on=True)
 
     def _end(self, reason: str) -> None:
         if self._stream.phase is StreamPhase.CLOSED and self._transport is None:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import socket
-import struct
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from uvicorn.protocols.http.flow_control import FlowControl
 
 from registry.http.api import HeaderName
 from registry.http.connections.memory import ConnectionMemory
+from registry.runtime import sockets
 
 #: Over TLS, long bodies are written in slices of this size. The TLS layer copies all that it is
 #: given, and flow control does not see that copy.
@@ -63,9 +61,8 @@ class Output(FlowControl):
 
     def set_reset_on_close(self, is_on: bool) -> None:
         """Choose whether the client sees an error when the connection closes, or the agent dies."""
-        if not self.is_closing() and (sock := self._wire.get_extra_info("socket")):
-            with suppress(OSError):  # the client may have left
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_on, 0))
+        if not self.is_closing():
+            sockets.set_reset_on_close(self._wire, is_on=is_on)
 
     def close(self) -> None:
         """Do nothing: the connection closes itself, once that cannot destroy the response."""
