@@ -496,3 +496,5 @@ def test_a_bad_kubeconfig_is_reported_without_its_content(
     agent.configure(namespaces=["*"], kubeconfig=str(tmp_path / "bad"))
     expect_log(caplog, "is not a kubeconfig")
     assert "s3cret" not in caplog.text
+    expect(lambda: "cannot watch Kubernetes" in str(agent.get("operator/findings")), True)
+    assert "s3cret" not in str(agent.get("operator/findings"))
