@@ -126,6 +126,7 @@ COMMANDS = {
     "release wait": ("release.rollouts", "Wait for the rollouts of a release"),
     "reload": ("cluster", "Reload an agent's configuration"),
     "rotate ca": ("rotate.authority", "Replace the certificate authority and its certificates"),
+    "rotate certificates": ("rotate.renewal", "Renew the certificates, also expired ones"),
     "rotate gossip": ("rotate.gossip", "Replace the gossip key"),
     "rotate secrets": ("rotate.secrets", "Replace the key that encrypts secrets"),
     "rtt": ("rtt", "Estimate the round-trip time between two nodes"),

@@ -61,12 +61,33 @@ def new_authority(
     private = _private_key(key)
     # The number keeps names unique. TLS could confuse two trusted authorities with one name.
     subject = _subject(f"{name} {x509.random_serial_number() % 16**16:x}" if is_numbered else name)
-    builder = _builder(subject, subject, private.public_key(), lifetime, is_authority=True)
+    period = _from_now(lifetime)
+    builder = _builder(subject, subject, private.public_key(), period, is_authority=True)
     if domains:
         builder = builder.add_extension(x509.NameConstraints(_names(domains), None), critical=True)
     if uri:
         names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
         builder = builder.add_extension(names, critical=False)
+    return _signed(builder, private)
+
+
+def extended_authority(former: x509.Certificate, key: str, lifetime: timedelta) -> str:
+    """Return a copy of a root authority that expires `lifetime` from now. Raises `Rejected`.
+
+    It has the same name and key, so either copy verifies the certificates that the other signed.
+    """
+    if not _has_issued(former, former):
+        raise Rejected("another authority has signed this authority, and must extend it")
+    private = _signer(former, key)
+    builder = x509.CertificateBuilder(
+        issuer_name=former.subject,
+        subject_name=former.subject,
+        public_key=private.public_key(),
+        serial_number=x509.random_serial_number(),
+        not_valid_before=former.not_valid_before_utc,
+        not_valid_after=datetime.now(UTC) + lifetime,
+        extensions=list(former.extensions),
+    )
     return _signed(builder, private)
 
 
@@ -76,28 +97,27 @@ def new_certificate(
     public: str,
     *,
     name: str,
-    lifetime: timedelta,
+    lifetime: timedelta | None,
     dns_names: Sequence[str],
     addresses: Sequence[str] = (),
     serves: bool = True,
 ) -> str:
     """Return a certificate for the key `public`. Raises `Rejected` for an invalid argument.
 
-    Its holder can be a TLS client and, with `serves`, a TLS server.
+    Its holder can be a TLS client and, with `serves`, a TLS server. If `lifetime` is None, it is
+    valid exactly when its authority is, whatever the clock of this machine says.
     """
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if serves else [])]
     rights = x509.ExtendedKeyUsage(uses), x509.SubjectAlternativeName(_names(dns_names, addresses))
     return _issued(authority, authority_key, public, _subject(name), lifetime, rights)
 
 
-def renewed_certificate(
-    former: str, authority: str, authority_key: str, public: str, lifetime: timedelta
-) -> str:
-    """Like `new_certificate`, with the names and uses of the certificate `former`."""
+def renewed_certificate(former: str, authority: str, authority_key: str, public: str) -> str:
+    """Return a certificate with the names and uses of `former`, valid as long as the authority."""
     old = _certificate(former)
     kinds = (x509.ExtendedKeyUsage, x509.SubjectAlternativeName)
     rights = [each.value for each in old.extensions if isinstance(each.value, kinds)]
-    return _issued(authority, authority_key, public, old.subject, lifetime, rights)
+    return _issued(authority, authority_key, public, old.subject, None, rights)
 
 
 def _issued(
@@ -105,14 +125,16 @@ def _issued(
     authority_key: str,
     public: str,
     subject: x509.Name,
-    lifetime: timedelta,
+    lifetime: timedelta | None,
     rights: Iterable[x509.ExtensionType],
 ) -> str:
     issuer = _certificate(authority)
-    signer = _private_key(authority_key)
-    if issuer.public_key() != signer.public_key():
-        raise Rejected("the key does not belong to the certificate of the authority")
-    builder = _builder(subject, issuer.subject, _public_key(public), lifetime, is_authority=False)
+    signer = _signer(issuer, authority_key)
+    if lifetime is None:
+        period = issuer.not_valid_before_utc, issuer.not_valid_after_utc
+    else:
+        period = _from_now(lifetime)
+    builder = _builder(subject, issuer.subject, _public_key(public), period, is_authority=False)
     for each in rights:
         builder = builder.add_extension(each, critical=False)
     for extension in issuer.extensions:
@@ -184,15 +206,29 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
     return True
 
 
+def _signer(
+    authority: x509.Certificate, key: str
+) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
+    private = _private_key(key)
+    if authority.public_key() != private.public_key():
+        raise Rejected("the key does not belong to the certificate of the authority")
+    return private
+
+
+def _from_now(lifetime: timedelta) -> tuple[datetime, datetime]:
+    now = datetime.now(UTC)
+    return now - CLOCK_SKEW, now + lifetime
+
+
 def _builder(
     subject: x509.Name,
     issuer: x509.Name,
     public: ec.EllipticCurvePublicKey | rsa.RSAPublicKey,
-    lifetime: timedelta,
+    period: tuple[datetime, datetime],
     *,
     is_authority: bool,
 ) -> x509.CertificateBuilder:
-    now = datetime.now(UTC)
+    start, end = period
     serial = x509.random_serial_number()
     usage = x509.KeyUsage(
         digital_signature=True,
@@ -207,8 +243,8 @@ def _builder(
     )
     return (
         x509.CertificateBuilder(issuer, subject, public, serial)
-        .not_valid_before(now - CLOCK_SKEW)
-        .not_valid_after(now + lifetime)
+        .not_valid_before(start)
+        .not_valid_after(end)
         .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)

@@ -21,7 +21,7 @@ from registry.cli.rotate.rotation import Rotation
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.errors import RegistryError
 from registry.http.connections.exchange import http_date
-from registry.runtime.certificates import new_authority, new_key
+from registry.runtime.certificates import new_authority, new_certificate, new_key, public_key
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.secrets import with_secrets
@@ -401,6 +401,81 @@ def test_an_expired_certificate_is_named(tmp_path: Path, capsys: Output, name: s
     (site.files.path / name).write_text(new_authority(new_key(), "old", timedelta(minutes=-1)))
     assert site.rotate("ca", "-wait=0s") == 1
     assert f"{name} is valid only from" in capsys.readouterr().err
+
+
+def test_no_agent_still_misses_its_token_after_create_tokens(site: Hosts) -> None:
+    def causes() -> set[str]:
+        return {it["Cause"] for it in site.admin().get("/v1/internal/ui/blocked-records").json()}
+
+    assert site.run("init", "-add", f"-server=b={site.address('b')}") == 0
+    site.copy("b")
+    site.start("b")
+    wait_until(lambda: "unknown-token" in causes(), "the report of b")
+    assert site.run("init", "-create-tokens") == 0
+    assert not causes()
+
+
+def expire(site: Hosts, stem: str) -> None:
+    secrets = site.files.secrets()
+    certificate = new_certificate(
+        secrets.authority,
+        secrets.authority_key,
+        public_key((site.files.path / f"{stem}-key.pem").read_text()),
+        name="expired",
+        lifetime=timedelta(minutes=-1),
+        dns_names=["server.dc1.consul"],
+        addresses=[site.address("a")],
+    )
+    (site.files.path / f"{stem}.pem").write_text(certificate)
+
+
+def test_a_renewal_replaces_only_expired_certificates(
+    site: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    secrets = site.files.secrets()
+    expire(site, "hosts/a/server")
+    expire(site, "admin/cli")
+    site.deploy(site.files.hosts / "a")
+    with pytest.raises(AgentUnreachable, match="expired"):
+        site.admin().get("/v1/status/leader")
+    site.unreachable = "a"
+    assert site.rotate("certificates", "-wait=0s") == 1
+    site.unreachable = ""
+    deployed = []
+
+    def deploy(rotation: Rotation, folder: Path) -> None:
+        deployed.append({each.name for each in folder.iterdir()})
+        site.deploy(folder)
+
+    monkeypatch.setattr(Rotation, "_run_deploy", deploy)
+    assert site.rotate("certificates") == 0
+    site.works()
+    assert site.rotate("certificates") == 0
+    assert deployed == [{"ca.pem", "server.pem", "server-key.pem"}]
+    assert site.files.secrets() == secrets
+
+
+def test_a_renewal_in_the_last_year_extends_the_authority_on_all_hosts(site: Hosts) -> None:
+    site.add("client", "web")
+    site.works()
+    former = site.files.authority()
+    old_copy = shutil.copy(site.root / "web/ca.pem", site.root)
+    later = former.not_valid_after_utc - timedelta(days=30)
+    with pytest.MonkeyPatch.context() as patch:
+        for module in ("cli.rotate.renewal", "runtime.certificates"):
+            patch.setattr(f"registry.{module}.datetime", Mock(now=lambda zone: later))
+        assert site.rotate("certificates") == 0
+    for name in ("web/ca.pem", "a/ca.pem", "a/server.pem"):
+        end = directory.read_certificate(site.root / name).not_valid_after_utc
+        assert end == later + timedelta(days=5 * 365), name
+    assert Client(site.admin().settings._replace(ca_file=old_copy)).get("/v1/status/leader").json()
+
+
+def test_a_renewal_does_not_bring_back_a_replaced_authority(site: Hosts, capsys: Output) -> None:
+    old = shutil.copytree(site.files.path, site.root / "old")
+    assert site.rotate("ca") == 0
+    assert main(["rotate", "certificates", f"-dir={old}", "-wait=0s"]) == 1
+    assert "has not signed the certificate of a" in capsys.readouterr().err
 
 
 def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Hosts, capsys: Output) -> None:

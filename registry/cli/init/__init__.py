@@ -5,5 +5,6 @@
 
 A token exists only in a running cluster, but an agent needs its own from the start. So `init`
 chooses the secrets and writes them into the configurations. `tokens.py` creates the tokens once the
-servers have a leader, and again after a restore; the agents retry until then.
+servers have a leader, and again after a restore; the agents retry until then. `readiness.py` waits
+for those retries.
 """

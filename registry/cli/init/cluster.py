@@ -5,13 +5,11 @@ from __future__ import annotations
 import ipaddress
 import json
 import uuid
-from datetime import timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from msgspec import Struct
 
-from registry.cli.tls.create import CERTIFICATE_DAYS
 from registry.runtime.certificates import new_certificate, new_key, public_key
 
 DOMAIN = "consul"
@@ -28,6 +26,9 @@ _AUDIT_ROTATION = {"rotate_bytes": 25_000_000, "rotate_max_files": 10}
 
 #: The comment after a key in `admin/secrets.keys` that only older snapshots need.
 RETIRED = "# retired"
+
+#: The policy with which the servers of secondary datacenters copy the primary's tokens.
+REPLICATION_POLICY = "registry-init-replication"
 
 #: The content of each file, by its name.
 Files = dict[str, str]
@@ -52,7 +53,15 @@ class Host(Struct, frozen=True):
         return f"[{self.address}]" if ":" in self.address else self.address
 
 
-class Cluster(Struct, frozen=True):
+class Primary(Struct, frozen=True):
+    """How the servers of a secondary datacenter reach the primary datacenter."""
+
+    datacenter: str
+    addresses: tuple[str, ...]
+    replication_token: str
+
+
+class Cluster(Struct, frozen=True, omit_defaults=True):
     """What the configurations of all agents share. Hosts that are added later need it too."""
 
     datacenter: str
@@ -60,6 +69,7 @@ class Cluster(Struct, frozen=True):
     bootstrap_expect: int
     gossip_key: str
     dns_token: str
+    primary: Primary | None = None  # None in the primary datacenter itself
 
 
 class Secrets(NamedTuple):
@@ -80,7 +90,7 @@ def dns_token(cluster: Cluster) -> dict[str, Any]:
     """Return the body for `PUT /v1/acl/token`: read on nodes, services and prepared queries."""
     return {
         "SecretID": cluster.dns_token,
-        "Description": "DNS of all agents",
+        "Description": _description(cluster, "DNS of all agents"),
         "TemplatedPolicies": [{"TemplateName": "builtin/dns"}],
     }
 
@@ -89,9 +99,23 @@ def agent_token(cluster: Cluster, node: str, secret: str) -> dict[str, Any]:
     """Return the body for `PUT /v1/acl/token`: write on this node, and read on services."""
     return {
         "SecretID": secret,
-        "Description": f"Agent {node}",
+        "Description": _description(cluster, f"Agent {node}"),
         "NodeIdentities": [{"NodeName": node, "Datacenter": cluster.datacenter}],
     }
+
+
+def replication_token(cluster: Cluster, primary: Primary) -> dict[str, Any]:
+    """Return the body for `PUT /v1/acl/token`: read and write on all tokens and policies."""
+    return {
+        "SecretID": primary.replication_token,
+        "Description": _description(cluster, "ACL replication"),
+        "Policies": [{"Name": REPLICATION_POLICY}],
+    }
+
+
+def _description(cluster: Cluster, purpose: str) -> str:
+    """Name a secondary datacenter, because all datacenters share one list of tokens."""
+    return f"{purpose} in {cluster.datacenter}" if cluster.primary else purpose
 
 
 def keys_in_use(text: str) -> str:
@@ -104,7 +128,7 @@ def cli_files(cluster: Cluster, secrets: Secrets) -> Files:
     return _certificate_files("cli", cluster, secrets, addresses=[])
 
 
-def shared_files(secrets: Secrets) -> Files:
+def shared_files(cluster: Cluster, secrets: Secrets) -> Files:
     """Return the initial `server.json` and `client.json`, which the operator may edit.
 
     Security settings are in each `agent.json` instead, because copying a host's directory may leave
@@ -114,9 +138,10 @@ def shared_files(secrets: Secrets) -> Files:
         "server": True,
         "ports": {"https": HTTPS_PORT},
         "auto_encrypt": {"allow_tls": True},
-        "acl": {"tokens": {"initial_management": secrets.management_token.strip()}},
         "ui_config": {"enabled": True},
     }
+    if cluster.primary is None:
+        server["acl"] = {"tokens": {"initial_management": secrets.management_token.strip()}}
     client = {"auto_encrypt": {"tls": True}}
     return {SERVER_SETTINGS: _json(server), CLIENT_SETTINGS: _json(client)}
 
@@ -126,12 +151,19 @@ def host_files(
 ) -> Files:
     """Return one agent's own files. `config_dir` and `data_dir` are paths on its host."""
     config = _agent_config(cluster, host, token, config_dir, data_dir)
+    if cluster.primary:
+        config["primary_datacenter"] = cluster.primary.datacenter
     if not host.is_server:
         return {"ca.pem": secrets.authority, "agent.json": _json(config)}
     config["tls"]["defaults"] |= {
         "cert_file": str(config_dir / "server.pem"),
         "key_file": str(config_dir / "server-key.pem"),
     }
+    if cluster.primary:
+        config |= {"retry_join_wan": cluster.primary.addresses, "retry_interval_wan": "3s"}
+        # With copies of the tokens, this datacenter works while the primary is down.
+        config["acl"]["enable_token_replication"] = True
+        config["acl"]["tokens"]["replication"] = cluster.primary.replication_token
     # With `bootstrap_expect = 1`, an added server would start a second cluster instead of joining.
     founds_another = cluster.bootstrap_expect == 1 and len(cluster.servers) > 1
     config |= {
@@ -193,7 +225,9 @@ def _certificate_files(
         secrets.authority_key,
         public_key(key),
         name=name,
-        lifetime=timedelta(days=CERTIFICATE_DAYS),
+        # A shorter life would protect little: the key lies beside a token that may change all
+        # permissions, and that never expires.
+        lifetime=None,
         dns_names=[name, "localhost"],
         addresses=addresses,
         serves=kind == "server",

@@ -7,10 +7,9 @@ import re
 import shlex
 import sys
 from collections.abc import Sequence
-from datetime import date, timedelta
 from pathlib import Path
 
-from registry.cli.acl.ensure import with_leader
+from registry.cli.acl.ensure import ensure_policy, with_leader
 from registry.cli.command import (
     PROGRAM,
     CommandError,
@@ -19,11 +18,17 @@ from registry.cli.command import (
     command,
     duration_flag,
 )
-from registry.cli.init.cluster import CLIENT_SETTINGS, CONFIG_DIR, SERVER_SETTINGS, Host
-from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, validate_hosts
-from registry.cli.init.tokens import create_tokens
+from registry.cli.init.cluster import (
+    CLIENT_SETTINGS,
+    CONFIG_DIR,
+    REPLICATION_POLICY,
+    SERVER_SETTINGS,
+    Host,
+)
+from registry.cli.init.directory import DNS_TOKEN, SHARED_TOKENS, ClusterDirectory, validate_hosts
+from registry.cli.init.readiness import wait_for_agents
+from registry.cli.init.tokens import Revocations, create_tokens
 from registry.cli.output import warn
-from registry.cli.tls.create import AUTHORITY_DAYS, CERTIFICATE_DAYS
 from registry.client import Client
 from registry.values.text.durations import SECOND
 from registry.values.text.goflags import Flag, switch
@@ -54,13 +59,19 @@ _DATACENTER = r"[a-z0-9_-]{1,63}"
         metavar="path",
     ),
     Flag(
+        "primary",
+        "Directory of the primary datacenter, which the new datacenter joins.",
+        default="",
+        metavar="path",
+    ),
+    Flag(
         "revive",
         f"With -create-tokens: also the deleted token of this host, or {DNS_TOKEN}; repeatable.",
         repeat=True,
         metavar="name",
     ),
     Flag("server", "A server: NAME=ADDRESS; repeatable.", repeat=True, metavar="host"),
-    duration_flag("wait", "How long -create-tokens waits for a leader; default 1m.", 60),
+    duration_flag("wait", "How long -create-tokens waits for the cluster; default 1m.", 60),
     http="",
 )
 def init(call: Invocation) -> None:
@@ -73,13 +84,15 @@ def init(call: Invocation) -> None:
     $ registry init
     $ registry init -server=a=10.0.0.1 -server=b=10.0.0.2 -server=c=10.0.0.3 -client=web-1
     $ registry init -add -client=web-2
+    $ registry init -dir=dc2 -datacenter=dc2 -primary=registry-cluster -server=d=10.1.0.1
     """
     if call.arguments:
         raise UsageError(f"Unexpected argument {call.arguments[0]}: the directory is -dir")
     directory = ClusterDirectory(Path(call["dir"]))
     hosts = [_host(flag, text) for flag in ("server", "client") for text in call[flag] or []]
-    if call["datacenter"] and (call["add"] or call["create-tokens"]):
-        raise UsageError("-datacenter is only for a new cluster")
+    for flag in ("datacenter", "primary"):
+        if call[flag] and (call["add"] or call["create-tokens"]):
+            raise UsageError(f"-{flag} is only for a new cluster")
     if call["revive"] and not call["create-tokens"]:
         raise UsageError("-revive needs -create-tokens")
     if call["create-tokens"]:
@@ -88,6 +101,10 @@ def init(call: Invocation) -> None:
         _create_tokens(directory, call["wait"] / SECOND, call["revive"] or [])
     elif call["add"]:
         _add(directory, hosts)
+    elif call["primary"]:
+        if not call["datacenter"]:
+            raise UsageError("-primary needs -datacenter, the name of the new datacenter")
+        _create(directory, call["datacenter"], hosts, ClusterDirectory(Path(call["primary"])))
     else:
         _create(directory, call["datacenter"] or "dc1", hosts or LOCAL_SERVERS)
 
@@ -109,21 +126,24 @@ def _host(flag: str, text: str) -> Host:
     return Host(name, str(parsed), is_server=flag == "server")
 
 
-def _create(directory: ClusterDirectory, datacenter: str, hosts: Sequence[Host]) -> None:
+def _create(
+    directory: ClusterDirectory,
+    datacenter: str,
+    hosts: Sequence[Host],
+    primary: ClusterDirectory | None = None,
+) -> None:
     if not re.fullmatch(_DATACENTER, datacenter):
         raise UsageError(
             "-datacenter can have up to 63 lowercase letters, digits, dashes and underscores"
         )
     validate_hosts(hosts)
-    directory.create(datacenter, hosts)
+    directory.create(datacenter, hosts, primary)
     _print_hosts(directory, hosts)
     print(f"  {directory.path / SERVER_SETTINGS}: the settings of all servers; add yours here")
     print(f"  {directory.path / CLIENT_SETTINGS}: the settings of all client agents")
     print(f"  {directory.admin}: the CA key and the management token; do not copy it to any host")
-    print(
-        f"The certificates expire on {_day_in(CERTIFICATE_DAYS)}, and their CA on "
-        f"{_day_in(AUTHORITY_DAYS)}."
-    )
+    end = directory.authority().not_valid_after_utc.date()
+    print(f"The certificates expire on {end}; `{PROGRAM} rotate certificates` renews them.")
     if sum(each.is_server for each in hosts) < 3:
         print("With fewer than three servers, the cluster stops when one of them fails.")
     start, tokens = _start_commands(directory, hosts), _tokens_command(directory)
@@ -150,26 +170,39 @@ def _add(directory: ClusterDirectory, hosts: Sequence[Host]) -> None:
 
 
 def _create_tokens(directory: ClusterDirectory, wait_s: float, revived: Sequence[str]) -> None:
-    servers = [Client(directory.client_settings(each)) for each in directory.cluster().servers]
+    cluster = directory.cluster()
+    servers = [Client(directory.client_settings(each)) for each in cluster.servers]
     wanted = directory.tokens()
     if unknown := [name for name in revived if name not in wanted]:
         raise UsageError(f"-revive={unknown[0]}: {directory.path} has no such host")
     known = directory.revocations()
-    revoked, learned = with_leader(
-        servers, wait_s, lambda it: create_tokens(it, wanted, revived, known)
-    )
+
+    def create(server: Client) -> tuple[list[str], Revocations]:
+        if cluster.primary:
+            # Read from the primary too: a token that is not copied yet would look deleted.
+            server = Client(server.settings._replace(datacenter=cluster.primary.datacenter))
+            purpose = "Lets the servers of other datacenters copy the tokens"
+            ensure_policy(server, REPLICATION_POLICY, 'acl = "write"\n', purpose)
+        return create_tokens(server, wanted, revived, known)
+
+    revoked, learned = with_leader(servers, wait_s, create)
     if learned != known:
         directory.save_revocations(learned)
-    if DNS_TOKEN in revoked:
-        raise CommandError(
-            f"The DNS token was deleted: bring it back with -revive={DNS_TOKEN}, or write the "
-            f"current one to {directory.admin / 'cluster.json'}"
-        )
+    for name, title in SHARED_TOKENS.items():
+        if name in revoked:
+            raise CommandError(
+                f"The {title} was deleted: bring it back with -revive={name}, or write the "
+                f"current one to {directory.admin / 'cluster.json'}"
+            )
     for name in revoked:
         warn(
             f"{name} has no token, because it was deleted. If the host is gone, delete "
             f"{directory.hosts / name}. Otherwise bring the token back with -revive={name}."
         )
+    hosts = wanted.keys() - revoked
+    if reason := wait_for_agents(servers, hosts, wait_s, is_secondary=bool(cluster.primary)):
+        warn(f"Warning! The tokens exist, but may not work yet: {reason}. See `{PROGRAM} status`.")
+        return
     print(
         f"The cluster has a leader, and all {'other ' if revoked else ''}agents have their tokens."
     )
@@ -211,7 +244,3 @@ def _tokens_command(directory: ClusterDirectory) -> str:
 
 def _quoted(path: Path) -> str:
     return shlex.quote(str(path))
-
-
-def _day_in(days: int) -> date:
-    return date.today() + timedelta(days=days)

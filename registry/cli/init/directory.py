@@ -13,11 +13,12 @@ import json
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
+from cryptography.x509 import Certificate
 
 from registry.cli.command import PROGRAM, CommandError
 from registry.cli.commands.local import new_gossip_key
@@ -30,24 +31,29 @@ from registry.cli.init.cluster import (
     Cluster,
     Files,
     Host,
+    Primary,
     Secrets,
     agent_token,
     cli_files,
     dns_token,
     host_files,
     new_id,
+    replication_token,
     shared_files,
 )
 from registry.cli.init.tokens import Revocations
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
-from registry.runtime.certificates import new_authority, new_key
+from registry.runtime.certificates import certificates_in, new_authority, new_key
 from registry.runtime.private_files import open_private, replace_private_file, sync_directory
 
 T = TypeVar("T")
 
-#: The pseudo host name for the DNS token, as in `-revive=_dns`. No real host can have this name.
+#: Pseudo host names for the tokens that hosts share, as in `-revive=_dns`. No real host can have
+#: these names.
 DNS_TOKEN = "_dns"
+REPLICATION_TOKEN = "_replication"
+SHARED_TOKENS = {DNS_TOKEN: "DNS token", REPLICATION_TOKEN: "replication token"}
 
 #: The file of each secret. `tls cert create` finds the authority by these names.
 SECRET_FILES = Secrets(
@@ -66,23 +72,29 @@ class ClusterDirectory:
         self._journal = self.admin / "unwritten-files.json"
         self._revocations = self.admin / "revocations.json"
 
-    def create(self, datacenter: str, hosts: Sequence[Host]) -> None:
-        """Write a new cluster. Raises `CommandError` unless the directory is missing or empty."""
+    def create(
+        self, datacenter: str, hosts: Sequence[Host], primary: ClusterDirectory | None = None
+    ) -> None:
+        """Write a new cluster, which joins the datacenter of `primary` if that is given.
+
+        Raises `CommandError` unless the directory is missing or empty.
+        """
         if self.path.exists() and any(self.path.iterdir()):
             raise CommandError(f"{self.path} is not empty: choose another -dir, or use -add")
         servers = tuple(each for each in hosts if each.is_server)
-        cluster = Cluster(datacenter, servers, len(servers), new_gossip_key(), new_id())
-        key = new_key()
-        authority = new_authority(key, AUTHORITY_NAME, timedelta(days=AUTHORITY_DAYS))
-        secrets = Secrets(authority, key, f"{new_id()}\n", f"{new_gossip_key()}\n")
+        if primary:
+            cluster, secrets = _new_secondary(datacenter, servers, primary)
+        else:
+            cluster, secrets = _new_primary(datacenter, servers)
+        for_cli = cli_files(cluster, secrets)  # fails before any write if the authority is unusable
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _write(self.path, {".gitignore": "*\n", **shared_files(secrets)})
+        _write(self.path, {".gitignore": "*\n", **shared_files(cluster, secrets)})
         for folder in (self.admin, self.hosts):
             folder.mkdir(mode=0o700)
         if servers[0].is_local:
             self.data.mkdir(mode=0o700)
         _write(self.admin, dict(zip(SECRET_FILES, secrets, strict=True)))
-        _write(self.admin, cli_files(cluster, secrets) | {"env.sh": self._variables(servers[0])})
+        _write(self.admin, for_cli | {"env.sh": self._variables(servers[0])})
         self._write_hosts(cluster, hosts)
 
     def add(self, hosts: Sequence[Host]) -> None:
@@ -152,11 +164,20 @@ class ClusterDirectory:
                 f"{self._description} is missing: run {PROGRAM} init first, or name its -dir"
             ) from None
 
+    def secrets(self) -> Secrets:
+        return Secrets(*((self.admin / name).read_text() for name in SECRET_FILES))
+
+    def authority(self) -> Certificate:
+        """Return the authority that signs new certificates. Raises `CommandError`."""
+        return read_certificate(self.admin / SECRET_FILES.authority)
+
     def tokens(self) -> dict[str, dict[str, Any]]:
-        """Return each host's agent token by host name, and the DNS token. Raises `CommandError`."""
+        """Return the agent tokens by host name, and the shared tokens. Raises `CommandError`."""
         cluster = self.cluster()
         servers = {each.name for each in cluster.servers}
         tokens = {DNS_TOKEN: dns_token(cluster)}
+        if cluster.primary:
+            tokens[REPLICATION_TOKEN] = replication_token(cluster, cluster.primary)
         for path in sorted(self.hosts.glob("*/agent.json")):
             try:
                 config = json.loads(path.read_bytes())
@@ -206,7 +227,7 @@ class ClusterDirectory:
         return "".join(f"export REGISTRY_{name}={value}\n" for name, value in values.items())
 
     def _write_hosts(self, cluster: Cluster, hosts: Sequence[Host]) -> None:
-        secrets = Secrets(*((self.admin / name).read_text() for name in SECRET_FILES))
+        secrets = self.secrets()
         for host in hosts:
             folder = self.hosts / host.name
             local = (folder.absolute(), self.data.absolute() / host.name)
@@ -216,6 +237,50 @@ class ClusterDirectory:
             _write(folder, files)
             (folder / host.settings_file).symlink_to(Path("..", "..", host.settings_file))
         self.replace(self.described(cluster))
+
+
+def _new_primary(datacenter: str, servers: tuple[Host, ...]) -> tuple[Cluster, Secrets]:
+    cluster = Cluster(datacenter, servers, len(servers), new_gossip_key(), new_id())
+    key = new_key()
+    authority = new_authority(key, AUTHORITY_NAME, timedelta(days=AUTHORITY_DAYS))
+    return cluster, Secrets(authority, key, f"{new_id()}\n", f"{new_gossip_key()}\n")
+
+
+def _new_secondary(
+    datacenter: str, servers: tuple[Host, ...], directory: ClusterDirectory
+) -> tuple[Cluster, Secrets]:
+    """Take the gossip key, the authority and the management token from the primary's directory."""
+    if not directory.admin.is_dir():
+        raise CommandError(f"-primary={directory.path} is not a directory that `init` has written")
+    with directory.locked():
+        _validate_primary(directory, datacenter, servers)
+        first = directory.cluster()
+        secrets = directory.secrets()
+    primary = Primary(first.datacenter, tuple(it.url_address for it in first.servers), new_id())
+    cluster = Cluster(datacenter, servers, len(servers), first.gossip_key, new_id(), primary)
+    return cluster, secrets._replace(secrets_keys=f"{new_gossip_key()}\n")
+
+
+def _validate_primary(
+    directory: ClusterDirectory, datacenter: str, servers: Sequence[Host]
+) -> None:
+    cluster = directory.cluster()
+    if cluster.primary:
+        raise CommandError(
+            f"{cluster.datacenter} is not the primary datacenter: give -primary the directory of "
+            f"{cluster.primary.datacenter}"
+        )
+    if cluster.datacenter == datacenter:
+        raise CommandError(f"The primary is named {datacenter}: choose another -datacenter")
+    for kind in ("gossip", "ca"):
+        if directory.rotation_file(kind).exists():
+            raise CommandError(f"First finish `{PROGRAM} rotate {kind} -dir={directory.path}`")
+    if directory.authority().not_valid_after_utc < datetime.now(UTC):
+        raise CommandError(
+            f"The authority has expired: run `{PROGRAM} rotate certificates -dir={directory.path}`"
+        )
+    # Node names may repeat in another datacenter, so compare only the addresses.
+    validate_hosts([msgspec.structs.replace(it, name="") for it in (*cluster.servers, *servers)])
 
 
 def validate_hosts(hosts: Sequence[Host]) -> None:
@@ -233,6 +298,13 @@ def validate_hosts(hosts: Sequence[Host]) -> None:
             if word in seen:
                 raise CommandError(f"Two hosts have {word}: give each its own name and address")
             seen.add(word)
+
+
+def read_certificate(path: Path) -> Certificate:
+    """Return the first certificate of a file. Raises `CommandError` if it has none."""
+    if found := certificates_in(path.read_bytes()):
+        return found[0]
+    raise CommandError(f"{path} has no certificate: restore the file from your backup")
 
 
 def read_json(path: Path, kind: type[T]) -> T:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
@@ -14,7 +14,7 @@ from registry.cli.command import PROGRAM, Invocation, command, fails_as
 from registry.cli.init.directory import SECRET_FILES, ClusterDirectory
 from registry.cli.rotate.agents import ONLY_DATACENTER, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, open_rotation
-from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME, CERTIFICATE_DAYS
+from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import AgentUnreachable, Client
 from registry.runtime.certificates import (
     CLOCK_SKEW,
@@ -57,7 +57,7 @@ def rotate_ca(call: Invocation) -> None:
                 print("The old authority is trusted until you repeat this without -keep-old.")
                 return
         old = rotation.progress.old_authority
-        rotation.advance(3, partial(_trusting, rotation, lambda trusted: trusted | {old: ""}))
+        rotation.advance(3, partial(trusting_files, rotation, lambda trusted: trusted | {old: ""}))
         _deploy(rotation, "no agent trusts the old authority")
         rotation.finish()
     admin = rotation.directory.admin
@@ -92,14 +92,17 @@ def _begin(rotation: Rotation, *, others_are_gone: bool) -> None:
     )
 
     def is_ready() -> Behind:
-        refusal = f"Other datacenters depend on this authority: {_BY_HAND}"
+        refusal = (
+            f"Other datacenters depend on this authority. To renew it, run `{PROGRAM} rotate "
+            f"certificates`. To replace it, {_BY_HAND}"
+        )
         rotation.agents.validate_alone(refusal, others_are_gone=others_are_gone)
         return running()
 
     rotation.agents.until("all agents are running", is_ready)
     key = new_key()
     authority = new_authority(key, AUTHORITY_NAME, timedelta(days=AUTHORITY_DAYS))
-    files = partial(_trusting, rotation, lambda trusted: trusted | by_fingerprint(authority))
+    files = partial(trusting_files, rotation, lambda trusted: trusted | by_fingerprint(authority))
     rotation.advance(1, files, key=key, authority=authority, old_authority=old)
 
 
@@ -119,7 +122,7 @@ def _deploy(rotation: Rotation, goal: str) -> None:
     rotation.deploy_until(goal, rotation.by_fingerprints(error))
 
 
-def _trusting(
+def trusting_files(
     rotation: Rotation, change: Callable[[dict[str, str]], dict[str, str]]
 ) -> dict[Path, str]:
     """Apply `change` to each file of trusted CAs, keeping CAs that the operator has added."""
@@ -131,17 +134,18 @@ def _trusting(
 def _signed_files(rotation: Rotation) -> dict[Path, str]:
     admin, new = rotation.directory.admin, rotation.progress
     # `init -add` and `tls cert create` sign with the first authority of the file.
-    files = _trusting(rotation, lambda trusted: by_fingerprint(new.authority) | trusted)
+    files = trusting_files(rotation, lambda trusted: by_fingerprint(new.authority) | trusted)
     files[admin / SECRET_FILES.authority_key] = new.key
-    servers = rotation.hosts(only_servers=True).values()
-    for path in (admin / "cli.pem", *(each / "server.pem" for each in servers)):
-        key = files[path.with_stem(f"{path.stem}-key")] = new_key()
+    return files | renewed_files(rotation.certificate_paths(), new.authority, new.key)
+
+
+def renewed_files(paths: Iterable[Path], authority: str, authority_key: str) -> dict[Path, str]:
+    """Return a new key and certificate for each certificate file. Raises `CommandError`."""
+    files = {}
+    for path in paths:
+        key = new_key()
+        files[path.with_stem(f"{path.stem}-key")] = key
         with fails_as(str(path)):
-            files[path] = renewed_certificate(
-                path.read_text(),
-                new.authority,
-                new.key,
-                public_key(key),
-                timedelta(CERTIFICATE_DAYS),
-            )
+            former = path.read_text()
+            files[path] = renewed_certificate(former, authority, authority_key, public_key(key))
     return files

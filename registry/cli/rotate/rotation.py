@@ -16,7 +16,7 @@ from registry.api_objects.keys import FingerprintsObject
 from registry.cli.command import CommandError, Invocation
 from registry.cli.init.cluster import CONFIG_DIR
 from registry.cli.init.command import DEFAULT_DIRECTORY
-from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, read_json
+from registry.cli.init.directory import SHARED_TOKENS, ClusterDirectory, read_json
 from registry.cli.output import warn
 from registry.cli.processes import exit_text
 from registry.cli.rotate.agents import ABSENT, ANSWER_S, SILENT, WAIT, Agents, Behind
@@ -86,8 +86,13 @@ class Rotation:
     def hosts(self, *, only_servers: bool = False) -> dict[str, Path]:
         """The directory of each host by its name. `init -add` may add one at any time."""
         servers = {each.name for each in self.directory.cluster().servers}
-        names = sorted(self.directory.tokens().keys() - {DNS_TOKEN})
+        names = sorted(self.directory.tokens().keys() - SHARED_TOKENS.keys())
         return {n: self.directory.hosts / n for n in names if n in servers or not only_servers}
+
+    def certificate_paths(self) -> list[Path]:
+        """Return the certificate files of the command line and of the servers."""
+        servers = self.hosts(only_servers=True).values()
+        return [self.directory.admin / "cli.pem", *(each / "server.pem" for each in servers)]
 
     def by_fingerprints(
         self, error: Callable[[FingerprintsObject], str | None]
@@ -131,7 +136,7 @@ class Rotation:
             behind, hosts = check(), self.hosts()
             if due := sorted((behind.keys() & hosts.keys()) - served):
                 self.validate_files()
-                self._bring([hosts[name] for name in due])
+                self.deploy([hosts[name] for name in due])
                 served.update(due)
                 behind = check()
             by_hand = " (it is not in hosts/: change its files yourself)"
@@ -142,12 +147,13 @@ class Rotation:
 
         self.agents.until(goal, deploy_and_check)
 
-    def _bring(self, folders: Sequence[Path]) -> None:
+    def deploy(self, folders: Sequence[Path]) -> None:
+        """Deploy sibling folders, each named after its host, or print how to do that."""
         if self._deploy or self._servers[0].is_local:
             for folder in folders:
                 (self._run_deploy if self._deploy else self._reload)(folder)
             return
-        copy = f"scp -p {shlex.quote(str(self.directory.hosts))}/$h/* root@$h:{CONFIG_DIR}/"
+        copy = f"scp -p {shlex.quote(str(folders[0].parent))}/$h/* root@$h:{CONFIG_DIR}/"
         reload = f"ssh root@$h 'chown -R registry: {CONFIG_DIR} && systemctl reload registry'"
         loop = f"for h in {' '.join(each.name for each in folders)}; do {copy} && {reload}; done"
         print(f"\nRun in another terminal, or use -deploy:\n\n    {loop}\n", flush=True)
@@ -161,7 +167,7 @@ class Rotation:
             )
 
     def _reload(self, folder: Path) -> None:
-        host = agent_config(folder).get("client_addr", "127.0.0.1")
+        host = agent_config(self.directory.hosts / folder.name).get("client_addr", "127.0.0.1")
         address = f"http://[{host}]:8500" if ":" in host else f"http://{host}:8500"
         token_file = self.directory.client_settings(self._servers[0]).token_file
         try:
@@ -185,8 +191,8 @@ def has_directory(call: Invocation) -> bool:
 
 
 @contextmanager
-def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotation]:
-    """Begin a rotation, or resume the unfinished rotation.
+def open_directory(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotation]:
+    """Lock the directory of `init` for a rotation, without asking the cluster.
 
     `otherwise` is the advice to print if the cluster has no directory from `init`.
     """
@@ -200,16 +206,21 @@ def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotat
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise CommandError(f"Another rotation is running in {directory.path}") from None
-        rotation = Rotation(directory, kind, call["deploy"], call["wait"] / SECOND)
-        servers = rotation.hosts(only_servers=True).values()
-        validate_lifetimes([directory.admin / "cli.pem", *(it / "server.pem" for it in servers)])
+        yield Rotation(directory, kind, call["deploy"], call["wait"] / SECOND)
+
+
+@contextmanager
+def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotation]:
+    """Like `open_directory`, but also lock the cluster, and refuse an outdated directory."""
+    with open_directory(call, kind, otherwise) as rotation:
+        validate_lifetimes(rotation.certificate_paths())
 
         def is_current() -> Behind:
             # `rotate secrets` need not check the `secrets.keys` files, because it rewrites them.
             rotation.validate_files(with_secrets=kind != "secrets")
             return {}
 
-        with cluster_lock(rotation.agents, directory.path):
+        with cluster_lock(rotation.agents, rotation.directory.path):
             rotation.agents.until("the directory is current", is_current)
             yield rotation
 

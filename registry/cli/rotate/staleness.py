@@ -67,7 +67,7 @@ def validate_lifetimes(files: Iterable[Path]) -> None:
         if not from_ms <= now_ms() < until_ms:
             raise CommandError(
                 f"{path} is valid only from {time_text(from_ms)} to {time_text(until_ms)}. If this "
-                f"machine's clock is right, first renew it by hand: see `{PROGRAM} docs install`"
+                f"machine's clock is right, first run `{PROGRAM} rotate certificates`"
             )
 
 

@@ -64,7 +64,8 @@ def expiry_findings(members: Iterable[Member], now_s: float) -> list[Finding]:
             check="certificates",
             severity="critical" if each.at_s <= now_s else "warning",
             text=f"{each.describe(now_s)}.",
-            remedy="Replace it and run `registry reload` there.",
+            remedy="Run `registry rotate certificates` where you ran `registry init`. In other "
+            "clusters, replace the file and run `registry reload`.",
             node=each.node,
             is_public=True,
         )

@@ -100,6 +100,42 @@ def test_a_setting_reaches_all_hosts_of_its_kind_also_added_ones(cli: RunCommand
     assert not (CLUSTER / "hosts" / "e").exists()
 
 
+def test_a_second_datacenter_shares_only_what_it_must(cli: RunCommand) -> None:
+    cli("init", *SERVERS, "-dir=first")
+    assert cli("init", "-primary=first", "-datacenter=west", "-server=a=10.1.0.1").status == 0
+    assert cli("init", "-add", "-server=b=10.1.0.2", "-client=web").status == 0
+    first = {path.name: path.read_text() for path in Path("first/admin").iterdir()}
+    shared = {path.name for path, text in contents("admin").items() if text == first[path.name]}
+    assert shared == {"consul-agent-ca.pem", "consul-agent-ca-key.pem", "management.token"}
+    assert first["management.token"].strip() not in "".join(contents("hosts").values())
+    assert config("web")["encrypt"] == json.loads(first["cluster.json"])["gossip_key"]
+    assert config("web")["acl"]["tokens"].keys() == {"agent", "dns"}
+    assert config("b")["retry_join_wan"] == ["10.0.0.1", "10.0.0.2", "[fd00::3]"]
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("-primary=first -server=a=10.2.0.1", "needs -datacenter"),
+        ("-primary=first -datacenter=dc1 -server=a=10.2.0.1", "another -datacenter"),
+        ("-primary=first -datacenter=dc3 -server=x=10.0.0.1", "Two hosts have 10.0.0.1"),
+        ("-primary=first -datacenter=dc3", "needs servers"),
+        ("-primary=second -datacenter=dc3 -server=a=10.2.0.1", "the directory of dc1"),
+        ("-primary=missing -datacenter=dc3 -server=a=10.2.0.1", "is not a directory that"),
+        ("-primary=first -add -client=web", "only for a new cluster"),
+    ],
+)
+def test_a_datacenter_that_could_not_join_is_refused(
+    cli: RunCommand, line: str, message: str
+) -> None:
+    cli("init", "-dir=first", "-server=a=10.0.0.1")
+    cli("init", "-dir=second", "-primary=first", "-datacenter=dc2", "-server=a=10.1.0.1")
+    done = cli("init", *line.split())
+    assert (done.status, done.out, done.err.count("\n")) == (1, "", 1)
+    assert message in done.err
+    assert not CLUSTER.exists()
+
+
 def test_no_file_changes_while_no_server_answers(cli: RunCommand) -> None:
     cli("init", "-server=a=127.0.0.99")
     before = contents()
