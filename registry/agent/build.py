@@ -194,6 +194,7 @@ class AgentParts:
         node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
         self._role, self._plugins = role, resources.plugins
         self._extensions = self._plugins.from_features(agent_hook, config)
+        metrics.describe(spec for each in self._extensions for spec in each.metrics)
         used_permissions = (
             UsedPermissions(resources.observer, role.backend) if resources.observer else None
         )

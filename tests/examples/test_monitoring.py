@@ -152,6 +152,7 @@ def assert_described(text: str) -> None:
         spec = spec_of(name)
         assert spec is not None, name
         assert spec.kind == kind, name
+        assert f"# HELP {name} {spec.meaning}" in text
         for labels in re.findall(rf"(?m)^{name}\{{(.*)\}}", text):
             assert set(re.findall(r'(\w+)="', labels)) - {"quantile"} == set(spec.labels), name
 

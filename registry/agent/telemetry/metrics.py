@@ -23,6 +23,7 @@ from registry.agent.telemetry import runtime as runtime_metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.config.values import AgentConfig
 from registry.runtime import fair_queue
+from registry.values.reporting.metric_specs import MetricSpec
 
 INTERVAL_S = 10
 INTERVALS_KEPT = 6
@@ -149,6 +150,9 @@ class Metrics:
         #: Collectors of gauges that need a thread or another server. See `refresh`.
         self.slow_collectors: list[SlowCollector] = []
         self._gauges: dict[Series, float] = {}
+        self._specs: dict[str, MetricSpec] = {}
+        #: The descriptions whose names have a placeholder, by the text before it.
+        self._patterns: dict[str, MetricSpec] = {}
         self._counted: _Table = {}
         self._sampled: _Table = {}
 
@@ -197,6 +201,20 @@ class Metrics:
         if not self._host:
             return name
         return f"{self._prefix}{self._host}.{name.removeprefix(self._prefix)}"
+
+    # Descriptions
+
+    def describe(self, specs: Iterable[MetricSpec]) -> None:
+        for spec in specs:
+            table = self._patterns if spec.is_pattern else self._specs
+            name = self._prefix + spec.stem
+            table[name] = spec
+            table[self.with_host(name)] = spec
+
+    def spec_of(self, name: str) -> MetricSpec | None:
+        """Return the description of a metric by its full name. A plugin's metric has none."""
+        matches = (spec for stem, spec in self._patterns.items() if name.startswith(stem))
+        return self._specs.get(name) or next(matches, None)
 
     # Intervals
 

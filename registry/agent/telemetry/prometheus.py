@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from typing import TypeVar
 
 from registry.agent.telemetry.metrics import Aggregate, Hides, Metrics, Series
+from registry.agent.telemetry.specs import STANDARD
+from registry.values.reporting.metric_specs import MetricSpec
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -28,15 +30,17 @@ def render(metrics: Metrics, hides: Hides | None = None) -> str:
     gauges, counters, samples = metrics.cumulative(hides)
     # Export each gauge both with and without the host name, because alerts use the plain name.
     gauges |= {(metrics.with_host(name), labels): value for (name, labels), value in gauges.items()}
+    names = {name for name, _ in (*gauges, *counters, *samples)}
+    specs = {_FORBIDDEN.sub("_", name): metrics.spec_of(name) for name in names}
     lines: list[str] = []
     for name, rows in _by_name(gauges):
-        lines += _head(name, "gauge")
+        lines += _head(name, "gauge", specs[name])
         lines += [f"{name}{_labels(labels)} {_number(value)}" for labels, value in rows]
     for name, counts in _by_name(counters):
-        lines += _head(name, "counter")
+        lines += _head(name, "counter", specs[name])
         lines += [f"{name}{_labels(labels)} {_number(row.total)}" for labels, row in counts]
     for name, summaries in _by_name(samples):
-        lines += _head(name, "summary")
+        lines += _head(name, "summary", specs[name])
         for labels, row in summaries:
             lines += _summary(name, labels, row)
     return "\n".join(lines) + "\n"
@@ -44,15 +48,17 @@ def render(metrics: Metrics, hides: Hides | None = None) -> str:
 
 def render_process(values: Mapping[str, float]) -> str:
     """Return the result of `registry.agent.telemetry.host.measure_process` as text."""
+    specs = {each.name: each for each in STANDARD}
     lines: list[str] = []
     for name, value in values.items():
-        lines += _head(name, "counter" if name.endswith("_total") else "gauge")
+        lines += _head(name, "counter" if name.endswith("_total") else "gauge", specs.get(name))
         lines.append(f"{name} {_number(value)}")
     return "".join(f"{line}\n" for line in lines)
 
 
-def _head(name: str, kind: str) -> list[str]:
-    return [f"# HELP {name} {name}", f"# TYPE {name} {kind}"]
+def _head(name: str, kind: str, spec: MetricSpec | None) -> list[str]:
+    described = [f"# HELP {name} {spec.meaning} Unit: {spec.unit}."] if spec else []
+    return [*described, f"# TYPE {name} {kind}"]
 
 
 def _summary(name: str, labels: MetricLabels, row: Aggregate) -> list[str]:

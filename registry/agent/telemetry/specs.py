@@ -15,10 +15,10 @@ AGENT = (
     gauge("version", "1", "The label has `reported_version`.", "version", "pre_release"),
     counter("agent.checks.late", "runs", "Checks that were over a second late, or could not run."),
     timer("api.http", "An HTTP request, including the wait of a blocking read.", "method", "path"),
-    timer("http.METHOD.PATH", "The same under its old name, unless `disable_compat_1.9` is set."),
+    timer("http.METHOD.PATH", "The old name of `api.http`, unless `disable_compat_1.9` is set."),
     counter("client.api.catalog_CALL", "requests", "Requests to `/v1/catalog`.", "node"),
-    counter("client.api.success.catalog_CALL", "requests", "Those that succeeded.", "node"),
-    counter("client.rpc.error.catalog_CALL", "requests", "Those that failed.", "node"),
+    counter("client.api.success.catalog_CALL", "requests", "Successful catalog requests.", "node"),
+    counter("client.rpc.error.catalog_CALL", "requests", "Failed catalog requests.", "node"),
     counter("client.rpc", "calls", "Calls of this agent to a server."),
     counter("client.rpc.exceeded", "calls", "Calls that `limits.rpc_rate` refused."),
     counter("client.rpc.failed", "attempts", "A client agent got no server to answer."),
@@ -26,12 +26,12 @@ AGENT = (
     gauge("admission.refused", "requests", "Refused under overload since the start."),
     gauge("admission.abandoned", "requests", "Requests abandoned while queued, since startup."),
     gauge("http.cache.responses", "responses", "The content of the response cache."),
-    gauge("http.cache.bytes", "bytes", "Its size."),
-    gauge("http.cache.hits", "requests", "Answered from the cache since the start."),
-    gauge("http.cache.misses", "requests", "Not found in the cache since the start."),
-    gauge("http.cache.hit_rate", "0 to 1", "The share of hits since the start."),
+    gauge("http.cache.bytes", "bytes", "The size of the response cache."),
+    gauge("http.cache.hits", "requests", "Answered from the response cache since the start."),
+    gauge("http.cache.misses", "requests", "Not found in the response cache since the start."),
+    gauge("http.cache.hit_rate", "0 to 1", "The response cache's share of hits since the start."),
     gauge("views.count", "views", "Results of reads that this agent keeps current."),
-    gauge("views.bytes", "bytes", "Their estimated memory."),
+    gauge("views.bytes", "bytes", "The estimated memory of this agent's views."),
     counter("views.load", "reads", "Reads that found no view, and loaded one."),
     counter("views.refused", "results", "Results that cannot be a view, such as large ones."),
     counter("views.subscribe", "calls", "Subscriptions of a client agent at a server."),
@@ -43,17 +43,17 @@ PROCESS = (
     gauge("runtime.sys_bytes", "bytes", "Virtual memory."),
     gauge("runtime.heap_objects", "blocks", "Memory blocks that Python has allocated."),
     gauge("runtime.free_count", "objects", "Objects that the garbage collector has freed."),
-    gauge("runtime.malloc_count", "blocks", "The sum of the two above."),
+    gauge("runtime.malloc_count", "blocks", "Allocated blocks plus freed objects."),
     gauge("runtime.num_goroutines", "tasks", "Tasks and threads."),
     gauge("runtime.total_gc_runs", "runs", "Garbage collections since the start."),
-    gauge("runtime.total_gc_pause_ns", "ns", "Their total time."),
+    gauge("runtime.total_gc_pause_ns", "ns", "The total time of garbage collections."),
 )
 
 #: The standard process metrics. They go only to Prometheus, and have no prefix.
 STANDARD = (
     counter("process_cpu_seconds_total", "s", "CPU time."),
     gauge("process_open_fds", "files", "Open files and sockets."),
-    gauge("process_max_fds", "files", "Their limit."),
+    gauge("process_max_fds", "files", "The limit of open files and sockets."),
     gauge("process_resident_memory_bytes", "bytes", "Resident memory."),
     gauge("process_virtual_memory_bytes", "bytes", "Virtual memory."),
     gauge("process_start_time_seconds", "s", "Start time, since the Unix epoch."),
@@ -65,7 +65,7 @@ POOL = tuple(
         counter("serf.member.join", "members", "Members that joined or returned."),
         counter("serf.member.left", "members", "Members that left."),
         counter("serf.member.failed", "members", "Members that failed."),
-        counter("serf.member.flap", "members", "Members that returned within a minute of that."),
+        counter("serf.member.flap", "members", "Members that returned within a minute of failing."),
         counter("serf.member.update", "members", "Members that changed their tags."),
         counter("serf.member.reap", "members", "Failed or left members that were removed."),
         counter("serf.events", "events", "User events that arrived."),
@@ -74,12 +74,14 @@ POOL = tuple(
         summary("serf.queue.Event", "messages", "Events waiting to be sent."),
         summary("serf.queue.Query", "messages", "Queries waiting to be sent."),
         gauge("memberlist.health.score", "score", "Above 0, this agent doubts its own probes."),
-        counter("memberlist.degraded.probe", "probes", "Probes while that score was above 0."),
+        counter(
+            "memberlist.degraded.probe", "probes", "Probes while the health score was above 0."
+        ),
         timer("memberlist.probeNode", "A probe of another member."),
         timer("memberlist.pushPullNode", "An exchange of the whole list of members."),
         counter("memberlist.msg.alive", "messages", "Accepted reports that a member is alive."),
-        counter("memberlist.msg.suspect", "messages", "Accepted reports that it is suspect."),
-        counter("memberlist.msg.dead", "messages", "Accepted reports that it is dead."),
+        counter("memberlist.msg.suspect", "messages", "Accepted reports that a member is suspect."),
+        counter("memberlist.msg.dead", "messages", "Accepted reports that a member is dead."),
         counter("memberlist.udp.sent", "bytes", "Gossip sent over UDP."),
         counter("memberlist.udp.received", "bytes", "Gossip received over UDP."),
         counter("memberlist.tcp.sent", "bytes", "Gossip sent over TCP."),
@@ -98,13 +100,13 @@ ACL = (
 
 TLS = (
     gauge("agent.tls.cert.expiry", "s", "The time until the agent's certificate expires."),
-    gauge("agent.tls.ca.expiry", "s", "The same for an authority that the agent depends on."),
+    gauge("agent.tls.ca.expiry", "s", "The time until an authority of the agent expires."),
     gauge(
         "agent.tls.cert.expiring",
         FLAG,
-        "1 in the last 30 days; with `auto_encrypt`, only while the renewal is overdue.",
+        "1 in the certificate's last 30 days; with `auto_encrypt`, only if its renewal is overdue.",
     ),
-    gauge("agent.tls.ca.expiring", FLAG, "1 in the last 30 days of that authority."),
+    gauge("agent.tls.ca.expiring", FLAG, "1 in the last 30 days of the agent's authority."),
 )
 
 PLUGINS = (
@@ -126,7 +128,7 @@ SERVER = (
     gauge(
         "autopilot.failure_tolerance",
         "servers",
-        "Voter failures that can be tolerated. 0 and NaN as above.",
+        "Voter failures that can be tolerated. 0 without a leader, NaN if it does not answer.",
     ),
     gauge("members.servers", "agents", "Servers that are alive.", "datacenter"),
     gauge("members.clients", "agents", "Client agents that are alive.", "datacenter"),
@@ -134,7 +136,12 @@ SERVER = (
     gauge("state.nodes", "nodes", "Nodes in the catalog.", "datacenter"),
     gauge("state.services", "services", "Distinct service names.", "datacenter"),
     gauge("state.service_instances", "instances", "Instances of services.", "datacenter"),
-    gauge("state.billable_service_instances", "instances", "As Consul counts them.", "datacenter"),
+    gauge(
+        "state.billable_service_instances",
+        "instances",
+        "Instances of services, as Consul counts them.",
+        "datacenter",
+    ),
     gauge("state.kv_entries", "keys", "Keys in the KV store.", "datacenter"),
     gauge(
         "catalog.instances",
@@ -159,22 +166,22 @@ SERVER = (
         "Since each server's state was last compared. NaN if one never was.",
     ),
     gauge("raft.last_index", "index", "The last entry of this server's log."),
-    gauge("raft.applied_index", "index", "The last entry that it has applied."),
+    gauge("raft.applied_index", "index", "The last entry that this server has applied."),
     counter("raft.state.candidate", "elections", "This server began an election."),
-    counter("raft.state.leader", "changes", "It became the leader."),
-    counter("raft.state.follower", "changes", "It became a follower."),
-    counter("raft.transition.heartbeat_timeout", "changes", "It stopped hearing its leader."),
-    counter("raft.transition.leader_lease_timeout", "changes", "As leader, it lost its quorum."),
+    counter("raft.state.leader", "changes", "This server became the leader."),
+    counter("raft.state.follower", "changes", "This server became a follower."),
+    counter("raft.transition.heartbeat_timeout", "changes", "This server lost its leader."),
+    counter("raft.transition.leader_lease_timeout", "changes", "This leader lost its quorum."),
     timer("raft.rpc.appendEntries.storeLogs", "A follower writes entries to its disk."),
     timer("raft.fsm.apply", "Applying one batch of entries."),
     timer("raft.rpc.installSnapshot", "Receiving and installing the leader's snapshot."),
-    timer("raft.fsm.restore", "Installing it."),
-    gauge("raft.fsm.lastRestoreDuration", "ms", "The last such time; 0 at first."),
+    timer("raft.fsm.restore", "Installing a snapshot."),
+    gauge("raft.fsm.lastRestoreDuration", "ms", "The last installation of a snapshot; 0 at first."),
     summary("raft.thread.main.saturation", "0 to 1", "The CPU time of the event loop."),
-    summary("raft.thread.fsm.saturation", "0 to 1", "The same value."),
+    summary("raft.thread.fsm.saturation", "0 to 1", "The CPU time of the event loop."),
     counter("rpc.accept_conn", "connections", "Connections to the server port."),
     counter("rpc.request", "calls", "Calls from other agents."),
-    counter("rpc.request_error", "calls", "Those that ended with an error."),
+    counter("rpc.request_error", "calls", "Calls from other agents that ended with an error."),
     counter("rpc.query", "reads", "Reads of the state."),
     gauge("rpc.queries_blocking", "reads", "Blocking reads currently waiting."),
     counter("rpc.cross-dc", "calls", "Calls to another datacenter."),
@@ -185,10 +192,10 @@ SERVER = (
         *("limit_type", "op", "mode"),
     ),
     gauge("views.server.subscriptions", "agents", "Client agents that follow views here."),
-    gauge("views.server.followed", "views", "The views that they follow."),
-    gauge("views.server.results", "results", "The different results among these."),
-    gauge("views.server.bytes", "bytes", "Their memory."),
-    counter("views.server.reads", "reads", "Reads of the state for them."),
+    gauge("views.server.followed", "views", "The views that client agents follow here."),
+    gauge("views.server.results", "results", "The different results among the followed views."),
+    gauge("views.server.bytes", "bytes", "The memory of the followed views."),
+    counter("views.server.reads", "reads", "Reads of the state for the followed views."),
 )
 
 LEADER = (
@@ -205,11 +212,11 @@ LEADER = (
     ),
     timer("raft.snapshot.takeSnapshot", "Making a snapshot for a follower or a log engine."),
     timer("raft.fsm.snapshot", "Freezing the state for a follower's snapshot."),
-    timer("raft.snapshot.persist", "Writing that snapshot."),
+    timer("raft.snapshot.persist", "Writing a follower's snapshot."),
     timer("rpc.consistentRead", "Confirming the leadership for a `?consistent` read."),
     timer("leader.barrier", "The leader waits until it has applied its log."),
     timer("leader.reconcile", "Comparing all members with the catalog."),
-    timer("leader.reconcileMember", "The same for one member."),
+    timer("leader.reconcileMember", "Comparing one member with the catalog."),
     gauge("session_ttl.active", "sessions", "Sessions with a TTL. 0 on a follower."),
     timer("session_ttl.invalidate", "Ending sessions whose TTL has passed."),
 )
@@ -225,7 +232,7 @@ ENGINE = (
 
 DISK = (
     gauge("host.disk.size", "bytes", "The file system of the data directory.", "path"),
-    gauge("host.disk.used", "bytes", "Its used space.", "path"),
+    gauge("host.disk.used", "bytes", "The used space of the data directory's disk.", "path"),
     gauge("host.disk.available", "bytes", "The space that the agent can still use.", "path"),
     gauge("host.disk.used_percent", "%", "The used space, as `df` shows it.", "path"),
     gauge("host.disk.inodes_percent", "%", "The used inodes.", "path"),
@@ -238,9 +245,12 @@ HOST = (
     gauge("host.memory.used", "bytes", "Memory in use."),
     gauge("host.memory.used_percent", "%", "The share that is not available."),
     gauge("host.cpu.total", "%", "Busy time of all processors since the last measurement."),
-    gauge("host.cpu.STATE", "%", "Their time in `user`, `system`, `idle` and `iowait`."),
+    gauge("host.cpu.STATE", "%", "Processor time in `user`, `system`, `idle` and `iowait`."),
     gauge("host.uptime", "s", "Time since the machine booted."),
 )
+
+#: All tables except `STANDARD`.
+PREFIXED = (*AGENT, *PROCESS, *POOL, *ACL, *TLS, *PLUGINS, *SERVER, *LEADER, *ENGINE, *DISK, *HOST)
 
 
 def command_timers() -> list[MetricSpec]:

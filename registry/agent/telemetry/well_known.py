@@ -17,6 +17,7 @@ def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:
     metrics.collectors.append(
         lambda metrics: metrics.gauge("version", 1, version=config.reported_version, pre_release="")
     )
+    metrics.describe((*specs.PREFIXED, *specs.command_timers()))
     _declare(metrics, specs.AGENT)
     has_wan = config.server and config.ports.serf_wan > 0
     for network in ("lan", "wan") if has_wan else ("lan",):

@@ -1,4 +1,4 @@
-"""The description of a metric. The manual's reference of metrics is made from these."""
+"""The description of a metric. The manual and the help texts for Prometheus are made from these."""
 
 from __future__ import annotations
 
@@ -10,12 +10,17 @@ class MetricSpec(NamedTuple):
     name: str  # without the prefix; a final word in capitals is a placeholder
     kind: Literal["gauge", "counter", "summary"]
     unit: str
-    meaning: str
+    meaning: str  # Prometheus shows it alone, so it must not refer to a neighbour
     labels: tuple[str, ...] = ()
 
     @property
     def is_pattern(self) -> bool:
         return re.search(r"[._][A-Z]+$", self.name) is not None
+
+    @property
+    def stem(self) -> str:
+        """The name up to its first placeholder."""
+        return re.sub(r"(?<=[._])[A-Z.]+$", "", self.name)
 
 
 def gauge(name: str, unit: str, meaning: str, *labels: str) -> MetricSpec:

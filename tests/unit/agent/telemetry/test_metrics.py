@@ -7,6 +7,7 @@ import pytest
 
 from registry.agent.telemetry.metrics import SERIES_MAX, Aggregate, Metrics
 from registry.agent.telemetry.prometheus import render
+from registry.values.reporting.metric_specs import gauge, timer
 
 
 class Clock:
@@ -145,17 +146,18 @@ def test_the_number_of_series_is_bounded() -> None:
 
 def test_prometheus_text() -> None:
     metrics, _ = make()
+    metrics.describe([gauge("raft.last_index", "index", "The last entry.")])
+    metrics.describe([timer("http.METHOD.PATH", "A request.")])
     metrics.gauge("raft.last_index", 5)
     metrics.count("client.rpc", 2)
     metrics.timer("http.GET.v1.kv._", service='a"b').add(1.5)
     assert render(metrics) == (
-        "# HELP consul_raft_last_index consul_raft_last_index\n"
+        "# HELP consul_raft_last_index The last entry. Unit: index.\n"
         "# TYPE consul_raft_last_index gauge\n"
         "consul_raft_last_index 5\n"
-        "# HELP consul_client_rpc consul_client_rpc\n"
         "# TYPE consul_client_rpc counter\n"
         "consul_client_rpc 2\n"
-        "# HELP consul_http_GET_v1_kv__ consul_http_GET_v1_kv__\n"
+        "# HELP consul_http_GET_v1_kv__ A request. Unit: ms.\n"
         "# TYPE consul_http_GET_v1_kv__ summary\n"
         'consul_http_GET_v1_kv__{service="a\\"b",quantile="0.5"} 1.5\n'
         'consul_http_GET_v1_kv__{service="a\\"b",quantile="0.9"} 1.5\n'
@@ -163,6 +165,14 @@ def test_prometheus_text() -> None:
         'consul_http_GET_v1_kv___sum{service="a\\"b"} 1.5\n'
         'consul_http_GET_v1_kv___count{service="a\\"b"} 1\n'
     )
+
+
+def test_a_gauge_has_its_help_with_any_prefix_and_host() -> None:
+    metrics = Metrics(prefix="own", host="web-1")
+    metrics.describe([timer("http.METHOD.PATH", "A request."), gauge("http.size", "B", "A size.")])
+    metrics.gauge("http.size", 1)
+    for name in ("own_http_size", "own_web_1_http_size"):
+        assert f"# HELP {name} A size. Unit: B.\n" in render(metrics)
 
 
 def test_quantiles_cover_the_last_two_intervals() -> None:
