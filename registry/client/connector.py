@@ -94,6 +94,8 @@ class Connector:
         if isinstance(error, ConnectionRefusedError | FileNotFoundError | PermissionError):
             place = f"unix {self._unix}" if self._unix else f"tcp {urlsplit(self.url).netloc}"
             reason = f"dial {place}: connect: {reason.lower()}"
+        elif "certificate has expired" in reason or "CERTIFICATE_EXPIRED" in reason:
+            reason += "; `registry rotate certificates` renews the certificates of `registry init`"
         # In error messages, a Unix socket's path takes the place of the host.
         url = f"http://{quote(self._unix, safe='')}" if self._unix else self.url
         return AgentUnreachable(method, url + target, reason)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from datetime import timedelta
@@ -436,7 +438,7 @@ def test_a_renewal_replaces_only_expired_certificates(
     expire(site, "hosts/a/server")
     expire(site, "admin/cli")
     site.deploy(site.files.hosts / "a")
-    with pytest.raises(AgentUnreachable, match="expired"):
+    with pytest.raises(AgentUnreachable, match=r"expired.*rotate certificates"):
         site.admin().get("/v1/status/leader")
     site.unreachable = "a"
     assert site.rotate("certificates", "-wait=0s") == 1
@@ -469,6 +471,14 @@ def test_a_renewal_in_the_last_year_extends_the_authority_on_all_hosts(site: Hos
         end = directory.read_certificate(site.root / name).not_valid_after_utc
         assert end == later + timedelta(days=5 * 365), name
     assert Client(site.admin().settings._replace(ca_file=old_copy)).get("/v1/status/leader").json()
+
+
+def test_a_local_agent_that_cannot_verify_tokens_is_reloaded_by_signal(site: Hosts) -> None:
+    (site.files.admin / "management.token").write_text("unknown")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:  # the agent is only a thread
+        (site.files.data / "a.pid").write_text(str(process.pid))
+        Rotation(site.files, "certificates", "", 0).deploy([site.files.hosts / "a"])
+    assert process.returncode == -signal.SIGHUP
 
 
 def test_a_renewal_does_not_bring_back_a_replaced_authority(site: Hosts, capsys: Output) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import shlex
+import signal
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -167,7 +168,8 @@ class Rotation:
             )
 
     def _reload(self, folder: Path) -> None:
-        host = agent_config(self.directory.hosts / folder.name).get("client_addr", "127.0.0.1")
+        config = agent_config(self.directory.hosts / folder.name)
+        host = config.get("client_addr", "127.0.0.1")
         address = f"http://[{host}]:8500" if ":" in host else f"http://{host}:8500"
         token_file = self.directory.client_settings(self._servers[0]).token_file
         try:
@@ -177,8 +179,12 @@ class Rotation:
         except AgentUnreachable:
             pass  # a stopped agent reads the files when it starts
         except ApiError as error:
-            error.text = f"{folder.name} refuses to reload: {error.text}"
-            raise
+            if error.status != 403 or "pid_file" not in config:
+                error.text = f"{folder.name} refuses to reload: {error.text}"
+                raise
+            # Without a leader, as after certificates have expired, an agent cannot verify a token.
+            # It has just answered, so its process id is current.
+            os.kill(read_json(Path(config["pid_file"]), int), signal.SIGHUP)
 
 
 def has_directory(call: Invocation) -> bool:

@@ -65,7 +65,7 @@ def expiry_findings(members: Iterable[Member], now_s: float) -> list[Finding]:
             severity="critical" if each.at_s <= now_s else "warning",
             text=f"{each.describe(now_s)}.",
             remedy="Run `registry rotate certificates` where you ran `registry init`. In other "
-            "clusters, replace the file and run `registry reload`.",
+            "clusters, replace the file and reload the agent.",
             node=each.node,
             is_public=True,
         )
