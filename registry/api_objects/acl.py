@@ -2,8 +2,6 @@
 
 from typing import TypedDict
 
-import msgspec
-
 
 class RuleObject(TypedDict):
     Resource: str
@@ -52,11 +50,3 @@ class DenialObject(TypedDict):
     AccessorID: str
     Rule: str
     Policy: str
-
-
-class TokensInUse(msgspec.Struct, frozen=True, rename="pascal"):
-    """The agent, default and DNS tokens of a datacenter's live agents."""
-
-    accessors: list[str]
-    #: False while the leader awaits an agent's report, as after an election or the agent's start.
-    complete: bool

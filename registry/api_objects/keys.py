@@ -1,4 +1,4 @@
-"""Which keys the agents have: for gossip, for TLS and for secrets."""
+"""Which keys the agents have: for gossip, for TLS and for secrets. And which tokens they use."""
 
 import msgspec
 
@@ -55,3 +55,11 @@ class ServerKeysObject(ApiObject, frozen=True):
 class SecretsKeysObject(ApiObject, frozen=True):
     needed: list[NeededKeyObject]
     servers: list[ServerKeysObject]
+
+
+class TokensInUse(msgspec.Struct, frozen=True, rename="pascal"):
+    """The agent, default and DNS tokens of a datacenter's live agents."""
+
+    accessors: list[str]
+    #: False while the leader awaits an agent's report, as after an election or the agent's start.
+    complete: bool

@@ -7,8 +7,8 @@ from typing import Final, Literal
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.api_objects.acl import TokensInUse
 from registry.api_objects.diagnostics import BlockedRecord
+from registry.api_objects.keys import TokensInUse
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
 from registry.values.catalog import Adjustment

@@ -19,10 +19,11 @@ from typing import Annotated, NoReturn, TypeVar
 
 import msgspec
 
-from registry.api_objects.acl import TokensInUse
+from registry.api_objects.keys import TokensInUse
 from registry.cli.acl.objects import Fields, read_text
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
 from registry.cli.output import say_now, warn
+from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError, Client, token_of
 from registry.errors import RegistryError
 from registry.values.text.durations import SECOND
@@ -171,7 +172,7 @@ def _used_by_agents(client: Client, tokens: Mapping[str, Fields]) -> Mapping[str
         answer = client.get("/v1/internal/acl/agent-tokens", timeout=_ANSWER_S)
     except ApiError:  # as from the servers of an older version
         return tokens
-    used = msgspec.convert(answer.json(), TokensInUse)
+    used = decode(answer.json(), TokensInUse)
     if not used.complete:
         return tokens
     return {secret: it for secret, it in tokens.items() if it["AccessorID"] in used.accessors}

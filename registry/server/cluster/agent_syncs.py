@@ -22,8 +22,8 @@ from itertools import chain, islice
 
 from msgspec.structs import astuple, replace
 
-from registry.api_objects.acl import TokensInUse
 from registry.api_objects.diagnostics import BlockedRecord
+from registry.api_objects.keys import TokensInUse
 from registry.calls.syncs import (
     BLOCKED_MAX,
     FILE_KIND,

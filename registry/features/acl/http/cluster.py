@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from registry.api_objects.acl import TokensInUse
 from registry.api_objects.base import ApiObject
+from registry.api_objects.keys import TokensInUse
 from registry.calls.syncs import AgentTokensCall
 from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall
 from registry.features.acl.http.common import AclRoutes
