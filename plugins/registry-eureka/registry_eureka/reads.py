@@ -197,7 +197,8 @@ async def _listing(request: Request) -> Listing:
 
 def _readable_app(request: Request) -> str:
     app: str = request.path_params["app"].lower()
-    if not request.state.context.settings.covers(app):
+    settings: Settings = request.state.context.settings
+    if not settings.covers(app):
         raise HTTPException(404, "There is no such application")
     request.auth.validate("service", app, "read")
     return app

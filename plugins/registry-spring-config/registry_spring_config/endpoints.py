@@ -22,7 +22,7 @@ from .ciphers import MARK
 from .decrypting import Decrypter
 from .documents import rewritten
 from .placeholders import Placeholders
-from .settings import REFRESH_META
+from .settings import REFRESH_META, Settings
 from .sources import Source, property_sources
 
 T = TypeVar("T")
@@ -201,6 +201,7 @@ def _selection(request: Request) -> dict[str, Any]:
 
 
 def _validate_label(request: Request, label: str | None) -> None:
-    if label and label.replace("(_)", "/") not in request.state.context.settings.labels:
+    settings: Settings = request.state.context.settings
+    if label and label.replace("(_)", "/") not in settings.labels:
         remedy = "leave it out, or add it to plugins.settings.spring-config.labels"
         raise HTTPException(404, f"No such label, because releases have no branches: {remedy}")

@@ -22,7 +22,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return any(ip_address(address) in ip_network(each) for each in self.networks)
 
 
-async def _refresh(context: PluginContext, term: int) -> None:
+async def _refresh(context: PluginContext[Settings], term: int) -> None:
     from .refreshing import Refresher  # imported here: only a leader with settings loads httpx
 
     await Refresher(context).run()

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequ
 from contextlib import aclosing, suppress
 from functools import partial
 from ipaddress import ip_address
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import httpx
 
@@ -24,6 +24,9 @@ from registry.hooks import PluginContext
 from registry.plugin_api import InstanceHealth, InstanceReport, task_group
 
 from .settings import REFRESH_META
+
+if TYPE_CHECKING:
+    from .refresh_plugin import Settings
 
 T = TypeVar("T")
 
@@ -44,7 +47,7 @@ _Outdated = tuple[InstanceReport, tuple[str, str, int, str]]
 
 
 class Refresher:
-    def __init__(self, context: PluginContext) -> None:
+    def __init__(self, context: PluginContext[Settings]) -> None:
         self._context, self._api = context, context.api
         self._slots = asyncio.Semaphore(ALL_AT_ONCE)
         self._transport = httpx.AsyncHTTPTransport(limits=httpx.Limits(max_keepalive_connections=0))

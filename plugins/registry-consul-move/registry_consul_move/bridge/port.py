@@ -17,7 +17,7 @@ from typing import Final
 from registry.errors import Rejected
 from registry.hooks import PluginContext, ServerConnection
 
-from ..settings import read_authorities
+from ..settings import Settings, read_authorities
 from .caller import Caller
 from .memory import Memory
 from .messages import Request
@@ -45,7 +45,7 @@ _APPLICANT_BYTES_MAX: Final = 64 << 10
 _open = Counter[PluginContext]()
 
 
-async def serve(kind: int, context: PluginContext, connection: ServerConnection) -> None:
+async def serve(kind: int, context: PluginContext[Settings], connection: ServerConnection) -> None:
     """Serve a connection whose first byte was `kind`."""
     if not context.settings.bridge:
         raise Rejected("it is a Consul agent, and plugins.settings.consul-move.bridge is false")
@@ -87,7 +87,9 @@ async def serve(kind: int, context: PluginContext, connection: ServerConnection)
         ).run(received)
 
 
-async def _further_authorities(context: PluginContext, connection: ServerConnection) -> str:
+async def _further_authorities(
+    context: PluginContext[Settings], connection: ServerConnection
+) -> str:
     if not (file := context.settings.client_ca_file):
         return ""
     try:
