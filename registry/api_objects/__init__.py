@@ -1,4 +1,4 @@
-"""The responses of the registry's own endpoints: agents encode these types, commands decode them.
+"""The responses of the HTTP API: agents encode these types, commands decode them.
 
 A response that no command reads stays beside its endpoint. The modules here import little, because
 commands load them at each start. For the same reason, a response is a `TypedDict` and not an

@@ -1,4 +1,4 @@
-"""The responses of `/v1/operator` about the log engine, and about stopping an agent."""
+"""The responses of `/v1/operator` about the log engine, stopping an agent, Raft and usage."""
 
 from typing import TypedDict
 
@@ -29,3 +29,29 @@ class LogStatusObject(TypedDict):
     Host: str
     Warnings: list[str]
     Waiting: bool
+
+
+class RaftServerObject(TypedDict):
+    ID: str
+    Node: str
+    Address: str
+    Leader: bool
+    ProtocolVersion: str
+    Voter: bool
+
+
+class RaftConfigurationObject(TypedDict):
+    Servers: list[RaftServerObject]
+    Index: int
+
+
+class ServiceUsageObject(TypedDict):
+    Nodes: int
+    Services: int
+    ServiceInstances: int
+    ConnectServiceInstances: dict[str, int]
+    BillableServiceInstances: int
+
+
+class UsageObject(TypedDict):
+    Usage: dict[str, ServiceUsageObject]

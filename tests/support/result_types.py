@@ -1,4 +1,4 @@
-"""Mistakes with the results of queries and commands, which `make types` must find.
+"""Mistakes with the results of queries, commands and HTTP requests, which `make types` must find.
 
 This code never runs. Each `type: ignore` names the error that mypy must report on its line. Strict
 mypy fails on an unused comment, so a result that becomes `Any` fails here.
@@ -11,6 +11,12 @@ from typing import assert_type
 from registry.agent import reading
 from registry.agent.api.actor import Actor
 from registry.agent.facade import AgentFacade
+from registry.api_objects.operator import VerdictObject
+from registry.cli.on_call import reading as on_call
+from registry.cli.on_call.out_of_service import read_drains
+from registry.cli.release.outcomes import Follower
+from registry.cli.responses import decode
+from registry.client import Response
 from registry.http.api import ApiRequest, ApiResponse
 from registry.http.endpoints.kv import entry_object
 from registry.http.reads import JsonList, ask, respond
@@ -90,3 +96,21 @@ async def writes_keep_the_type(
 async def plugins_keep_the_type(actor: Actor, query: SessionInfo, command: SessionCreate) -> None:
     assert_type((await actor.fetch(query)).value, list[Session])
     assert_type(await actor.write(command), Session)
+
+
+def misspelt_field_in_status(reader: on_call.Reader) -> object:
+    drain = read_drains(reader)[0]
+    assert_type(drain.expires_at, str)
+    return drain.expires  # type: ignore[attr-defined]
+
+
+def misspelt_field_in_release_wait(follower: Follower) -> object:
+    standing = follower.wait(()).value.applications[0]
+    assert_type(standing.paused, bool)
+    return standing.pause  # type: ignore[attr-defined]
+
+
+def misspelt_key_of_a_response(answer: Response) -> object:
+    verdict = decode(answer.json(), VerdictObject)
+    assert_type(verdict["OK"], bool)
+    return verdict["Ok"]  # type: ignore[typeddict-item]

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypedDict
 
-from registry.api_objects.operator import LogStatusObject, MigrationObject, VerdictObject
+from registry.api_objects.operator import (
+    LogStatusObject,
+    MigrationObject,
+    RaftConfigurationObject,
+    RaftServerObject,
+    VerdictObject,
+)
 from registry.cli.command import FORMAT, CommandError, Invocation, command, duration, fails_as
 from registry.cli.output import print_json, table
 from registry.cli.responses import decode
@@ -23,6 +29,13 @@ LOG_PATH = "/v1/operator/log"
 STOP_PATH = "/v1/operator/ok-to-stop"
 
 
+class _Progress(TypedDict):
+    """A server's last index, and by how many entries it trails the leader; None if not known."""
+
+    LastIndex: int | None
+    TrailsLeaderBy: int | None
+
+
 @command(
     "operator raft list-peers [options]",
     switch("detailed", "Show each server's replication progress; needs a leader."),
@@ -35,26 +48,26 @@ def list_peers(call: Invocation) -> None:
     So do each server's problem with the engine, and warnings about its set-up.
     """
     with fails_as("Error getting peers: Failed to retrieve raft configuration"):
-        found = call.client.get("/v1/operator/raft/configuration").json()
-    servers = found["Servers"]
+        answer = call.client.get("/v1/operator/raft/configuration")
+        servers = decode(answer.json(), RaftConfigurationObject)["Servers"]
+    progress: dict[str, _Progress] = {}
     if call["detailed"]:
         state = _autopilot_state(call)
-        servers = [server | _progress(state, server["ID"]) for server in servers]
+        progress = {server["ID"]: _progress(state, server["ID"]) for server in servers}
     if call.wants_json:
-        print_json(servers)
+        print_json([{**server, **progress.get(server["ID"], {})} for server in servers])
     else:
-        print(_peer_table(servers, detailed=call["detailed"]))
+        print(_peer_table(servers, progress))
     sys.stdout.flush()
     with suppress(RegistryError):  # Consul's agents lack the endpoint
         log = decode(call.client.get(LOG_PATH).json(), LogStatusObject)
         _describe_engine(log)
-        has_leader = any(server["Leader"] for server in found["Servers"])
+        has_leader = any(server["Leader"] for server in servers)
         is_known = has_leader and log["Engine"] != "raft"
         _describe_conditions(log, _autopilot_state(call)["Servers"].values() if is_known else ())
 
 
-def _progress(state: Any, server_id: str) -> dict[str, int | None]:
-    """A server's last index, and by how many entries it trails the leader; None if not known."""
+def _progress(state: Any, server_id: str) -> _Progress:
     server, leader = (state["Servers"].get(each) for each in (server_id, state["Leader"]))
     if server is None or leader is None or leader is server:
         return {"LastIndex": server and server["LastIndex"], "TrailsLeaderBy": None}
@@ -62,17 +75,19 @@ def _progress(state: Any, server_id: str) -> dict[str, int | None]:
     return {"LastIndex": server["LastIndex"], "TrailsLeaderBy": behind}
 
 
-def _peer_table(servers: Iterable[Any], *, detailed: bool) -> str:
+def _peer_table(servers: Iterable[RaftServerObject], progress: Mapping[str, _Progress]) -> str:
+    """Format the servers. `progress`, by server id, adds two columns unless it is empty."""
     rows = [["Node", "ID", "Address", "State", "Voter", "RaftProtocol"]]
-    if detailed:
+    if progress:
         rows[0] += ["Commit Index", "Trails Leader By"]
     for server in servers:
         state = "leader" if server["Leader"] else "follower"
         voter = "true" if server["Voter"] else "false"
         version = server["ProtocolVersion"] or "<=1"
         rows.append([server["Node"], server["ID"], server["Address"], state, voter, version])
-        if detailed:
-            index, behind = server["LastIndex"], server["TrailsLeaderBy"]
+        if progress:
+            index = progress[server["ID"]]["LastIndex"]
+            behind = progress[server["ID"]]["TrailsLeaderBy"]
             commits = f"{behind} commit{'' if behind == 1 else 's'}"
             rows[-1] += ["-" if index is None else str(index), "-" if behind is None else commits]
     return table(rows)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from registry.api_objects.operator import ServiceUsageObject, UsageObject
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.output import print_json, table
+from registry.cli.responses import decode
 from registry.values.text.goflags import switch
 
 #: The cells of one table row.
@@ -52,15 +54,16 @@ def instances(call: Invocation) -> None:
     print("\n\n".join(parts))
 
 
-def _usage(call: Invocation) -> dict[str, dict[str, Any]]:
+def _usage(call: Invocation) -> dict[str, ServiceUsageObject]:
     """The counts by datacenter. The agent returns one datacenter per request."""
-    found: dict[str, dict[str, Any]] = {}
+    found: dict[str, ServiceUsageObject] = {}
     with fails_as("Error fetching usage information"):
         names: list[str | None] = [None]
         if call["all-datacenters"]:
             names = call.client.get("/v1/catalog/datacenters").json()
         for name in names:
-            found |= call.client.get("/v1/operator/usage", {"dc": name}).json()["Usage"]
+            answer = call.client.get("/v1/operator/usage", {"dc": name})
+            found |= decode(answer.json(), UsageObject)["Usage"]
     return found
 
 

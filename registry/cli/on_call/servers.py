@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Any
+from typing import NamedTuple
 
+from registry.api_objects.operator import RaftConfigurationObject
 from registry.cli.on_call.capacity import Histories, past_of
 from registry.cli.on_call.reading import Reader
 from registry.cli.output import STATUS_NAMES
@@ -44,6 +45,14 @@ class ServerState(Fact, frozen=True):
         return self.status not in (ALIVE, UNHEALTHY, UNKNOWN)
 
 
+class _Peer(NamedTuple):
+    """A server that counts. Only operators get its `id` and `node`."""
+
+    address: str
+    id: str = ""
+    node: str = ""
+
+
 def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     """Return the servers, the missing ones first."""
     answer = reader.get("/v1/agent/members")
@@ -66,36 +75,34 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     )
     found = []
     for peer in _read_peers(reader, members):
-        member = by_id.get(peer["ID"]) if "ID" in peer else by_address.get(peer["Address"])
+        member = by_id.get(peer.id) if peer.id else by_address.get(peer.address)
         if member is None:
-            name = peer.get("Node", "").replace("(unknown)", "")
-            address, status = peer["Address"], UNKNOWN if answer.incomplete else "missing"
+            name = peer.node.replace("(unknown)", "")
+            address, status = peer.address, UNKNOWN if answer.incomplete else "missing"
         else:
             name, address, status = member.name, _address(member), STATUS_NAMES[member.status]
         if is_gossip_blocked and status in ("failed", "missing"):
-            if address == reader.leader or peer.get("ID") in healthy:
+            if address == reader.leader or peer.id in healthy:
                 status = ALIVE
             elif not report:
                 status = UNKNOWN
-        if status in (ALIVE, UNKNOWN) and peer.get("ID") in unhealthy:
+        if status in (ALIVE, UNKNOWN) and peer.id in unhealthy:
             status = UNHEALTHY
         since = past_of(histories, name, SERF_CHECK_ID, CRITICAL).since
         found.append(ServerState(name, address, address == reader.leader, status, since))
     return sorted(found, key=lambda each: (not each.is_missing, each.title))
 
 
-def _read_peers(reader: Reader, members: Sequence[Member]) -> list[Any]:
-    """Return the Raft peers, or the servers in gossip if no server answers.
-
-    Each has "Address". Operators also get "ID" and "Node".
-    """
+def _read_peers(reader: Reader, members: Sequence[Member]) -> list[_Peer]:
+    """Return the Raft peers, or the servers in gossip if no server answers."""
     if reader.failure:
         addresses = [_address(each) for each in members if STATUS_NAMES[each.status] != "left"]
     elif configuration := reader.optional("/v1/operator/raft/configuration"):
-        return list(configuration["Servers"])
+        servers = decode(configuration, RaftConfigurationObject)["Servers"]
+        return [_Peer(each["Address"], each["ID"], each.get("Node", "")) for each in servers]
     else:
         addresses = reader.part("servers", "/v1/status/peers") or []
-    return [{"Address": each} for each in addresses]
+    return [_Peer(each) for each in addresses]
 
 
 def _address(member: Member) -> str:

@@ -7,12 +7,14 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
+from registry.api_objects.base import ApiObject
 from registry.api_objects.keys import SecretsKeysObject, ServerKeysObject
 from registry.cli.command import PROGRAM, CommandError, Invocation, UsageError, command
 from registry.cli.commands.local import new_gossip_key
 from registry.cli.init.cluster import RETIRED, keys_in_use
 from registry.cli.init.directory import SECRET_FILES
 from registry.cli.output import warn
+from registry.cli.responses import decode
 from registry.cli.rotate.agents import ABSENT, ANSWER_S, Agents, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, addressed_agents, open_rotation
 from registry.client import AgentUnreachable, ApiError
@@ -22,6 +24,18 @@ from registry.values.text.goflags import Flag, switch
 
 #: The endpoint of the plugin `backup`.
 _BACKUP = "/v1/backup"
+
+
+class _BackupAttempt(ApiObject, frozen=True):
+    time_ms: int
+    error: str = ""
+
+
+class _BackupReport(ApiObject, frozen=True):
+    """A part of the plugin's response. The core cannot import the plugin's own type."""
+
+    last: _BackupAttempt | None
+    failure: _BackupAttempt | None
 
 
 @command(
@@ -85,16 +99,15 @@ def _back_up(agents: Agents) -> None:
     """If the servers make backups, request a backup with the new key. A failure is not fatal."""
 
     def is_saved() -> Behind:
-        report = agents.ask("GET", _BACKUP)
-        last, failure = report["Last"], report["Failure"]
-        if last and last["TimeMs"] >= asked_ms:
+        report = decode(agents.ask("GET", _BACKUP), _BackupReport)
+        if report.last and report.last.time_ms >= asked_ms:
             return {}
-        if failure and failure["TimeMs"] >= asked_ms:
-            raise CommandError(failure["Error"])
+        if report.failure and report.failure.time_ms >= asked_ms:
+            raise CommandError(report.failure.error)
         return {"the leader": "has not saved it yet"}
 
     try:
-        asked_ms = agents.ask("POST", _BACKUP)["TimeMs"]
+        asked_ms = decode(agents.ask("POST", _BACKUP), _BackupAttempt).time_ms
         agents.until("a new backup needs no old key", is_saved)
     except (AgentUnreachable, ApiError, CommandError) as error:
         if isinstance(error, ApiError) and error.status == 404:  # there is no backup plugin

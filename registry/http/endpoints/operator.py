@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import Any, TypedDict, get_args
 
-from registry.api_objects.operator import LogStatusObject, MigrationObject
+from registry.api_objects.operator import (
+    LogStatusObject,
+    MigrationObject,
+    RaftConfigurationObject,
+    ServiceUsageObject,
+    UsageObject,
+)
 from registry.calls.cluster import FactsCall, RemoveCall, TransferCall
 from registry.calls.log_engines import MigrateCall
 from registry.errors import NotFound, PermissionDenied, Rejected
@@ -54,20 +60,6 @@ _MESH_KINDS = (
 )
 
 
-class RaftServerObject(TypedDict):
-    ID: str
-    Node: str
-    Address: str
-    Leader: bool
-    ProtocolVersion: str
-    Voter: bool
-
-
-class RaftConfigurationObject(TypedDict):
-    Servers: list[RaftServerObject]
-    Index: int
-
-
 class TransferObject(TypedDict):
     Success: bool
 
@@ -75,18 +67,6 @@ class TransferObject(TypedDict):
 class FreezeObject(TypedDict):
     Stage: str
     ModifyIndex: int
-
-
-class ServiceUsageObject(TypedDict):
-    Nodes: int
-    Services: int
-    ServiceInstances: int
-    ConnectServiceInstances: dict[str, int]
-    BillableServiceInstances: int
-
-
-class UsageObject(TypedDict):
-    Usage: dict[str, ServiceUsageObject]
 
 
 @routes.get("/v1/operator/raft/configuration", *READ, SuccessResponse(RaftConfigurationObject))
