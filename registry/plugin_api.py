@@ -391,7 +391,8 @@ class ReleasedApplication(msgspec.Struct, frozen=True):
 
     | `state` | the release |
     |---|---|
-    | "waiting", "running" | waits for approval, or is being tried on some instances |
+    | "waiting" | waits for approval |
+    | "running" | is being tried on some instances, or waits for the rollout of a secret |
     | "applied", "promoted", "untried" | was given to all instances |
     | "failed", "unconfirmed", "aborted" | was taken back, and `reason` says why |
     | "replaced" | was overtaken by a later release before it had ended |

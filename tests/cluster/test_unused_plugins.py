@@ -24,8 +24,10 @@ LARGE_LIBRARIES = {
     "asyncpg",
     "grpc",
     "httpx",
+    "hvac",
     "jsonschema_rs",
     "lightkube",
+    "requests",
     "sqlite3",
     "yaml",
 }

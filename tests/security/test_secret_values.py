@@ -7,10 +7,8 @@ import gzip
 import logging
 import os
 import re
-import zlib
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -31,7 +29,7 @@ from registry.state.secret_rows import SecretsQuery
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.guarded import ACL, ROOT, GuardedThread, guarded_thread
-from support.access.secrets import with_secrets
+from support.access.secrets import inflated, with_secrets
 from support.agents.data_files import files_in
 from support.leaks.cluster import guarded_cluster, new_key, write_keys
 
@@ -57,17 +55,6 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 def files(directory: Path) -> bytes:
     return b"".join(path.read_bytes() for path in files_in(directory))
-
-
-def inflated(content: bytes) -> bytes:
-    """The content, and all compressed objects of releases in it."""
-    parts = [content]
-    for header in re.finditer(b"\x78\x9c", content):
-        with suppress(zlib.error):
-            parts.append(
-                zlib.decompressobj().decompress(content[header.start() : header.end() + 4096])
-            )
-    return b"".join(parts)
 
 
 def release(agent: GuardedThread, app: str = "pay", **secrets: str) -> None:

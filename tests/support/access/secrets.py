@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import zlib
+from contextlib import suppress
 from typing import Any
 
 
@@ -15,3 +18,14 @@ def with_secrets(app: str, default: str = "{}", **secrets: str) -> list[dict[str
         for name, value in secrets.items()
     ]
     return [{"Files": {f"{app}/default.yaml": default}, "Repository": app}, {"Set": settings}]
+
+
+def inflated(content: bytes) -> bytes:
+    """The content, and all compressed objects of releases in it."""
+    parts = [content]
+    for header in re.finditer(b"\x78\x9c", content):
+        with suppress(zlib.error):
+            parts.append(
+                zlib.decompressobj().decompress(content[header.start() : header.end() + 4096])
+            )
+    return b"".join(parts)

@@ -46,7 +46,7 @@ def ci(phases: str, tests: str, folder: Path) -> tuple[bool, str]:
     (folder / "bin").mkdir()
     (folder / "bin" / "id").write_text("#!/bin/sh\necho 1000\n")
     (folder / "bin" / "id").chmod(0o755)
-    given = dict.fromkeys(("REGISTRY_TEST_CONSUL", "REGISTRY_TEST_KUBERNETES"), "unused")
+    given = {f"REGISTRY_TEST_{name}": "unused" for name in ("CONSUL", "KUBERNETES", "VAULT")}
     given |= {"PYTHON": sys.executable, "TEST_TOOLS": str(Path(sys.executable).parent)}
     given |= {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}", "PYTEST_ARGS": "-n 1"}
     return run(["bash", ".ci/run", *phases.split()], tests, folder, "test_planted.py", **given)

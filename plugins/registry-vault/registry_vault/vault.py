@@ -1,0 +1,135 @@
+"""Reads Vault's KV store. All calls block.
+
+The texts of hvac's and requests' exceptions can quote a response or the token, so no error of
+this module repeats them, or has them as its cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Annotated, Final
+
+import hvac
+import msgspec
+import requests
+
+from .settings import FollowedPath, Settings
+
+TIMEOUT_S: Final = 10
+
+
+class ReadError(Exception):
+    """A path cannot be read. The text and the remedy are sentences without secrets."""
+
+    def __init__(self, text: str, remedy: str) -> None:
+        super().__init__(text)
+        self.remedy = remedy
+
+
+class VaultUnavailable(ReadError):
+    """No path can be read."""
+
+
+class Metadata(msgspec.Struct, frozen=True):
+    version: int
+    created_time: Annotated[datetime, msgspec.Meta(tz=True)]
+
+
+class Version(msgspec.Struct, frozen=True):
+    """One version of a path."""
+
+    metadata: Metadata
+    data: dict[str, object] | None  # None if the version is deleted or destroyed
+
+
+class _Response(msgspec.Struct, frozen=True):
+    data: Version
+
+
+def read_newest(settings: Settings, path: FollowedPath) -> Version:
+    """Return the newest version of a path, even if it is deleted. Raises `ReadError`."""
+    vault = f"Vault at {settings.url}"
+    try:
+        with _connect(settings) as client:
+            return msgspec.convert(_read(client, path), _Response).data
+    except hvac.exceptions.Forbidden:
+        raise ReadError(
+            f"{vault} does not let the plugin's token read {path.name}.",
+            f"Check that Vault's token is valid, and may read {path.mount}/data/{path.path}.",
+        ) from None
+    except msgspec.ValidationError:
+        raise ReadError(
+            f"{vault} returned no version of {path.name}.",
+            f"Check that the path exists, and that {path.mount} is a KV store of version 2.",
+        ) from None
+    except hvac.exceptions.VaultError as error:
+        if "is sealed" in str(error):
+            raise VaultUnavailable(f"{vault} is sealed.", "Unseal it.") from None
+        raise ReadError(
+            f"{vault} answered the read of {path.name} with an error ({type(error).__name__}).",
+            "Check the plugin's url, and Vault's log.",
+        ) from None
+
+
+def renew_token(settings: Settings) -> None:
+    """Extend the token's life, if Vault allows that. Raises `VaultUnavailable`."""
+    # Not every token is renewable. A read reports a token that has expired.
+    with _connect(settings) as client, suppress(hvac.exceptions.VaultError):
+        client.auth.token.renew_self()
+
+
+def _read(client: hvac.Client, path: FollowedPath) -> object:
+    try:
+        return client.secrets.kv.v2.read_secret_version(
+            path.path.strip("/"), mount_point=path.mount.strip("/"), raise_on_deleted_version=True
+        )
+    except hvac.exceptions.InvalidPath as error:
+        # The 404 of a deleted or destroyed version still has its metadata.
+        return error.json
+
+
+@contextmanager
+def _connect(settings: Settings) -> Iterator[hvac.Client]:
+    """Yield a client, and turn the failures of its connection into `VaultUnavailable`."""
+    client = hvac.Client(
+        url=settings.url,
+        token=_token(settings),
+        namespace=settings.namespace or None,
+        verify=settings.ca_file or True,
+        timeout=TIMEOUT_S,
+    )
+    try:
+        with closing(client.adapter):
+            yield client
+    except requests.exceptions.SSLError:
+        raise VaultUnavailable(
+            f"The TLS connection to Vault at {settings.url} failed.",
+            "Check Vault's certificate, and the plugin's url and ca_file.",
+        ) from None
+    except OSError as error:
+        raise VaultUnavailable(
+            f"Vault at {settings.url} cannot be reached ({type(error).__name__}).",
+            "Check that it runs, and the plugin's url and ca_file.",
+        ) from None
+
+
+def _token(settings: Settings) -> str:
+    token = settings.vault_token
+    if settings.vault_token_file:
+        try:
+            token = Path(settings.vault_token_file).read_text(errors="replace")
+        except OSError as error:
+            raise VaultUnavailable(
+                f"Vault's token cannot be read from {settings.vault_token_file}: {error.strerror}.",
+                "Check vault_token_file on the leader.",
+            ) from None
+    token = token.strip()
+    if not (token and token.isascii() and token.isprintable()):
+        raise VaultUnavailable(
+            "Vault's token is not one line of ASCII text.",
+            "Check vault_token or vault_token_file on the leader.",
+        )
+    return token
