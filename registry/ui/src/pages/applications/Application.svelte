@@ -24,6 +24,7 @@
   import Rollout from "./Rollout.svelte";
   import Tabs from "./Tabs.svelte";
   import { getUnfinished } from "./unfinished.svelte";
+  import UnservedCommits from "./UnservedCommits.svelte";
   import { t } from "./words";
 
   /** One application. The component is created again for each. */
@@ -102,6 +103,7 @@
     </p>
     {#if !app.Known}<p class="faint">{t("readsHead")}</p>{/if}
     {#if app.Behind}<Notice kind="warn" title={t("behindTitle", { name })}>{t("behindAbout")} <code>registry release plan DIR</code></Notice>{/if}
+    <UnservedCommits {app} {version} />
     {#if app.Unclaimed}<Notice kind="warn" title={t("unclaimedTitle", { name })}>{t("unclaimedAbout")}</Notice>{/if}
   {/if}
   {#if rollout}

@@ -18,6 +18,7 @@
   import Repository from "./Repository.svelte";
   import Tabs from "./Tabs.svelte";
   import { getUnfinished } from "./unfinished.svelte";
+  import UnservedCommits from "./UnservedCommits.svelte";
   import { t } from "./words";
 
   /** The repositories with their applications, and all releases. */
@@ -63,6 +64,7 @@
 <div class="stack">
   <Tabs tabs={["title", "releases"]} current={tab} />
   <Denied />
+  <UnservedCommits version={listed.value} />
   {#if tab === "releases"}
     <Releases {releases} />
   {:else if shown.size}

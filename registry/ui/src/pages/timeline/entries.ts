@@ -15,7 +15,7 @@ export type Entry = Api["TimelineEntryObject"];
 export const GROUPS = {
   health: ["check", "member"],
   keys: ["key"],
-  releases: ["release", "note"],
+  releases: ["release", "commit", "note"],
   catalog: ["service", "node"],
   maintenance: ["maintenance", "drain", "weight"],
   locks: ["lock"],
@@ -32,6 +32,7 @@ const ICONS = new Map<string, IconName>([
   ["member", "nodes"],
   ["key", "kv"],
   ["release", "applications"],
+  ["commit", "applications"],
   ["service", "services"],
   ["node", "nodes"],
   ["maintenance", "pause"],
@@ -59,7 +60,7 @@ export function toneOf(entry: Entry): Tone {
   const { Kind, Action } = entry;
   if (isNewCheck(entry)) return "plain";
   if (Action === "critical" || Action === "failed") return "bad";
-  if (["warning", "aborted", "unconfirmed", "held"].includes(Action)) return "warn";
+  if (Kind === "commit" || ["warning", "aborted", "unconfirmed", "held"].includes(Action)) return "warn";
   if (Action === "passing" || Action === "joined") return "good";
   return Kind === "key" || Kind === "release" ? "edit" : "plain";
 }
@@ -73,9 +74,10 @@ export const actionOf = (entry: Entry): string =>
 /** The name of what has changed, and the address of its page if it has one. */
 export function subjectOf(entry: Entry): { name: string; address?: string } {
   const { Key = "", Service, Node } = entry;
+  const app = Key.split("/")[1] ?? ""; // of a release or commit; none if it concerns several
+  if (entry.Kind === "commit") return { name: app || (entry.Name ?? ""), address: router.to("applications", app) };
   const release = entry.Kind === "release" && /\d+/.exec(entry.Name ?? "")?.[0];
   if (release) {
-    const app = Key.split("/")[1] ?? ""; // none if it has changed several
     return { name: `${app} #${release}`.trim(), address: router.to("applications", app, { tab: "releases", release }) };
   }
   if (entry.Prefix) return { name: `${Key}*`, address: router.to("kv", Key.slice(0, Key.lastIndexOf("/") + 1)) };
