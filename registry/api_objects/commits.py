@@ -42,7 +42,8 @@ class CommitStandingObject(msgspec.Struct, frozen=True, rename=api_name):
 class CommitObject(msgspec.Struct, frozen=True, rename=api_name):
     """The result of a commit in one repository.
 
-    `More` means that the repository has applications that the token may not read.
+    `More` means that the repository has applications that the token may not read. `Warnings` are
+    about the files of a followed branch, and need the permission to read the whole repository.
     """
 
     repository: str
@@ -50,3 +51,4 @@ class CommitObject(msgspec.Struct, frozen=True, rename=api_name):
     author: str
     applications: list[CommitStandingObject]
     more: bool = False
+    warnings: list[str] = []

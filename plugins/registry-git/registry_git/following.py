@@ -69,6 +69,8 @@ class Follower:
         #: The commit and the reason, while the head is refused. It is tried at each look, because
         #: the cause may lie outside the commit, as with a permission.
         self._refused = ("", "")
+        #: The head with its result, while a server is too old to record it.
+        self._unrecorded: BranchHead | None = None
         #: The problems that the last check of the branch has found.
         self.findings: list[Finding] = []
 
@@ -97,12 +99,18 @@ class Follower:
         path = self._repository.path
         entry = await store.get(self._name)
         last = msgspec.json.decode(entry.value, type=Applied) if entry else Applied()
-        if last == Applied(await git.head_of(self._repository), path, is_recorded=True):
+        newest = await git.head_of(self._repository)
+        if last == Applied(newest, path, is_recorded=True):
             return []
-        head = await self._release(last)
+        head = self._unrecorded
+        if head is None or head.commit != newest or head.refusal:
+            head = await self._release(last)
         if head.refusal and self._refused == (head.commit, head.refusal):
             return []
+        if head != self._unrecorded:
+            self._log(head)
         is_recorded = await self._record(head)
+        self._unrecorded = None if is_recorded else head
         self._refused = (head.commit, head.refusal) if is_recorded and head.refusal else ("", "")
         # After a refusal, a force-push back to the last applied commit must be recorded again.
         applied = Applied(last.commit, last.path)
@@ -111,6 +119,8 @@ class Follower:
         if applied != last:
             index = entry.modify_index if entry else 0
             await store.put(self._name, msgspec.json.encode(applied), cas=index)
+        if not is_recorded and (problem := self._problem(head)):  # nothing else can show it
+            return [_warning(problem, "Push a commit that corrects it.")]
         return []
 
     async def _release(self, last: Applied) -> BranchHead:
@@ -133,17 +143,25 @@ class Follower:
         except RegistryError as error:
             return replace(head, refusal=str(error))
 
-    async def _record(self, head: BranchHead) -> bool:
-        """Log and record the result. Returns False while a server is too old to record it."""
-        logger = self._context.logger
+    def _problem(self, head: BranchHead) -> str:
+        """Describe why some application did not get the commit; "" if all did."""
         commit = f"Commit {head.commit[:8]} of {self._name}"
         if head.result is None:
-            logger.warning("%s is refused: %s", commit, _printable(head.refusal))
-        elif head.result.stopped:
+            return f"{commit} is refused: {head.refusal}"
+        if head.result.stopped:
             first = head.result.stopped[0]
-            logger.warning("%s is stopped for %s: %s", commit, first.name, _printable(first.reason))
-        if head.result and head.result.number:
-            logger.info("%s is release %d", commit, head.result.number)
+            return f"{commit} is stopped for {first.name}: {first.reason}"
+        return ""
+
+    def _log(self, head: BranchHead) -> None:
+        logger = self._context.logger
+        if problem := self._problem(head):
+            logger.warning("%s", _printable(problem))
+        if head.result and (number := head.result.number):
+            logger.info("Commit %s of %s is release %d", head.commit[:8], self._name, number)
+
+    async def _record(self, head: BranchHead) -> bool:
+        """Record the result. Returns False while a server is too old for that."""
         followed = {each.release_name: each for each in self._context.settings.repositories}
         own = self._repository
         siblings = [

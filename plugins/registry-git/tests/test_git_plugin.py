@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -189,12 +190,46 @@ async def test_a_broken_commit_is_shown_until_it_is_corrected(
         assert await agent.ok("GET appconfig/web") == {"pool": 2}
 
 
-async def test_a_rolled_back_change_needs_a_retry_by_hand(host: GitHost) -> None:
+async def test_the_author_of_a_commit_sees_the_warnings_about_its_files(
+    host: GitHost, capsys: pytest.CaptureFixture[str]
+) -> None:
+    commit = host.push({WEB: "pin: '{cipher}00ff'", "jobs/default.yaml": "a: 1"})
+    async with agent_for(host) as agent:
+        assert await waited(agent, commit) == 0
+        await agent.run_command(ROOT, "release status")
+        assert capsys.readouterr().err.count(f"Warning: {WEB}: the encrypted text of pin") == 2
+        jobs = await agent.token(key="config/jobs/:read")
+        assert (await agent.ok("GET release/commits", jobs))[0]["Warnings"] == []
+
+
+@pytest.mark.slow
+async def test_during_an_upgrade_a_commit_is_fetched_once_and_a_bad_one_is_a_finding(
+    host: GitHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fetches = AsyncMock(wraps=git.fetch)
+    monkeypatch.setattr(git, "fetch", fetches)
+    host.push({WEB: "pool: @", "jobs/default.yaml": "a: 1"})
+    selection = {"settings": {"git": host.settings(token=ROOT, **ON_ANNOUNCEMENT)}}
+    plugins = {"git": registry_git}
+    async with guarded_agent(plugins, selection=selection, feature_level_max=1) as agent:
+        await problem(agent, f"is stopped for web: {WEB}")
+        fetches.reset_mock()
+        await complete_a_look(agent, host)
+        fetches.assert_not_called()
+        commit = host.push({WEB: "pool: 2"})
+        await released(agent, commit)
+        await problem(agent, "")
+        assert await agent.run_command(ROOT, "release status", "web") == 0
+        assert await waited(agent, commit, "-timeout=0") == 6
+
+
+async def test_a_rolled_back_change_can_be_retried_by_hand(host: GitHost) -> None:
     async with agent_with_release(host) as agent:
         await released(agent, host.push({WEB: "pool: 2"}))
         await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         host.push({"jobs/default.yaml": "workers: 1"})
-        await news(agent, "is taken-back for web: the files repeat changes that were rolled back")
+        text = await news(agent, "is taken-back for web: the files repeat changes that were rolled")
+        assert text.endswith("revert the revert")
         assert await agent.ok("GET appconfig/web") == {"pool": 1}
         assert await agent.ok("GET appconfig/jobs") == {"workers": 1}
         assert (

@@ -29,7 +29,7 @@ from registry.cli.release.outcomes import (
     read_through_outage,
     validate_states,
 )
-from registry.cli.release.plans import GROUPS_MAX, names_text
+from registry.cli.release.plans import GROUPS_MAX, names_text, warn
 from registry.cli.responses import decode
 from registry.client import ApiError
 from registry.values.text.durations import SECOND
@@ -71,7 +71,8 @@ def wait_for_commit(call: Invocation) -> int:
     if not results:
         print(
             f"The servers have not fetched commit {call['commit'][:8]}, or the token may not read "
-            "it. Check that it is on the followed branch, and see `registry release status`.",
+            "it. Check that it is on the followed branch, and see `registry release status`. "
+            "No commit is recorded until all servers have feature level 2.",
             file=sys.stderr,
         )
     elif NO_RESULT in statuses:
@@ -163,6 +164,8 @@ def _lines(result: CommitObject) -> Iterator[tuple[int, str]]:
 
 def _print_results(call: Invocation, results: list[CommitObject], *, is_success: bool) -> None:
     for result in results:
+        for warning in result.warnings:
+            warn(warning)
         for status, text in _lines(result):
             screen.say("Success! " * is_success + text, screen.YELLOW if status else "")
         failed = [each for each in result.applications if each.state is CommitState.TAKEN_BACK]
@@ -180,3 +183,5 @@ def print_heads(call: Invocation, app: str = "", repository: str = "") -> None:
     for result in decode(response.json(), list[CommitObject]):
         for status, text in _lines(_only(result, [app]) if app else result):
             screen.say(text, screen.YELLOW if status else "")
+        for warning in () if app else result.warnings:
+            warn(warning)

@@ -128,7 +128,9 @@ def _result(
         if not each.application or may_read_claims(permissions, [each.application])
     ]
     author = row.author if commit_id == row.id else ""
-    return CommitObject(row.repository, commit_id, author, shown, len(shown) < len(standings))
+    has_more = len(shown) < len(standings)
+    warnings = list(row.warnings) if reads_all and commit_id not in row.skipped else []
+    return CommitObject(row.repository, commit_id, author, shown, has_more, warnings)
 
 
 def _tree_of(reader: Reader, commit: Commit) -> Tree:

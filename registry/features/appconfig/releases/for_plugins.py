@@ -52,9 +52,10 @@ T = TypeVar("T")
 
 #: How often `apply` plans again because another release or a rollout has come in between.
 _RETRIES_MAX: Final = 3
-#: The limits of a recorded commit: characters of a text, different reasons, and earlier commits.
+#: The limits of a recorded commit: characters of a text, reasons, warnings, and earlier commits.
 _TEXT_MAX: Final = 1000
 _STOPS_MAX: Final = 20
+_WARNINGS_MAX: Final = 10
 _EARLIER_MAX: Final = 200
 
 
@@ -230,11 +231,21 @@ def _commit(head: BranchHead, plugin: str) -> Commit:
         refusal=shortened(head.refusal, _TEXT_MAX),
         stops=tuple(stops[:_STOPS_MAX]),
         repeating=tuple(each.name for each in stopped if each.kind == "withdrawn"),
+        warnings=_file_warnings(head.result) if head.result else (),
         alike=tuple(head.alike[:_EARLIER_MAX]),
         skipped=tuple(head.skipped[:_EARLIER_MAX]),
         siblings=tuple(head.siblings),
         plugin=plugin,
     )
+
+
+def _file_warnings(result: ReleaseResult) -> tuple[str, ...]:
+    """Leave out the warnings about an application's rollout, which are soon out of date."""
+    apps = {each.name for each in result.applications}
+    kept = [each for each in result.warnings if each.partition(": ")[0] not in apps]
+    if rest := kept[_WARNINGS_MAX:]:
+        kept[_WARNINGS_MAX:] = [f"and {len(rest)} more: `registry release plan` lists them"]
+    return tuple(shortened(each, _TEXT_MAX) for each in kept)
 
 
 async def _packed(

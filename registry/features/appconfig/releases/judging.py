@@ -159,12 +159,16 @@ class Judge:
         if found.errors:
             self._stop(draft, "invalid", found.errors)
         elif found.emptied and not proposal.prunes:
-            text = f"it would have no values left ({found.emptied[0]}): if you mean it, use -prune"
+            remedy = "if you mean it, run `registry release apply -prune`"
+            text = f"it would have no values left ({found.emptied[0]}): {remedy}"
             self._stop(draft, "empty", [text])
         elif found.repeated and not proposal.is_retry:
+            remedy = "run `registry release apply -retry`"
+            if draft.can_overlap and self.attempt.sender.startswith("plugin:"):
+                remedy = "wait until the revert is applied, and then revert the revert"
             text = (
                 "the files repeat changes that were rolled back (see release "
-                f"{min(found.repeated)}): revert them, or use -retry if you have fixed the cause"
+                f"{min(found.repeated)}): revert them. To try them again, {remedy}"
             )
             self._stop(draft, "withdrawn", [text])
         else:

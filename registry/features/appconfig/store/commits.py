@@ -38,6 +38,7 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     refusal: str = ""
     stops: tuple[Stop, ...] = ()
     repeating: tuple[str, ...] = ()  # the applications for which it repeats a rolled-back change
+    warnings: tuple[str, ...] = ()  # about its files
     alike: tuple[str, ...] = ()
     skipped: tuple[str, ...] = ()
     siblings: tuple[str, ...] = ()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from support.access.guarded import Guarded
+from support.access.guarded import Guarded, guarded_agent
 from support.inputs.release_api import APPLY, apply, follow, read, rollback, setting, states, stops
+from support.leaks.cluster import new_key, write_keys
 
 NOW = {"Now": True}
 
@@ -190,3 +192,21 @@ async def test_a_failure_is_forgotten_after_its_revert(team: Team) -> None:
     assert stops(await team.send(files(2))) == {"web": "withdrawn"}
     await team.send(files(1))
     assert states(await team.send(files(2))) == {"web": "running"}
+
+
+async def test_during_an_upgrade_a_release_replaces_the_running_one(tmp_path: Path) -> None:
+    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
+    async with guarded_agent(secrets=secrets, feature_level_max=1) as agent:
+        team = Team(agent)
+        await team.send(files(1))
+        await follow(agent, "web")
+        first = await team.begin(secret("new"))
+        await team.end(await team.begin(files(2) | QUICK), "failed")
+        assert await team.state(first) == "replaced"
+        await team.end(await team.begin(files(3) | QUICK), "failed")
+        await team.send(files(1))
+        assert stops(await team.send(files(3))) == {"web": "withdrawn"}
+        for body, state in ((rollback(), "aborted"), (setting("b", "5") | NOW, "replaced")):
+            number = await team.begin(setting("c", "1") | QUICK)
+            await team.send(body)
+            assert await team.state(number) == state
