@@ -34,7 +34,7 @@ def test_a_broken_commit_is_shown_with_its_file_and_line(
     wait_until(lambda: agent.client.get("/v1/release/commits").json(), "the first commit")
     commit = host.push({"web/default.yaml": "pool: 2\nhosts: @"})[:8]
     main = page.get_by_role("main")
-    page.goto("timeline")
+    page.goto("timeline?kind=commit")
     entry = main.get_by_role("listitem").filter(has_text="Commit stopped")
     expect(entry).to_contain_text(commit)
     take_picture(page, "commit-timeline")
