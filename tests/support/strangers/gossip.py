@@ -15,6 +15,7 @@ from registry.membership.serf import messages as serf_messages
 from registry.membership.serf.messages import LeaveIntent, QueryMessage, State, UserEventMessage
 from registry.membership.swim import packets, wire
 from registry.membership.swim.wire import NodeState, SwimNode
+from registry.state.level import FEATURE_LEVEL
 from registry.testing.process import AgentProcess
 from support.strangers import HOLD_S, HOME, Stranger, Target, dial, push
 
@@ -49,7 +50,7 @@ def tags(node_id: str, *, port: int = 1, is_server: bool = True, datacenter: str
         build="1.8.4",
         is_server=is_server,
         rpc_port=port,
-        feature_level=1,
+        feature_level=FEATURE_LEVEL,
     )
     return serf_messages.encode_tags(agent_tags.to_tags())
 
