@@ -74,7 +74,7 @@ MEMBER_RULES = {
     "feature-level": Rule(
         "the leader proposes commands that an older server does not know",
         [(validate_level, "member.feature_level < need.level", "False")],
-        Seed(0, "--seconds 1 --engine raft --faults old_start"),
+        Seed(1, "--seconds 1 --engine raft --faults old_start"),
     ),
     "field-level": Rule(
         "a command with a new field reaches servers that drop the field",
