@@ -118,7 +118,9 @@ class HclError(Rejected):
     """A text is not valid HCL."""
 
     def __init__(self, reason: str, line: int, column: int) -> None:
-        self.reason, self.line, self.column = reason, line, column
+        self.reason = reason
+        self.line = line
+        self.column = column
         super().__init__(f"line {line}, column {column}: {reason}")
 
 
@@ -196,7 +198,8 @@ class EngineUnavailable(Unavailable):
     """A call to the log engine failed. `reason` is for operators: it may name hosts and users."""
 
     def __init__(self, engine: str, reason: str) -> None:
-        self.engine, self.reason = engine, reason
+        self.engine = engine
+        self.reason = reason
         super().__init__(f"the log engine {engine} is unavailable: {reason}")
 
 
@@ -253,7 +256,9 @@ class ServerTooOld(Unavailable):
     """
 
     def __init__(self, server: str, level: int, name: str = "") -> None:
-        self.server, self.level, self.name = server, level, name
+        self.server = server
+        self.level = level
+        self.name = name
         super().__init__(
             f"server {server} is too old for {name or 'this change'}, or not known to the gossip "
             f"pool: upgrade it first (it needs feature level {level}), or remove its "
@@ -265,7 +270,9 @@ class PrimaryChanged(Unavailable):
     """The data of the primary datacenter has been replaced or lost."""
 
     def __init__(self, datacenter: str, known: str, found: str, accept_file: str) -> None:
-        self.datacenter, self.known, self.found = datacenter, known, found
+        self.datacenter = datacenter
+        self.known = known
+        self.found = found
         super().__init__(
             f"the identity of the primary datacenter {datacenter} has changed from {known} to "
             f"{found}: it was started blank, or is another cluster. Restore its snapshot there. To "
@@ -287,7 +294,9 @@ class Unreachable(Unavailable):
 
     def __init__(self, address: str, reason: str, *, refused: bool = False) -> None:
         """`refused`: the host answered, but no program listens on the port."""
-        self.address, self.reason, self.refused = address, reason, refused
+        self.address = address
+        self.reason = reason
+        self.refused = refused
         super().__init__(f"cannot reach {address}: {reason}")
 
 
@@ -295,7 +304,8 @@ class ConnectionLost(Unavailable):
     """The connection broke before the response. Whether the request took effect is unknown."""
 
     def __init__(self, address: str, reason: str) -> None:
-        self.address, self.reason = address, reason
+        self.address = address
+        self.reason = reason
         super().__init__(f"lost the connection to {address}: {reason}")
 
 
@@ -347,7 +357,9 @@ class CannotApply(StorageError):
     """This server cannot apply a committed entry, so it must stop."""
 
     def __init__(self, index: int, term: int, reason: str) -> None:
-        self.index, self.term, self.reason = index, term, reason
+        self.index = index
+        self.term = term
+        self.reason = reason
         super().__init__(
             f"cannot apply entry {index} of term {term}: {reason}. If other servers run a newer "
             "version, upgrade this one. Otherwise let all servers skip the entry: stop them, write "
@@ -423,7 +435,9 @@ class ConfigError(RegistryError):
     def __init__(self, reason: str, *, file: str | None = None, field: str | None = None) -> None:
         reason = escape_bytes(redact_urls(reason))
         file = file and escape_bytes(file)
-        self.file, self.field, self.reason = file, field, reason
+        self.file = file
+        self.field = field
+        self.reason = reason
         where = ": ".join(part for part in (file, field) if part)
         super().__init__(_one_line(f"{where}: {reason}" if where else reason))
 
@@ -455,7 +469,9 @@ class PluginError(RegistryError):
     """A hook of a plugin raised an exception, timed out or returned an invalid value."""
 
     def __init__(self, plugin: str, hook: str, reason: str) -> None:
-        self.plugin, self.hook, self.reason = plugin, hook, reason
+        self.plugin = plugin
+        self.hook = hook
+        self.reason = reason
         super().__init__(f"plugin {plugin} failed in {hook}: {reason}")
 
 

@@ -286,7 +286,8 @@ class Read(Generic[T]):
                 await asyncio.sleep(retry_pause_s(failures, random.Random()))
                 continue
             is_new = last is None or result.value != last.value
-            last, failures = result, 0
+            last = result
+            failures = 0
             if is_new:
                 yield result.value
 

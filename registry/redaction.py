@@ -82,7 +82,8 @@ def _without_secrets(
     for count, found in enumerate(_PARAMETER.finditer(text)):
         if count == _JUDGED_MAX:
             return "".join([*parts, text[done : found.end()], mask])
-        name, start = unquote(found[1]), found.end()
+        name = unquote(found[1])
+        start = found.end()
         if start > done and (
             name in secret_names
             or sounds_secret(name)

@@ -35,7 +35,8 @@ async def instances(
     resolver = dns.asyncresolver.Resolver(configure=settings.nameserver is None)
     if settings.nameserver:
         address, port = settings.nameserver.split(":")
-        resolver.port, resolver.nameservers = int(port), [address]
+        resolver.port = int(port)
+        resolver.nameservers = [address]
     host, port = settings.hosts[name].split(":")
     try:
         addresses = sorted(each.address for each in await resolver.resolve(host, "A"))

@@ -40,7 +40,8 @@ async def deliver(context: PluginContext[Settings], changes: Sequence[Change]) -
     ]
     if not wanted:
         return
-    body, headers = msgspec.json.encode(wanted), {"Content-Type": "application/json"}
+    body = msgspec.json.encode(wanted)
+    headers = {"Content-Type": "application/json"}
     response = await context.state.post(context.settings.url, content=body, headers=headers)
     if response.status_code == HTTPStatus.GONE:
         raise CursorLost("the receiver asks for all keys")

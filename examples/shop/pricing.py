@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from fastapi import FastAPI
 from registry_agent_client import Lifespan
 
-HOST, PORT = os.environ["HOST"], int(os.environ["PORT"])
+HOST = os.environ["HOST"]
+PORT = int(os.environ["PORT"])
 INSTANCE = f"pricing-{PORT}"
 EUROS = {"coffee": 8.0, "tea": 4.0}
 

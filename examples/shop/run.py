@@ -28,7 +28,8 @@ from registry.errors import RegistryError
 SHOP = Path(__file__).resolve().parent
 #: Each start replaces this folder, so a bad value from the last run cannot break the shop.
 WORK = Path("build/demo")
-CONFIG, LOG = WORK / "config", WORK / "log"
+CONFIG = WORK / "config"
+LOG = WORK / "log"
 
 AGENT_FLAGS = ("-dev", "-enable-local-script-checks", "-config-dir=config.d")
 AGENT_PORTS = (8500, 8600, 8300, 8301, 8302)
@@ -61,7 +62,8 @@ class Demo(ExitStack):
 
     def __init__(self, host: str, agent: str) -> None:
         super().__init__()
-        self.host, self.agent = host, agent
+        self.host = host
+        self.agent = agent
         self.client = Client(Settings(address=agent))
 
     def start(self, *words: str, **variables: str) -> Popen[bytes]:
@@ -161,7 +163,8 @@ def main() -> None:
     parser.add_argument("--host", default="127.0.0.1", help="the address to listen on")
     parser.add_argument("--agent", metavar="HOST:PORT", help="use this agent, and start none")
     arguments = parser.parse_args()
-    host, agent = arguments.host, arguments.agent
+    host = arguments.host
+    agent = arguments.agent
     for port in SERVICES if agent else (*AGENT_PORTS, *SERVICES):
         validate_free(host, port)
     os.chdir(SHOP.parents[1])

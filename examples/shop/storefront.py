@@ -7,7 +7,8 @@ import httpx
 from fastapi import FastAPI, HTTPException
 from registry_agent_client import Lifespan, NoInstance
 
-HOST, PORT = os.environ["HOST"], int(os.environ["PORT"])
+HOST = os.environ["HOST"]
+PORT = int(os.environ["PORT"])
 
 
 @dataclass

@@ -190,9 +190,14 @@ class AgentParts:
         leave: Callable[[bool], Awaitable[None]],
         stop_for_successor: Callable[[], None],
     ) -> None:
-        config, tokens, metrics = resources.config, resources.tokens, resources.metrics
-        node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
-        self._role, self._plugins = role, resources.plugins
+        config = resources.config
+        tokens = resources.tokens
+        metrics = resources.metrics
+        node_id = resources.node_id
+        data_dir = resources.data_dir
+        pools = role.pools
+        self._role = role
+        self._plugins = resources.plugins
         self._extensions = self._plugins.from_features(agent_hook, config)
         metrics.describe(spec for each in self._extensions for spec in each.metrics)
         used_permissions = (

@@ -123,7 +123,8 @@ class ClientBackend:
         self.limit = RateLimit(rate, burst, time.monotonic)
         self._changed = asyncio.Event()
         self._busy = asyncio.Event()
-        self._leader_requests, self._counted_until_s = 0, 0.0
+        self._leader_requests = 0
+        self._counted_until_s = 0.0
         self._gossip_servers: Sequence[str] = ()
         self._alive: Sequence[str] = ()
         self._failed: Sequence[str] = ()
@@ -171,7 +172,8 @@ class ClientBackend:
         """Keep a connection open, over which the servers can ping this agent if gossip fails."""
         failures = 0
         while True:
-            server, ended = await self.wait_for_server(), asyncio.Event()
+            server = await self.wait_for_server()
+            ended = asyncio.Event()
             try:
                 (await self._pool.connect(server)).when_ended(ended.set)
             except Unreachable:
@@ -276,7 +278,8 @@ class ClientBackend:
         limit_s = call.takes_s + self._hold_timeout_s + _NETWORK_S
         failed = refusals = 0
         while True:
-            changed, server = self._changed, self.servers.current
+            changed = self._changed
+            server = self.servers.current
             if server is None or failed >= len(self.servers):
                 if server is None:
                     self._count("client.rpc.failed")
@@ -299,7 +302,8 @@ class ClientBackend:
                 self._count("client.rpc.failed")
                 if isinstance(error, WaitedTooLong) and current_caller.get():
                     raise
-                refusal, refusals = error, refusals + 1
+                refusal = error
+                refusals = refusals + 1
                 await self._back_off(server, error, refusals, hold)
                 continue
             except NotServing as error:
@@ -364,7 +368,8 @@ class ClientBackend:
         Switches to the next server, and pauses once all servers have refused. If switching cannot
         help, as with the leader's rate limit, it only pauses.
         """
-        rounds, rest = refusals, 0
+        rounds = refusals
+        rest = 0
         if not isinstance(refusal, LeaderRateLimited | WaitedTooLong):
             self.servers.failed(server)
             rounds, rest = divmod(refusals, len(self.servers) or 1)

@@ -103,7 +103,8 @@ class ConsulImport:
 def _is_imported(source: Path, own: Path) -> bool:
     """Whether an import has ended, and Consul has not run since."""
     try:
-        digests, members = imported_digests(own), source / MEMBERS_FILE
+        digests = imported_digests(own)
+        members = source / MEMBERS_FILE
         return digests is not None and (
             not members.exists() or digests.get(MEMBERS_FILE) == digest_of(members.read_bytes())
         )

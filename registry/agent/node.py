@@ -86,7 +86,8 @@ class AgentNode:
         if not self._stopping.is_set():
             logger.info("Gracefully shutting down agent: reason=%s", reason)
             self._systemd.stopping()
-            self._leaving, self._is_restart = leave, is_restart
+            self._leaving = leave
+            self._is_restart = is_restart
             self._stopping.set()
 
     def stop_for_restart(self) -> None:
@@ -173,7 +174,9 @@ class AgentNode:
     @asynccontextmanager
     async def _agent(self, role: AgentRole) -> AsyncIterator[Reloader]:
         """Run all parts of the agent except `role`, until the `with` block ends."""
-        resources, pools, loaded = self.resources, role.pools, self.resources.startup.loaded
+        resources = self.resources
+        pools = role.pools
+        loaded = self.resources.startup.loaded
         parts = AgentParts(
             resources,
             role,

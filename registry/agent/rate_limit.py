@@ -74,7 +74,8 @@ class RequestLimits:
     def __init__(
         self, config: RequestLimitsConfig, recorder: Recorder, clock: Callable[[], float]
     ) -> None:
-        self._recorder, self._clock = recorder, clock
+        self._recorder = recorder
+        self._clock = clock
         self._use(config)
 
     def configure(self, config: RequestLimitsConfig) -> None:
@@ -95,7 +96,8 @@ class RequestLimits:
             return
         if (self._writes if operation.is_write else self._reads).admits():
             return
-        name, limit_type = operation.name, "global/write" if operation.is_write else "global/read"
+        name = operation.name
+        limit_type = "global/write" if operation.is_write else "global/read"
         self._recorder.count("rpc.rate_limit.exceeded", limit_type=limit_type, op=name, mode=mode)
         text = "RPC exceeded allowed rate limit: rpc=%s limit_type=%s limit_enforced=%s"
         logger.debug(text, name, limit_type, str(mode == "enforcing").lower())

@@ -108,7 +108,8 @@ async def answer(
     """
     if query.kept is None:
         return await from_server(options)
-    views, token = agent.views, agent.token
+    views = agent.views
+    token = agent.token
     outlasts = not is_cached and _outlasts_servers(query, options)
     if not (is_cached or outlasts):
         found = await wait_while_current(agent, query, options) if options.min_index else options

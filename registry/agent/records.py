@@ -101,10 +101,13 @@ class LocalCheck:
 
     def continue_from(self, before: LocalCheck) -> None:
         """Take the state of the check that this one replaces."""
-        self.status, self.output = before.status, before.output
-        self.critical_since, self.awaits_state = before.critical_since, before.awaits_state
+        self.status = before.status
+        self.output = before.output
+        self.critical_since = before.critical_since
+        self.awaits_state = before.awaits_state
         if self.probe == before.probe:
-            self.progress, self.has_result = before.progress, before.has_result
+            self.progress = before.progress
+            self.has_result = before.has_result
 
     def run_early(self, since: float) -> None:
         """Make the check run soon, until it has passed since this monotonic time."""
@@ -130,7 +133,8 @@ class LocalCheck:
     @property
     def has_verdict(self) -> bool:
         """Whether enough runs in a row have had the same result to decide the status."""
-        definition, progress = self.definition, self.progress
+        definition = self.definition
+        progress = self.progress
         if not definition.interval_ns or progress.ran_at is None:
             return False
         has_failed = progress.failures >= definition.failures_before_critical
@@ -155,7 +159,8 @@ class LocalCheck:
 
     def set_state(self, status: str, output: str, now: float) -> None:
         """Set the status and output, and since when the check is critical."""
-        self.status, self.output = status, output
+        self.status = status
+        self.output = output
         if status != CRITICAL:
             self.critical_since = None
         elif self.critical_since is None:

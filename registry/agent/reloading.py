@@ -87,7 +87,8 @@ class Reloader:
         self._watches = watches
         self._lifecycle = lifecycle
         self._systemd = systemd
-        self._on_config, self._on_plugins = on_config, on_plugins
+        self._on_config = on_config
+        self._on_plugins = on_plugins
         self._plugin_generation = self._plugins.generation
         self._reloading = asyncio.Lock()
         self._watching = KeyedTasks(self._follow_edits)
@@ -112,7 +113,8 @@ class Reloader:
                 await self._try_reload(only_if_changed=False)
 
     def _watch_files(self) -> None:
-        paths, certificates = self.loaded.watched, tuple(self.loaded.certificates)
+        paths = self.loaded.watched
+        certificates = tuple(self.loaded.certificates)
         files = ((), paths + certificates) if self._flags.config_format else (paths, certificates)
         self._watching.replace({"files": files} if any(files) else {})
 
@@ -317,7 +319,8 @@ class Reloader:
             self._on_plugins()
 
     async def _apply(self, new: LoadedConfig, *, all_parts: bool) -> None:
-        old, facade = self.loaded, self._facade
+        old = self.loaded
+        facade = self._facade
         # The handler of a watch may belong to a plugin.
         watches_differ = (new.watches, new.plugin_settings) != (old.watches, old.plugin_settings)
         # The steps that can fail come first.

@@ -20,7 +20,8 @@ class RestartNote(Generic[T]):
     """One file of hints for the next run. Without a data directory it stores nothing."""
 
     def __init__(self, data_dir: Path | None, name: str, kind: type[T]) -> None:
-        self._path, self._kind = data_dir / name if data_dir else None, kind
+        self._path = data_dir / name if data_dir else None
+        self._kind = kind
 
     def read(self, *, deletes: bool = False) -> T | None:
         """Return the note, or None if it is missing or damaged. Blocks: call it only at startup."""

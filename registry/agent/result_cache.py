@@ -166,7 +166,8 @@ class ResultCache:
             self._drop(digest)  # the servers have refused the read, so the old result is invalid
             raise
         self._drop(digest)
-        entry, size = _Entry(value, permissions, began_s), len(msgspec.msgpack.encode(value))
+        entry = _Entry(value, permissions, began_s)
+        size = len(msgspec.msgpack.encode(value))
         self._entries.put(digest, entry, size, self._clock(), is_reserved=is_reserved)
         return value, None
 

@@ -58,7 +58,9 @@ _PIECE_BYTES = 256 << 10
 #: How much of a finished file is read from disk at a time.
 _PART_BYTES = 1 << 20
 
-_STATE, _META, _SUMS = "state.bin", "meta.json", "SHA256SUMS"
+_STATE = "state.bin"
+_META = "meta.json"
+_SUMS = "SHA256SUMS"
 
 #: Converts Consul's `state.bin` and `meta.json` to our dump. The returned file is at offset 0.
 ConvertState = Callable[[IO[bytes], dict[str, Any], Throttle], IO[bytes]]
@@ -153,7 +155,8 @@ def write_archive(
 
 def _copy(chunks: Iterable[bytes], file: IO[bytes], throttle: Throttle) -> tuple[int, str]:
     """Write the chunks to the file. Return their total size and SHA-256."""
-    size, whole = 0, hashlib.sha256()
+    size = 0
+    whole = hashlib.sha256()
     for chunk in throttle.through(chunks, items_per_look=1):
         size += file.write(chunk)
         whole.update(chunk)
@@ -228,7 +231,8 @@ def inspect_archive(path: Path, throttle: Throttle, *, restore: bool) -> Snapsho
         if restore:
             _restore_on_trial(state, throttle)
         size = state.seek(0, io.SEEK_END)
-    index, term = meta.get("Index"), meta.get("Term")
+    index = meta.get("Index")
+    term = meta.get("Term")
     if not (isinstance(index, int) and isinstance(term, int)):
         raise Corrupt("meta.json has no index or no term")
     return SnapshotInfo(

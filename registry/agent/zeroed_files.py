@@ -16,7 +16,8 @@ from registry.runtime.checksummed_files import crc_path
 
 logger = logging.getLogger("registry.agent")
 
-_KEYRING, _REGISTRATIONS = "serf/local.keyring", "registrations"
+_KEYRING = "serf/local.keyring"
+_REGISTRATIONS = "registrations"
 
 #: Files that would prevent the start if damaged, each with what is lost by deleting it.
 _EFFECTS = {

@@ -48,7 +48,8 @@ class TokenEnvelope(msgspec.Struct, frozen=True, array_like=True):
 
 class _TokenTarget:
     def __init__(self, target: CallTarget, token: str) -> None:
-        self._target, self._token = target, token
+        self._target = target
+        self._token = token
 
     async def call(self, method: str, body: bytes) -> bytes:
         return await self._target.call(WITH_TOKEN, encode(TokenEnvelope(self._token, method, body)))
@@ -144,7 +145,8 @@ class LeaderCall(Call[T], Generic[T], frozen=True, array_like=True):
 
     @classmethod
     def from_body(cls, body: bytes) -> Self:
-        call, count = decode(body, cls), len(decode(body, list[msgspec.Raw]))
+        call = decode(body, cls)
+        count = len(decode(body, list[msgspec.Raw]))
         if count < cls.fields_min:
             raise RemoteProtocolError(
                 f"not a {cls.__name__}: Expected `array` of at least length {cls.fields_min}, "

@@ -57,7 +57,8 @@ class RelayCall(Call[bytes], frozen=True, array_like=True):
 class FireCall(Call[None], frozen=True, array_like=True):
     """A user event for all agents of the server's datacenter. `payload` is encoded as in gossip."""
 
-    rpc_name, is_write = "Internal.EventFire", True
+    rpc_name = "Internal.EventFire"
+    is_write = True
     method = "fire"
     authorize = needs("event", "write", "name")
     repeatable = False

@@ -14,7 +14,8 @@ from registry.errors import RegistryError
 from registry.state.acl.declarations import needs
 from registry.state.backup.dump import StateDump
 
-DUMP_NEXT, DUMP_CLOSE = "dump-next", "dump-close"
+DUMP_NEXT = "dump-next"
+DUMP_CLOSE = "dump-close"
 
 #: Time limit for fetching the whole state from the leader.
 DUMP_LIMIT_S: Final = 600.0

@@ -20,7 +20,9 @@ from registry.state.txn import value_writes
 
 T = TypeVar("T")
 
-WRITE, READ, READ_ON = "write", "read", "read-on"
+WRITE = "write"
+READ = "read"
+READ_ON = "read-on"
 #: The RPC methods with which an agent subscribes to query results and fetches their updates
 #: (`registry.server.views.messages`).
 FOLLOW, NEXT = "views-follow", "views-next"

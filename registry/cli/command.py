@@ -207,7 +207,9 @@ class Invocation:
     """One run of a command: its flags, its arguments and the HTTP client."""
 
     def __init__(self, command: CommandSpec, flags: ParsedFlags, arguments: list[str]) -> None:
-        self.command, self.flags, self.arguments = command, flags, arguments
+        self.command = command
+        self.flags = flags
+        self.arguments = arguments
         #: Whether to warn if ACLs filter an answer. It turns False after the first warning.
         self.warns_of_filter = True
 

@@ -43,7 +43,8 @@ from registry.cli.container_variables import validate_variables
 from registry.cli.table import COMMANDS
 from registry.runtime.private_files import open_private
 
-DATA_DIR, CONFIG_DIR = Path("/consul/data"), Path("/consul/config")
+DATA_DIR = Path("/consul/data")
+CONFIG_DIR = Path("/consul/config")
 
 USER = "consul"
 
@@ -58,8 +59,11 @@ _OWN_FAULTS = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
 _PRIVILEGED_PORTS = "CONSUL_ALLOW_PRIVILEGED_PORTS"
 
 # From linux/prctl.h and linux/capability.h.
-_SET_KEEPCAPS, _CAP_AMBIENT, _AMBIENT_RAISE = 8, 47, 2
-_CAPABILITY_VERSION, _NET_BIND_SERVICE = 0x20080522, 10
+_SET_KEEPCAPS = 8
+_CAP_AMBIENT = 47
+_AMBIENT_RAISE = 2
+_CAPABILITY_VERSION = 0x20080522
+_NET_BIND_SERVICE = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +217,8 @@ def _allow_privileged_ports() -> None:
     A failure is only printed, because most containers with their own network can bind these ports
     anyway. Source: capabilities(7).
     """
-    header, bit = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0), 1 << _NET_BIND_SERVICE
+    header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0)
+    bit = 1 << _NET_BIND_SERVICE
     sets = (ctypes.c_uint32 * 6)(bit, bit, bit)  # effective, permitted, inheritable
     has_failed = ctypes.CDLL(None).capset(header, sets)
     if has_failed or _prctl(_CAP_AMBIENT, _AMBIENT_RAISE, _NET_BIND_SERVICE):
@@ -260,7 +265,8 @@ def write_local_config(directory: Path, text: str, account: Account | None) -> N
 
 def main(words: Sequence[str] | None = None) -> int:
     environment = os.environ
-    data_dir, config_dir = data_dir_of(environment), config_dir_of(environment)
+    data_dir = data_dir_of(environment)
+    config_dir = config_dir_of(environment)
     try:
         command = command_line(sys.argv[1:] if words is None else words, environment)
         if command[0] in PROGRAMS and command[1:2] == ["agent"]:

@@ -58,14 +58,16 @@ class Lease:
         self.session_id = ""
         #: The earliest expiry, on the clock `guardian.now`.
         self.valid_until = 0.0
-        self._client, self._fields = client, fields
+        self._client = client
+        self._fields = fields
         self._on_renewal: Callable[[float], None] | None = None
         self._changed = threading.Condition()
         self._is_over = False
 
     def create_session(self) -> None:
         """Create the first session, or replace one that has ended. Raises `RegistryError`."""
-        body, sent_at = {**self._fields, "TTL": f"{SESSION_TTL_SECONDS}s"}, now()
+        body = {**self._fields, "TTL": f"{SESSION_TTL_SECONDS}s"}
+        sent_at = now()
         created = self._client.put("/v1/session/create", json_body=body).json()
         with self._changed:
             self.session_id, self.valid_until = created["ID"], sent_at + SESSION_TTL_SECONDS
@@ -82,7 +84,8 @@ class Lease:
 
     def renew(self) -> None:
         """Renew the session once. Raises `SessionEnded` or another `RegistryError`."""
-        sent_at, path = now(), f"/v1/session/renew/{self.session_id}"
+        sent_at = now()
+        path = f"/v1/session/renew/{self.session_id}"
         if self._client.put(path, accept=(200, 404), timeout=SESSION_TTL_SECONDS).status == 404:
             raise SessionEnded
         with self._changed:
@@ -135,7 +138,8 @@ class Holder(ABC):
     """One contender for a lock. Call `acquire`, then always `release`, then `clean_up`."""
 
     def __init__(self, client: Client, prefix: str, session_id: str) -> None:
-        self._client, self._session_id = client, session_id
+        self._client = client
+        self._session_id = session_id
         self.key = _below(prefix, ".lock")
 
     @abstractmethod
@@ -207,7 +211,8 @@ class Deadline:
 
 class LockHolder(Holder):
     def acquire(self, timeout_s: float | None) -> bool:
-        deadline, index = Deadline(timeout_s), 0
+        deadline = Deadline(timeout_s)
+        index = 0
         while True:
             try:
                 entry, index = self._entry(index, deadline.left())
@@ -270,7 +275,8 @@ class SemaphoreHolder(Holder):
     def acquire(self, timeout_s: float | None) -> bool:
         if not self._take(self._contender):
             raise self._failure("failed to make contender entry")
-        deadline, index = Deadline(timeout_s), 0
+        deadline = Deadline(timeout_s)
+        index = 0
         while True:
             entry, listed, alive, index = self._state(index, deadline.left())
             if self._session_id not in alive:

@@ -55,7 +55,9 @@ class ApiError(Rejected):
     """
 
     def __init__(self, status: int, text: str, denial: str = "") -> None:
-        self.status, self.text, self.denial = status, text, denial
+        self.status = status
+        self.text = text
+        self.denial = denial
         super().__init__(f"Unexpected response code: {status} ({text})")
 
     @property
@@ -200,7 +202,8 @@ class Client:
         first response after a failure, and may yield a response without a change. Raises `ApiError`
         for requests that can never succeed.
         """
-        index, failures = 0, 0
+        index = 0
+        failures = 0
         while True:
             waiting = {"index": index, "wait": f"{FOLLOW_S}s"} if index else {}
             try:
@@ -218,7 +221,8 @@ class Client:
             failures = 0
             # Start over if the index went down, because the state was replaced. Otherwise use at
             # least 1, because a read with index 0 does not block.
-            is_older, is_new = answer.index < index, answer.index != index
+            is_older = answer.index < index
+            is_new = answer.index != index
             index = 0 if is_older else max(1, answer.index)
             if is_new:
                 yield answer
@@ -243,7 +247,8 @@ class Client:
                 chunks = self.stream("/v1/stream", parameters, timeout=EVENTS_TIMEOUT_S)
                 for event in read_events(chunks):
                     if event.kind == "ready":
-                        after, failures = event.id, 0
+                        after = event.id
+                        failures = 0
                     yield event
                 raise AgentUnreachable("GET", f"{self.url}/v1/stream", "the agent ended the stream")
             except (AgentUnreachable, ApiError) as error:

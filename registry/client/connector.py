@@ -33,7 +33,8 @@ class AgentUnreachable(Unavailable):
     """The connection to the agent failed or broke; `reason` comes from the operating system."""
 
     def __init__(self, method: str, url: str, reason: str) -> None:
-        self.url, self.reason = url, reason
+        self.url = url
+        self.reason = reason
         super().__init__(f'{method.capitalize()} "{url}": {reason}')
 
 
@@ -60,7 +61,8 @@ class Connector:
         address = settings.address or environment("HTTP_ADDR") or DEFAULT_ADDRESS
         self.url, self._unix = _parse_address(address)
         self._prefix = urlsplit(self.url).path
-        self._settings, self._headers = settings, _fixed_headers(settings)
+        self._settings = settings
+        self._headers = _fixed_headers(settings)
         _validate_ca_files(settings)
 
     @contextmanager

@@ -32,5 +32,6 @@ def read_events(chunks: Iterable[bytes]) -> Iterator[StreamEvent]:
             looked_at = 0
             fields = dict(line.split(b": ", 1) for line in lines if b": " in line)
             if b"data" in fields:  # a block without data is a comment
-                kind, event_id = fields[b"event"].decode(), fields.get(b"id", b"").decode()
+                kind = fields[b"event"].decode()
+                event_id = fields.get(b"id", b"").decode()
                 yield StreamEvent(kind, json.loads(fields[b"data"]), event_id)

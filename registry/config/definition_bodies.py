@@ -50,7 +50,8 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
             continue
         name = "CheckID" if field == "id" else api_name(field)
         body[name] = f"{value}ns" if field.endswith("_ns") else value
-    key, settings = check.plugin_type, check.plugin_settings
+    key = check.plugin_type
+    settings = check.plugin_settings
     declares = not key or any(kind.key == key and syntax_of(kind).fields for kind in check_types)
     # Add the settings of a plugin's check type. Declared fields and a plain `{key: value}` go at
     # the top level; any other object goes back under the type's key.

@@ -103,7 +103,8 @@ def service_kind(
 def _service(source: DefinitionOrigin, /, **found: Any) -> ServiceDefinition:
     # Templates often leave an empty `check`, which means no check. An empty item of `checks` is an
     # error.
-    check, many = found.pop("check", CheckDefinition()), found.pop("checks", [])
+    check = found.pop("check", CheckDefinition())
+    many = found.pop("checks", [])
     one = [] if check == CheckDefinition() else [check]
     found["checks"] = tuple(one + many if source == "http" else many + one)
     found["ports"] = tuple(found.get("ports", ()))
@@ -161,10 +162,12 @@ def _declared(source: DefinitionOrigin, check_types: Iterable[CheckType | CheckS
             declared.setdefault(each.name, each)
     members: _Members = {}
     for each in declared.values():
-        name, timed = each.name.casefold(), f"{each.name}_ns"
+        name = each.name.casefold()
+        timed = f"{each.name}_ns"
         target = timed if timed in CheckDefinition.__struct_fields__ else each.name
         if source == "file":
-            names, spelling = [name, *each.file_names], name
+            names = [name, *each.file_names]
+            spelling = name
         else:
             names = [name.replace("_", ""), *each.http_names]
             names += [] if target in CheckDefinition.__struct_fields__ else [name]
@@ -309,7 +312,8 @@ def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -
         error = "has several handlers" if found else "has no handler"
         raise InvalidKey(where, f"{where}: the watch {error}; give args or http_handler_config")
     name = found[0]
-    path, value = f"{where}.{name}", given.pop(name)
+    path = f"{where}.{name}"
+    value = given.pop(name)
     if name in named:
         settings = pack_settings(named[name], FILE.read("any", value, path))
         return {"plugin_handler": named[name], "plugin_settings": settings}

@@ -230,7 +230,8 @@ FILE: Final = Dialect(
 def _http_typed(types: Any, expected: str, value: Any, path: str) -> Any:
     if _is(value, types) and (not isinstance(value, (int, float)) or _fits_64_bits(value)):
         return value
-    got, field = _json_type(value), path.partition(".")[2]
+    got = _json_type(value)
+    field = path.partition(".")[2]
     target = f"Go struct field {field}" if field else "Go value"
     raise InvalidKey(path, f"json: cannot unmarshal {got} into {target} of type {expected}")
 

@@ -136,7 +136,8 @@ class WriteRefused(Exception):
     """Raised by a validator to refuse a write. The client gets `status` (400 or 403) and `text`."""
 
     def __init__(self, text: str, status: int = 400) -> None:
-        self.text, self.status = str(text), 403 if status == 403 else 400
+        self.text = str(text)
+        self.status = 403 if status == 403 else 400
         super().__init__(text)
 
 

@@ -26,7 +26,8 @@ class CacheMiddleware:
     pipeline: RequestPipeline
 
     def __call__(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
-        path, query = scope["raw_path"], scope["query_string"]
+        path = scope["raw_path"]
+        query = scope["query_string"]
         if scope["method"] == "GET" and len(path) + len(query) <= SHORT_URL_BYTES:
             cached = self.pipeline.cached_response("GET", path, query, headers_of(scope))
             if cached is not None:

@@ -199,7 +199,8 @@ def default_operation(path: str, endpoint: object) -> Operation:
 
 
 def _completed(form: Operation) -> Operation:
-    parameters, errors = [*form.parameters, PRETTY], list(_BY_PIPELINE)
+    parameters = [*form.parameters, PRETTY]
+    errors = list(_BY_PIPELINE)
     if form.is_namespaced:
         parameters.extend(ABSENT)
     if form.path:

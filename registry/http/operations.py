@@ -71,7 +71,9 @@ class HttpError(RegistryError):
     """Makes the API respond with this status, text and headers."""
 
     def __init__(self, status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> None:
-        self.status, self.text, self.headers = status, text, headers
+        self.status = status
+        self.text = text
+        self.headers = headers
         super().__init__(text)
 
 

@@ -47,7 +47,8 @@ _AMBIGUOUS_CHARACTER = re.compile(r"[\\\x00-\x1f]")
 
 def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     """Wrap a plugin's route so that it passes the pipeline. The API document omits mounts."""
-    route, requires = given.route, Requires(*given.needs)
+    route = given.route
+    requires = Requires(*given.needs)
     sources = TokenSources(given.basic_auth, given.token_header.lower())
 
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
@@ -55,7 +56,8 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
             options = replace(request.options, mode="stale")
             # Keep the original agent as `home`. The plugin's `request.state.api` is built from it,
             # so calls other than cached reads check the token as usual.
-            agent, home = request.agent.for_cached_read(), request.home or request.agent
+            agent = request.agent.for_cached_read()
+            home = request.home or request.agent
             request = replace(request, agent=agent, home=home, options=options, is_cached=True)
         return await authorized(partial(_handle, given, requires, call), requires)(request)
 

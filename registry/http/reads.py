@@ -104,7 +104,8 @@ async def respond(
     """
     if isinstance(render, JsonList):
         fits = await valid_filter(request, render.kind)
-        render, takes_pages = partial(list_response, query, render.show, fits), True
+        render = partial(list_response, query, render.show, fits)
+        takes_pages = True
     options = request.options
     if takes_pages:
         options = msgspec.structs.replace(options, takes_pages=True)

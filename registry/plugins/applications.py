@@ -88,7 +88,8 @@ class IsolatedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
         """Run one request. Raises `PluginError`, or the `RegistryError` that the plugin raises."""
         from starlette.middleware.exceptions import ExceptionMiddleware  # imported here: slow
 
-        loop, limit = asyncio.get_running_loop(), asyncio.timeout(self.limit_s)
+        loop = asyncio.get_running_loop()
+        limit = asyncio.timeout(self.limit_s)
 
         async def receive_part() -> Message:
             message = await receive()
@@ -158,7 +159,8 @@ async def _run_validated(app: ASGIApp, scope: Scope, receive: Receive, send: Sen
 
 
 def _valid_start(message: Message) -> Message:
-    status, headers = message["status"], [(a, b) for a, b in message.get("headers", ())]
+    status = message["status"]
+    headers = [(a, b) for a, b in message.get("headers", ())]
     if not isinstance(status, int) or not 200 <= status <= 599:
         raise TypeError(f"returned the status {status!r}, expected a number from 200 to 599")
     for name, value in headers:

@@ -457,7 +457,8 @@ class Plugins:
 
     def self_checks(self) -> list[hooks.SelfCheck]:
         """The self-checks of all plugins. If a plugin's hook has failed, a check reports that."""
-        hook, found = "registry_self_checks", self._collect(hooks.SelfCheck)
+        hook = "registry_self_checks"
+        found = self._collect(hooks.SelfCheck)
         for record in filter(self.is_configured, self.records(hook)):
             has_failed = any(each.startswith(hook) for each in record.errors)
             if has_failed and not self.contributions_of(hook, record):
@@ -564,7 +565,8 @@ class Plugins:
         return list(given)
 
     def _record(self, name: str, source: str, version: str) -> PluginRecord:
-        unique, number = name, 1
+        unique = name
+        number = 1
         while unique in self._records:
             number += 1
             unique = f"{name} ({number})"
@@ -592,7 +594,8 @@ class Plugins:
             if not importing.errors:
                 importing.failed("load", str(error))
             record = self._record(found.name, found.source, found.version)
-            record.errors, record.errors_total = importing.errors, importing.errors_total
+            record.errors = importing.errors
+            record.errors_total = importing.errors_total
             return
         finally:
             importing.threads.close()

@@ -36,7 +36,8 @@ class FeatureHook(Generic[P, R]):
 
 class Implementation(Generic[P, R]):
     def __init__(self, hook: FeatureHook[P, R], function: Callable[P, R]) -> None:
-        self.hook, self.function = hook, function
+        self.hook = hook
+        self.function = function
 
 
 def implementations_in(plugin: object) -> list[Implementation[..., Any]]:

@@ -242,7 +242,9 @@ class IsolatedRunner:
     """
 
     def __init__(self, runner: Any, record: PluginRecord, hook: str) -> None:
-        self._runner, self._record, self._hook = runner, record, hook
+        self._runner = runner
+        self._record = record
+        self._hook = hook
         self._context: Any = None
 
     def bind(self, context: Any) -> None:

@@ -33,7 +33,9 @@ START_LIMIT_S = 10.0
 CHANGED_LIMIT_S = 10.0
 STOP_LIMIT_S = 5.0
 
-START, STOP, CHANGED = "registry_start", "registry_stop", "registry_settings_changed"
+START = "registry_start"
+STOP = "registry_stop"
+CHANGED = "registry_settings_changed"
 #: A plugin that has one of these hooks gets a context.
 _WITH_CONTEXT = (
     START,
@@ -83,16 +85,20 @@ class _Context:
 
     def __init__(self, record: PluginRecord, plugins: Plugins, facts: AgentFacts) -> None:
         self.plugin = record.name
-        self.node_name, self.node_id = facts.node_name, facts.node_id
-        self.datacenter, self.is_server = facts.datacenter, facts.is_server
+        self.node_name = facts.node_name
+        self.node_id = facts.node_id
+        self.datacenter = facts.datacenter
+        self.is_server = facts.is_server
         self.config = facts.config
         self.state: Any = None
-        self.api, self.store = facts.api_of(record.name), facts.store_of(record.name)
+        self.api = facts.api_of(record.name)
+        self.store = facts.store_of(record.name)
         self.http = facts.http
         self.tasks = PluginSupervisor(record)
         self.metrics = BufferedMetrics(record.name, facts.recorder)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")
-        self._plugins, self._facts = plugins, facts
+        self._plugins = plugins
+        self._facts = facts
         self._agent_loop = asyncio.get_running_loop()
         self._passing_dir: Path | None = None
 
@@ -148,7 +154,8 @@ class Lifecycle:
 
         A plugin starts when it first gets settings, and stops when they are removed.
         """
-        running, serving = dict(self._started), self._serving
+        running = dict(self._started)
+        serving = self._serving
         await self.start()
         async with asyncio.TaskGroup() as group:
             for record, context in running.items():

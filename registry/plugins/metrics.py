@@ -32,7 +32,8 @@ class BufferedMetrics:
     """
 
     def __init__(self, plugin: str, recorder: Recorder) -> None:
-        self._plugin, self._recorder = plugin, recorder
+        self._plugin = plugin
+        self._recorder = recorder
         self._agent_loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
         self._series: set[_Series] = set()
@@ -89,8 +90,12 @@ class BufferedMetrics:
 
     def _flush(self) -> None:
         with self._lock:
-            counts, gauges, samples = self._counts, self._gauges, self._samples
-            self._counts, self._gauges, self._samples = {}, {}, []
+            counts = self._counts
+            gauges = self._gauges
+            samples = self._samples
+            self._counts = {}
+            self._gauges = {}
+            self._samples = []
             dropped, self._dropped, self._is_flush_due = self._dropped, 0, False
         recorder = self._recorder
         for record, values in (

@@ -91,7 +91,9 @@ class Breaker(msgspec.Struct):
         return now >= self.open_until
 
     def succeeded(self) -> None:
-        self.failures, self.open_until, self._trials = 0, 0.0, 0
+        self.failures = 0
+        self.open_until = 0.0
+        self._trials = 0
 
     def failed(self, now: float, weight: int = 1) -> float:
         """Count a failure. Returns how many seconds the hook is paused now, or 0."""
@@ -186,9 +188,11 @@ class PluginRecord:
         The traceback is logged only the first time.
         """
         if isinstance(error, str):
-            reason, traceback = redact_urls(error), None
+            reason = redact_urls(error)
+            traceback = None
         else:
-            reason, traceback = exception_text(error), _own_traceback(error)
+            reason = exception_text(error)
+            traceback = _own_traceback(error)
         self.errors_total += 1
         line = f"{hook}: {reason}"
         if line in self.errors:

@@ -130,7 +130,8 @@ def _validated(services: object) -> tuple[list[SourcedService], list[tuple[str, 
         raise TypeError(f"returned {type(services).__name__}, expected a list of SourcedService")
     if len(services) > SERVICES_MAX:
         raise ValueError(f"returned {len(services)} services, at most {SERVICES_MAX}")
-    valid, invalid = [], []
+    valid = []
+    invalid = []
     for each in services:
         if not isinstance(each, SourcedService):
             raise TypeError(f"returned {type(each).__name__}, expected SourcedService")

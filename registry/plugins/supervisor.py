@@ -78,7 +78,9 @@ class PluginSupervisor:
 
     async def _keep_running(self, function: Callable[[], Awaitable[object]], name: str) -> None:
         loop = asyncio.get_running_loop()
-        backoff, rng, retries = Backoff(PAUSE_S_FIRST, PAUSE_S_MAX), random.Random(), 0
+        backoff = Backoff(PAUSE_S_FIRST, PAUSE_S_MAX)
+        rng = random.Random()
+        retries = 0
         status = TaskStatus(name)
         self._record.tasks.append(status)
         forget = partial(self._on_agent_loop, self._agent_supervisor.forget, status)

@@ -13,7 +13,8 @@ from registry.plugins.record import BUILTIN, PluginRecord
 from registry.storage.sizes import sizes_error
 from registry.storage.store import Store
 
-_ENGINES, _COMMANDS = "registry_storage_engines", "registry_cli_commands"
+_ENGINES = "registry_storage_engines"
+_COMMANDS = "registry_cli_commands"
 
 #: Time limit for adding the arguments of one command to a parser.
 _CONFIGURE_LIMIT_S = 5.0

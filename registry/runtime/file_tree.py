@@ -135,7 +135,8 @@ class FileTree(ABC):
     def read_all(self) -> tuple[dict[str, bytes], dict[str, str]]:
         """Return `files` and `unreadable` for `registry.plugin_api.ReleaseFiles`."""
         self.validate_size()
-        files, unreadable = {}, {}
+        files = {}
+        unreadable = {}
         for path in self.paths:
             try:
                 files[path] = self.read(path)

@@ -146,7 +146,8 @@ def build_server(
         keeper=access.authorizer.secrets if access.authorizer else None,
     )
     cluster = _Cluster(core, access.state, own_token, keys)
-    state, reads = access.state, access.reads
+    state = access.state
+    reads = access.reads
     reads.failures.subscribe(host.on_failure)
 
     parts = _parts(core, access)
@@ -325,8 +326,13 @@ class _Core:
         caches: Sequence[QueryCache],
         rng: random.Random | None,
     ) -> None:
-        self.settings, self.machine, self.host, self.caches = settings, machine, host, caches
-        facts, hold_s, recorder = settings.facts, settings.hold_timeout_s, host.recorder
+        self.settings = settings
+        self.machine = machine
+        self.host = host
+        self.caches = caches
+        facts = settings.facts
+        hold_s = settings.hold_timeout_s
+        recorder = host.recorder
         self.network = network = ServerNetwork(
             settings.network, recorder, self._find_protocol, self._stored_name
         )
@@ -462,12 +468,16 @@ def _unchecked_access(core: _Core) -> _Access:
 
 
 def _checked_access(core: _Core, acl: AclSettings) -> _Access:
-    machine, driver, host, propose = core.machine, core.driver, core.host, core.proposer.propose
+    machine = core.machine
+    driver = core.driver
+    host = core.host
+    propose = core.proposer.propose
     datacenter = core.settings.facts.datacenter
     grants: GrantSource
     if acl.primary == datacenter:
         grants = stored = StoredGrants(machine, driver, propose, acl)
-        secondary, keep_current = None, stored.keep_set_up
+        secondary = None
+        keep_current = stored.keep_set_up
     else:
         relay = core.datacenters.relay
         grants = secondary = SecondaryAcl(acl, machine, propose, relay, host.replication_token)
@@ -549,7 +559,10 @@ class _Cluster:
     def __init__(
         self, core: _Core, state: ReplicatedState, own_token: str, keys: KeyTrials
     ) -> None:
-        settings, driver, network, members = core.settings, core.driver, core.network, core.members
+        settings = core.settings
+        driver = core.driver
+        network = core.network
+        members = core.members
         facts = settings.facts
 
         def autopilot_settings() -> AutopilotSettings:
@@ -619,7 +632,10 @@ class _Cluster:
 
 
 def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandlers:
-    driver, members, peers, state = core.driver, core.members, core.peers, access.state
+    driver = core.driver
+    members = core.members
+    peers = core.peers
+    state = access.state
     of_cluster = ClusterHandlers(
         consensus=driver,
         state=state,

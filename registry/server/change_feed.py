@@ -40,7 +40,8 @@ from registry.values.catalog import SERF_CHECK_ID, Check, Node, Service
 
 logger = logging.getLogger("registry.server.changes")
 
-LEADER, SERVER = "leader", "server"
+LEADER = "leader"
+SERVER = "server"
 
 #: A sink that runs on the leader saves its position through Raft. While changes keep arriving, it
 #: does so at most this often.
@@ -115,7 +116,8 @@ class ChangeFeed:
                 # again.
                 with suppress(RegistryError):
                     await self._propose(AdvanceSink(name=sink.name, cursor=cursor))
-                    saved, saved_at = cursor, now
+                    saved = cursor
+                    saved_at = now
             self._trim()
 
         with journal.waiting() as grown:
@@ -156,7 +158,8 @@ class ChangeFeed:
             except (RegistryError, CursorLost) as error:
                 if isinstance(error, CursorLost) and not sends_all:
                     raise
-                pause, retries = BACKOFF.pause_s(retries), retries + 1
+                pause = BACKOFF.pause_s(retries)
+                retries = retries + 1
                 text = "changes could not be delivered sink=%s index=%d again_in_s=%.0f error=%s"
                 logger.warning(text, sink.name, changes[0].index, pause, error)
                 await asyncio.sleep(pause)
@@ -238,7 +241,8 @@ class ChangeFeed:
 
 def _described(row: ChangedRow, show: RowView) -> Iterator[tuple[str, str, Any]]:
     """Kind, key and value of each change that a row stands for. A deletion has no value."""
-    key, is_deleted = row.key, row.value is None
+    key = row.key
+    is_deleted = row.value is None
     stored = row.before if is_deleted else row.value
     assert stored is not None
     if key.startswith(ENTRIES):

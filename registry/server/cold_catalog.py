@@ -123,7 +123,8 @@ class ColdCatalog:
                     await is_set_within(replaced.event, _BEHIND_S)
             # If an agent has reported another former cluster meanwhile, the loop asks again.
             if self._former_cluster == call.former_cluster:
-                self._former_cluster, self.is_recovered = "", False
+                self._former_cluster = ""
+                self.is_recovered = False
                 self._must_ask.clear()
                 self._has_told_leader.set()
                 self.machine.topics.publish(frozenset({WARM_TOPIC}))

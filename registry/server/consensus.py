@@ -141,7 +141,8 @@ class ClusterConsensus(Consensus, Protocol):
 
 def log_status(consensus: ClusterConsensus) -> LogStatus:
     """Return which engine holds the log, and whether this server can use that engine."""
-    segment, health = consensus.configuration.segment, consensus.engine_health
+    segment = consensus.configuration.segment
+    health = consensus.engine_health
     error = health.condition.problem
     if consensus.outage and not error:
         error = f"{consensus.outage}; another server may know more"

@@ -211,7 +211,8 @@ class RemoteBackend:
     """Another datacenter as a `agent.protocols.Backend`. Every method may raise `NoPath`."""
 
     def __init__(self, datacenter: str, relay: Callable[[RelayCall], Awaitable[bytes]]) -> None:
-        self._datacenter, self._relay = datacenter, relay
+        self._datacenter = datacenter
+        self._relay = relay
 
     async def ask(self, call: Call[T], token: str = "") -> T:
         waits_ms = int(call.takes_s * 1000)

@@ -119,8 +119,11 @@ class ServerCalls:
         subscriptions: Subscriptions,
     ) -> None:
         """`admit` applies the rate limits. `kinds` are the types that `call_router` answers."""
-        self._rpc, self._admit, self._ask = rpc, admit, call_router.ask
-        self._writes, self._reads = write_router, read_router
+        self._rpc = rpc
+        self._admit = admit
+        self._ask = call_router.ask
+        self._writes = write_router
+        self._reads = read_router
         self._dumps: dict[Caller, dict[int, _OpenDump]] = {}
         self._cursors = ResultCursors()
         self._subscriptions = subscriptions
@@ -185,7 +188,8 @@ class ServerCalls:
         self._admit(query, call.options.mode)
         read = self._reads.here.read if call.hop else self._reads.read
         result = await read(query, msgspec.structs.replace(call.options, takes_pages=True), token)
-        value, handle = b"", 0
+        value = b""
+        handle = 0
         if not isinstance(result.value, Pages):
             value = encode_result(result.value)
         else:

@@ -171,8 +171,10 @@ class SessionExpiry:
     def __init__(
         self, consensus: Consensus, machine: StateMachine, proposer: Proposer, recorder: Recorder
     ) -> None:
-        self._consensus, self._machine = consensus, machine
-        self._proposer, self._recorder = proposer, recorder
+        self._consensus = consensus
+        self._machine = machine
+        self._proposer = proposer
+        self._recorder = recorder
         self.timers = SessionTimers(
             self._expire,
             time.monotonic,

@@ -81,7 +81,9 @@ class LeaderTasks:
 
         When a freeze of writes ends, these steps run again, without the barrier.
         """
-        self._consensus, self._machine, self._recorder = consensus, machine, recorder
+        self._consensus = consensus
+        self._machine = machine
+        self._recorder = recorder
         self._on_start = on_start
         self._first = first
         self._essential = essential
@@ -209,7 +211,9 @@ class Housekeeping:
     """The leader's routine writes: the cluster id, the feature level, and KV cleanup."""
 
     def __init__(self, machine: StateMachine, propose: WriteCommand, own_level: int) -> None:
-        self._machine, self._propose, self._own_level = machine, propose, own_level
+        self._machine = machine
+        self._propose = propose
+        self._own_level = own_level
 
     async def begin(self) -> None:
         """Give the cluster its id. This runs first, because the id keeps other clusters out."""

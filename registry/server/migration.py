@@ -54,7 +54,9 @@ class Migrations:
         peers: Peers,
         next_leader_change: Callable[[], Awaitable[None]],
     ) -> None:
-        self._driver, self._members, self._peers = consensus, members, peers
+        self._driver = consensus
+        self._members = members
+        self._peers = peers
         self._next_leader_change = next_leader_change
         self._target = ""  # the target engine, while this server leads a migration
         self._seal: Seal | None = None
@@ -83,7 +85,8 @@ class Migrations:
             try:
                 await self._append_seal(engine)
             finally:
-                self._target, self._seal = "", None
+                self._target = ""
+                self._seal = None
         segment = self._driver.configuration.segment
         await self._wait_for_leader(segment)
         behind = await self._errors_of_others(MovedCall(segment)) if segment.number else {}

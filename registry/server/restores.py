@@ -42,7 +42,8 @@ async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
 
     Only one piece is in progress at a time, so that a restore never fills the queues of the log.
     """
-    digest, number = b"", 0
+    digest = b""
+    number = 0
     while data := await asyncio.to_thread(dump.read, PIECE_BYTES):
         refused = await write(StagePiece(number=number, data=data))
         if refused is not None:

@@ -77,7 +77,8 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
         }
 
     async def facts(self, call: FactsCall) -> ServerFacts:
-        driver, names = self.consensus, self.members.server_names()
+        driver = self.consensus
+        names = self.members.server_names()
         configuration = driver.configuration
         return ServerFacts(
             leader_address=self.peers.address_of(driver.leader_id),

@@ -24,7 +24,8 @@ from registry.state.machine import ApplyFailure
 
 logger = logging.getLogger("registry.server.skipping")
 
-SKIP_FILE, INFO_FILE = "skip.json", "skip.info"
+SKIP_FILE = "skip.json"
+INFO_FILE = "skip.info"
 
 _INFO = """\
 A committed change may stop every server that applies it. The last line of a server's log then says
@@ -54,7 +55,8 @@ def read_skipped(directory: Path) -> frozenset[tuple[int, int]]:
     `directory` is the server's Raft directory, created if necessary. Raises `ConfigError` if the
     file is malformed.
     """
-    path, info = directory / SKIP_FILE, directory / INFO_FILE
+    path = directory / SKIP_FILE
+    info = directory / INFO_FILE
     try:
         make_private_directory(directory)
         if not info.exists():

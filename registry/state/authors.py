@@ -37,11 +37,14 @@ def author_of(tx: Transaction) -> Author | None:
     if (origin := tx.origin) is None:
         return None
     token = find_token(tx, origin.accessor) if origin.accessor else None
-    name, address = origin.identity, origin.client
+    name = origin.identity
+    address = origin.client
     if origin.agent:
         node = get_node(tx, origin.agent)
-        name, address = f"agent {origin.agent}", node.address if node else ""
-    text, name = token.description[:_TEXT_MAX] if token else "", name[:_NAME_MAX]
+        name = f"agent {origin.agent}"
+        address = node.address if node else ""
+    text = token.description[:_TEXT_MAX] if token else ""
+    name = name[:_NAME_MAX]
     if name:
         text = f"{name} ({text or 'no description'})" if token else name
     return Author(text, origin.accessor[:_NAME_MAX], address[:_NAME_MAX], origin.via[:_TEXT_MAX])

@@ -112,7 +112,9 @@ class Transaction(Overlay):
         self.index = index
         self.now_ms = now_ms
         self.released = self.trees_deleted = 0
-        self.catalog_changes, self.key_changes, self.events = [], [], []
+        self.catalog_changes = []
+        self.key_changes = []
+        self.events = []
         self.ended_sessions = []
         self._mark = len(self.touched)
 
@@ -120,7 +122,9 @@ class Transaction(Overlay):
         self.rollback()
         self.decoded.clear()
         del self.touched[self._mark :]
-        self.catalog_changes, self.key_changes, self.events = [], [], []
+        self.catalog_changes = []
+        self.key_changes = []
+        self.events = []
         self.ended_sessions = []
 
     def touch(self, *topics: Topic) -> None:

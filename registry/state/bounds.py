@@ -54,7 +54,8 @@ def _bounded(kind: Any) -> Any:
     """The same type with its bounds as `msgspec.Meta`, which decoders enforce."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         return _bounded_struct(kind)
-    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    origin = typing.get_origin(kind)
+    arguments = typing.get_args(kind)
     if origin is Annotated:
         bounds = [mark.meta for mark in arguments[1:] if isinstance(mark, Bound)]
         if not bounds:

@@ -188,7 +188,8 @@ class ChangeJournal:
         """Add some more keys of deleted trees to the journal. Returns whether any are left."""
         if not self._trees:
             return False
-        tree, batch = self._trees[0], Batch()
+        tree = self._trees[0]
+        batch = Batch()
         for key, value in islice(tree.pairs, _TREE_ROWS_PER_WRITE):
             row = ChangedRow(tree.time_ms, key, None, value, tree.origin)
             batch.put(_row_key(tree.next), _encode(row))

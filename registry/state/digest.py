@@ -50,7 +50,8 @@ class StateDigest:
         return None
 
     def _add(self, rows: Iterable[tuple[bytes, bytes]]) -> bool:
-        size, prefix = 0, b""
+        size = 0
+        prefix = b""
         for key, value in rows:
             if size >= _STEP_BYTES:
                 self._next_key = key

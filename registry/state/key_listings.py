@@ -79,7 +79,8 @@ class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
     def _readable(
         self, permissions: Permissions, reader: Reader, pairs: Iterable[KvPair]
     ) -> Generator[KvPair, None, int]:
-        highest, reads_all = 0, permissions.allows_all("key", "read")
+        highest = 0
+        reads_all = permissions.allows_all("key", "read")
         sees_any = reads_all
         for pair in pairs:
             highest = max(highest, pair[1].modify_index)
@@ -150,14 +151,17 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
         # With an empty prefix the table's index is used, so no entry has to be decoded.
         needs_entries = highest is None and bool(self.prefix)
         last: bytes | None = None
-        highest, repeats, reads_all = highest or 0, 0, permissions.allows_all("key", "read")
+        highest = highest or 0
+        repeats = 0
+        reads_all = permissions.allows_all("key", "read")
         rows = rows_under(reader, ENTRIES, self.prefix)
         while row := next(rows, None):
             key, raw = row
             name = self._cut(key) if self.separator else key
             if (reads_all or permissions.allows("key", key, "read")) and name != last:
                 yield name
-                last, repeats = name, 0
+                last = name
+                repeats = 0
             if needs_entries:
                 highest = max(highest, _decode_entry_index(raw).modify_index)
             elif name == last != key:

@@ -87,7 +87,9 @@ RELEASES_TOPIC: Final = table_topic("kv-releases")
 #: Touched when tombstones are removed, which can lower the index of any listing.
 REAPED_TOPIC: Final = table_topic("kv-tombstones")
 
-_TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE = b"t", b"p", b"d"
+_TOMBSTONE_DUE = b"t"
+_TREE_DUE = b"p"
+_DELAY_DUE = b"d"
 
 
 class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -340,11 +342,14 @@ def _locks_under(reader: Reader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]
     """
     start: bytes | None = _LOCKS
     while start is not None:
-        rows, start = reader.scan(start, _LOCKS_STOP), None
-        last, others = b"", 0
+        rows = reader.scan(start, _LOCKS_STOP)
+        start = None
+        last = b""
+        others = 0
         for row, _ in rows:
             end = row.index(SEPARATOR, len(_LOCKS))
-            session, key = row[len(_LOCKS) : end], row[end + len(SEPARATOR) :]
+            session = row[len(_LOCKS) : end]
+            key = row[end + len(SEPARATOR) :]
             if key.startswith(prefix):
                 yield session, key
                 continue
@@ -508,7 +513,8 @@ class KvSet(KeyCommand[bool], tag="kv-set", frozen=True, kw_only=True):
     value: bytes = b""
     flags: Unsigned = 0
 
-    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    rpc_name = "KVS.Apply"
+    timer = "kvs.apply"
     has_dry_run = True
     authorize = needs("key", "write", "key")
 
@@ -531,7 +537,8 @@ class KvCas(KeyCommand[bool], tag="kv-cas", frozen=True, kw_only=True):
     flags: Unsigned = 0
     index: Unsigned
 
-    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    rpc_name = "KVS.Apply"
+    timer = "kvs.apply"
     authorize = needs("key", "write", "key")
 
     def key_writes(self) -> Sequence[KeyWrite]:
@@ -546,7 +553,8 @@ class KvDelete(KeyCommand[bool], tag="kv-delete", frozen=True, kw_only=True):
 
     key: bytes
 
-    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    rpc_name = "KVS.Apply"
+    timer = "kvs.apply"
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
@@ -564,7 +572,8 @@ class KvDeleteCas(KeyCommand[bool], tag="kv-delete-cas", frozen=True, kw_only=Tr
     key: bytes
     index: Unsigned
 
-    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    rpc_name = "KVS.Apply"
+    timer = "kvs.apply"
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
@@ -580,7 +589,8 @@ class KvDeleteTree(KeyCommand[bool], tag="kv-delete-tree", frozen=True, kw_only=
 
     prefix: bytes = b""
 
-    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    rpc_name = "KVS.Apply"
+    timer = "kvs.apply"
     has_size_limits = False
     authorize = needs("key", "write-tree", "prefix")
 
@@ -637,7 +647,8 @@ class KvReap(Command[int], tag="kv-reap", frozen=True, kw_only=True):
 
 def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
     # Check the due time again: the key may have got a newer tombstone or lock delay since.
-    kind, key = kind_and_key[:1], kind_and_key[1:]
+    kind = kind_and_key[:1]
+    key = kind_and_key[1:]
     if kind == _DELAY_DUE:
         if not is_lock_delayed(tx, key, now_ms):
             tx.delete(_DELAYS + key)

@@ -75,7 +75,8 @@ class KvLock(KeyCommand[bool], tag="kv-lock", frozen=True, kw_only=True):
     flags: Unsigned = 0
     session: str
 
-    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    rpc_name = "KVS.Apply"
+    timer = "kvs.apply"
     authorize = needs("key", "write", "key")
 
     def key_writes(self) -> Sequence[KeyWrite]:
@@ -97,7 +98,8 @@ class KvUnlock(KeyCommand[bool], tag="kv-unlock", frozen=True, kw_only=True):
     flags: Unsigned = 0
     session: str
 
-    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    rpc_name = "KVS.Apply"
+    timer = "kvs.apply"
     has_size_limits = False
     authorize = needs("key", "write", "key")
 

@@ -380,7 +380,8 @@ class StateMachine:
         if self.journal is not None:
             self.journal.add_to_batch(batch, tx, applied_index + self._indexes.offset)
         self._store.write(batch)
-        self._applied_index, self._decoded = applied_index, tx.decoded
+        self._applied_index = applied_index
+        self._decoded = tx.decoded
         if self.journal is not None:
             self.journal.batch_written()
         if tx.touched:
@@ -438,7 +439,8 @@ class StateMachine:
             _, tx, result, batch = prepared
             tx.move_onto(self._store)
         else:
-            tx, batch = Transaction(self._store), None
+            tx = Transaction(self._store)
+            batch = None
             result = self._run_command(tx, entry)
         self._note_changes(tx, result)
         self._write(tx, entry.index, batch)

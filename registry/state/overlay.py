@@ -123,7 +123,8 @@ class Overlay:
 
     def rollback(self) -> None:
         """Undo every change since `clear_undo_log`."""
-        undo_log, changes = self._undo_log, self._changes
+        undo_log = self._undo_log
+        changes = self._changes
         while undo_log:
             key, was_changed, value = undo_log.pop()
             if was_changed is None:

@@ -69,13 +69,15 @@ class Pages(Generic[T_co]):
 
 def encode_pages(rows: Iterable[Any]) -> Iterator[bytes]:
     """Encode the rows as the pieces of a `Pages`."""
-    page, count = bytearray(_HEADER_BYTES), 0
+    page = bytearray(_HEADER_BYTES)
+    count = 0
     for row in rows:
         _encoder.encode_into(row, page, -1)
         count += 1
         if len(page) >= PAGE_BYTES:
             yield _finished(page, count)
-            page, count = bytearray(_HEADER_BYTES), 0
+            page = bytearray(_HEADER_BYTES)
+            count = 0
     if count:
         yield _finished(page, count)
 

@@ -187,7 +187,8 @@ class RecentChanges:
         return any(True for last in tables for _ in islice(last.after(index), count, None))
 
     def _keys_after(self, index: int, part: Followed) -> tuple[bytes, ...] | None:
-        keys, trees = self._last[_KEY], self._last[_TREE]
+        keys = self._last[_KEY]
+        trees = self._last[_TREE]
         is_prefix = part.kind == "prefix"
         if index < trees.since or any(
             part.name.startswith(tree) or (is_prefix and tree.startswith(part.name))

@@ -100,7 +100,8 @@ def _readable(
     permissions: Permissions, memory: StateMemory, part: Followed, index: int
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
-    resource, names = _RESOURCES.get(part.kind, part.kind), memory.recent.after(index, part)
+    resource = _RESOURCES.get(part.kind, part.kind)
+    names = memory.recent.after(index, part)
     if not names or part.kind == "feed" or _reads_all(permissions, resource):
         return names  # a feed's items are filtered when the feed is read
     # Make the client reread if there are too many names to check. The same goes for locks: the key

@@ -196,7 +196,8 @@ class SessionCreate(Command[Session], tag="session-create", frozen=True, kw_only
     service_checks: tuple[ServiceCheck, ...] | None = None
     checks: tuple[str, ...] | None = None
 
-    rpc_name, timer = "Session.Apply", "session.apply"
+    rpc_name = "Session.Apply"
+    timer = "session.apply"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_on_node(permissions, reader, "session", self.node, "write")
@@ -237,7 +238,8 @@ class SessionDestroy(Command[bool], tag="session-destroy", frozen=True, kw_only=
     id: str
     reason: str = ""
 
-    rpc_name, timer = "Session.Apply", "session.apply"
+    rpc_name = "Session.Apply"
+    timer = "session.apply"
     authorize = _writes_session
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -268,7 +270,8 @@ class SessionRenew(Command[Session | None], tag="session-renew", frozen=True, kw
 
     id: str
 
-    rpc_name, timer = "Session.Renew", "session.renew"
+    rpc_name = "Session.Renew"
+    timer = "session.renew"
     repeatable = True
     has_size_limits = False  # not needed: an id that is not a UUID never reaches the log
     authorize = _writes_session

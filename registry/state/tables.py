@@ -76,7 +76,8 @@ def rows_under(
     reader: Reader, table: bytes, prefix: bytes = b"", limit: int | None = None
 ) -> Iterator[tuple[bytes, bytes]]:
     """The rows of `table` whose keys start with `prefix`. The keys do not include `table`."""
-    start, cut = table + prefix, len(table)
+    start = table + prefix
+    cut = len(table)
     for key, raw in reader.scan(start, prefix_stop(start), limit=limit):
         yield key[cut:], raw
 

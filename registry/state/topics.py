@@ -66,7 +66,8 @@ class Waiter:
     __slots__ = ("_waiters", "event", "topics")
 
     def __init__(self, waiters: TopicIndex[Waiter], topics: tuple[Topic, ...]) -> None:
-        self._waiters, self.topics = waiters, topics
+        self._waiters = waiters
+        self.topics = topics
         self.event = asyncio.Event()
 
     def __enter__(self) -> Self:
@@ -87,7 +88,8 @@ class TopicIndex(Generic[T]):
     def __init__(
         self, touch: Callable[[T], None], touch_all: Callable[[], None] | None = None
     ) -> None:
-        self._touch, self._touch_all = touch, touch_all
+        self._touch = touch
+        self._touch_all = touch_all
         self.items: dict[Topic, dict[T, None]] = {}
         self._prefix_lengths: Counter[int] = Counter()  # length -> number of stored prefixes
 
@@ -132,7 +134,8 @@ class TopicIndex(Generic[T]):
         """
         found: dict[Topic, None] = {}
         trees = []
-        stored, lengths = self.items, self._prefix_lengths
+        stored = self.items
+        lengths = self._prefix_lengths
         for topic in topics:
             if topic in stored:
                 found[topic] = None
@@ -154,7 +157,8 @@ class TopicIndex(Generic[T]):
         yield ANY_TREE
         length = len(prefix)
         for topic in self.items:
-            kind, name = topic[0], topic[-1]
+            kind = topic[0]
+            name = topic[-1]
             is_under = kind in ("kv", "kv-prefix") and name[:length] == prefix
             if is_under or (kind == "kv-prefix" and prefix[: len(name)] == name):
                 yield topic

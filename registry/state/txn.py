@@ -219,7 +219,8 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
     operations: Annotated[tuple[TxnOperation, ...], Bound(max_length=OPERATIONS_MAX)]
 
     is_contested = has_dry_run = True
-    rpc_name, timer = "Txn.Apply", "txn.apply"
+    rpc_name = "Txn.Apply"
+    timer = "txn.apply"
     authorize = _authorize_each
     visible = _visible_results
 
@@ -283,10 +284,12 @@ def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> T
     ]
     if not trees:
         return None
-    keys, size = 0, 0
+    keys = 0
+    size = 0
     for place, prefix in trees:
         for _, raw in rows_under(tx, kv.ENTRIES, prefix):
-            keys, size = keys + 1, size + len(raw)
+            keys = keys + 1
+            size = size + len(raw)
             if keys > READ_KEYS_MAX or size > READ_BYTES_MAX:
                 what = (
                     f"tree {quote(prefix)} is too large for a transaction that writes (at most "
@@ -447,14 +450,16 @@ def _target(op: _CatalogOperation) -> _Target:
     if isinstance(op, CheckOperation):
         key = (op.check.node, op.check.check_id)
         return _Target(op.check, key, get_check, catalog.set_check, catalog.delete_check)
-    service, key = replace(op.service, node=op.node), (op.node, op.service.id)
+    service = replace(op.service, node=op.node)
+    key = (op.node, op.service.id)
     return _Target(service, key, get_service, catalog.set_service, catalog.delete_service)
 
 
 def _run_in_catalog(tx: Transaction, op: _CatalogOperation) -> _Outcome:
     target = _target(op)
     if op.verb in ("cas", "delete-cas"):
-        stored, index = target.get(tx, *target.key), target.record.modify_index
+        stored = target.get(tx, *target.key)
+        index = target.record.modify_index
         is_current = stored is not None and stored.modify_index == index
         if op.verb == "delete-cas" and not is_current:
             return Refused(f"failed to delete {target}, index is stale")

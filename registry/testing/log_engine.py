@@ -27,7 +27,9 @@ import pytest
 
 from registry.hooks import AppendRefused, EngineDescription, ExternalLog, Item, LogTrimmed
 
-APPEND_ENTRIES_MAX, APPEND_BYTES_MAX, READ_BYTES_MAX = 256, (11 << 20) // 10, 8 << 20
+APPEND_ENTRIES_MAX = 256
+APPEND_BYTES_MAX = (11 << 20) // 10
+READ_BYTES_MAX = 8 << 20
 ITEM_BYTES_MAX = 1 << 20
 
 _LONG_S = 600.0  # the TTL of a claim that must outlast the test
@@ -116,7 +118,8 @@ class LogEngineContract:
     # -- claims ------------------------------------------------------------------------------
 
     async def test_a_renewal_keeps_the_epoch(self, connect: Connect) -> None:
-        log, rival = connect(), connect()
+        log = connect()
+        rival = connect()
         for _ in range(3):
             assert await log.claim("a", _LONG_S) == 1
             assert await rival.claim("b", _LONG_S) == 0
@@ -137,7 +140,8 @@ class LogEngineContract:
             assert await logs[holder].claim(holder, 0) == 0
 
     async def test_only_the_holder_releases_a_claim(self, connect: Connect) -> None:
-        log, rival = connect(), connect()
+        log = connect()
+        rival = connect()
         assert await rival.claim("b", 0) == 0
         assert await rival.claim("b", _LONG_S) == 1
         assert await rival.claim("b", 0) == 0
@@ -147,7 +151,8 @@ class LogEngineContract:
         await log.append(2, 1, [b"1"])
 
     async def test_a_claim_never_ends_early(self, connect: Connect) -> None:
-        log, rival = connect(), connect()
+        log = connect()
+        rival = connect()
         renewed_s = _now_s()
         assert await log.claim("a", self.ttl_s) == 1
         for _ in range(5):
@@ -160,7 +165,8 @@ class LogEngineContract:
         assert _now_s() >= renewed_s + self.ttl_s
 
     async def test_the_holders_latest_ttl_counts(self, connect: Connect) -> None:
-        log, rival = connect(), connect()
+        log = connect()
+        rival = connect()
         assert await log.claim("a", self.ttl_s)
         assert await log.claim("a", _LONG_S)
         for _ in range(4):
@@ -168,7 +174,8 @@ class LogEngineContract:
             await asyncio.sleep(self.ttl_s / 2)
 
     async def test_a_paused_holder_is_fenced(self, connect: Connect) -> None:
-        paused, rival = connect(), connect()
+        paused = connect()
+        rival = connect()
         await _fill(paused, [b"1"])
         assert await paused.claim("a", self.ttl_s) == 1
         assert await self._take_over(rival, "b") == 2
@@ -218,7 +225,8 @@ class LogEngineContract:
 
     async def test_one_of_racing_appends_wins(self, connect: Connect) -> None:
         log = await _fill(connect())
-        logs, first = [log, log, connect(), connect()], 1
+        logs = [log, log, connect(), connect()]
+        first = 1
         batches = [[b"%d" % count] * count for count in range(1, 5)]
         for _ in range(10):
             calls = [each.append(1, first, batches[at]) for at, each in enumerate(logs)]
@@ -229,7 +237,9 @@ class LogEngineContract:
             first += len(batch)
 
     async def test_no_append_lands_after_a_takeover(self, connect: Connect) -> None:
-        old, new, first = await _fill(connect()), connect(), 1
+        old = await _fill(connect())
+        new = connect()
+        first = 1
 
         async def take(log: ExternalLog, holder: str, first: int) -> list[bytes]:
             assert await log.claim(holder, _LONG_S)
@@ -261,7 +271,8 @@ class LogEngineContract:
             assert await read_all(reader, first) == entries[first - 1 :]
 
     async def test_a_read_sees_each_finished_append(self, connect: Connect) -> None:
-        log, reader = await _fill(connect()), connect()
+        log = await _fill(connect())
+        reader = connect()
         for position in range(1, 21):
             assert not await reader.read(position)
             await log.append(1, position, [b"%d" % position])
@@ -273,7 +284,8 @@ class LogEngineContract:
         assert [len(entry) for entry in await read_all(connect())] == sizes
 
     async def test_trim_deletes_only_up_to_its_position(self, connect: Connect) -> None:
-        log, reader = await _fill(connect(), [b"1", b"2"], [b"3", b"4"], [b"5"]), connect()
+        log = await _fill(connect(), [b"1", b"2"], [b"3", b"4"], [b"5"])
+        reader = connect()
         for to in (3, 3, 1):
             await log.trim(to)
             for first in (1, 2):
@@ -291,7 +303,8 @@ class LogEngineContract:
     # -- waits -------------------------------------------------------------------------------
 
     async def test_a_wait_returns_for_an_earlier_append(self, connect: Connect) -> None:
-        log, reader = await _fill(connect(), [b"1"], [b"2", b"3"]), connect()
+        log = await _fill(connect(), [b"1"], [b"2", b"3"])
+        reader = connect()
         await log.trim(1)
         for after in (2, 2, 1, 0):
             assert await _returns_within(_PATIENCE_S, reader.wait(after))
@@ -306,7 +319,8 @@ class LogEngineContract:
                 pytest.fail("`wait` always returns early, so followers would poll")
 
     async def test_waits_miss_no_append(self, connect: Connect) -> None:
-        log, reader = connect(), connect()
+        log = connect()
+        reader = connect()
 
         async def follow(follower: ExternalLog, position: int) -> None:
             while not await follower.read(position):
@@ -325,7 +339,9 @@ class LogEngineContract:
     # -- items -------------------------------------------------------------------------------
 
     async def test_an_item_needs_no_claim_and_keeps_any_value(self, connect: Connect) -> None:
-        log, reader, previous = connect(), connect(), 0
+        log = connect()
+        reader = connect()
+        previous = 0
         assert await reader.get("a/b-1.c") is None
         for value in (b"", b"\x00", b"\x00", random.Random(1).randbytes(ITEM_BYTES_MAX)):
             version = await log.put("a/b-1.c", value)
@@ -361,7 +377,8 @@ class LogEngineContract:
         assert await log.put("key", b"2", epoch=2, version=version) > version
 
     async def test_one_of_racing_puts_wins(self, connect: Connect) -> None:
-        logs, version = [connect() for _ in range(4)], 0
+        logs = [connect() for _ in range(4)]
+        version = 0
         for _ in range(5):
             calls = [log.put("key", b"%d" % at, version=version) for at, log in enumerate(logs)]
             found = await asyncio.gather(*calls)
@@ -372,7 +389,8 @@ class LogEngineContract:
     async def test_a_deleted_item_never_repeats_a_version(self, connect: Connect) -> None:
         log = connect()
         await log.delete("key")
-        old, other = await log.put("key", b"1"), await log.put("key/1", b"x")
+        old = await log.put("key", b"1")
+        other = await log.put("key/1", b"x")
         await log.delete("key")
         assert await log.get("key") is None
         assert await log.versions("") == {"key/1": other}
@@ -390,7 +408,8 @@ class LogEngineContract:
         await log.append(await log.claim("a", _LONG_S), 3, [b"3"])
 
     async def test_items_belong_to_one_log(self, connect: Connect) -> None:
-        log, other = connect(), connect("0")
+        log = connect()
+        other = connect("0")
         version = await log.put("key", b"1")
         assert not await other.versions("")
         assert await other.put("key", b"x", version=0)
@@ -405,7 +424,8 @@ class LogEngineContract:
     # -- cancelling and closing --------------------------------------------------------------
 
     async def test_a_cancelled_append_is_whole_or_absent(self, connect: Connect) -> None:
-        log, entries = await _fill(connect()), list[bytes]()
+        log = await _fill(connect())
+        entries = list[bytes]()
         for limit_s in _CANCEL_AFTER_S:
             first = len(entries) + 1
             batch = [b"%d" % at for at in range(first, first + APPEND_ENTRIES_MAX)]

@@ -244,7 +244,8 @@ class StoreContract:
         )
         snapshot = store.snapshot()
         reader: Reader = snapshot if of_snapshot else store
-        up, down = reader.scan(b"x", b"y"), reader.scan(b"y", b"z", reverse=True)
+        up = reader.scan(b"x", b"y")
+        down = reader.scan(b"y", b"z", reverse=True)
         for number, ((first, _), (second, _)) in enumerate(zip(up, down, strict=True)):
             assert (first, second) == (b"x%03d" % number, b"y%03d" % (299 - number))
             assert reader.get(first) == b""

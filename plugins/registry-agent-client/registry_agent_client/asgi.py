@@ -53,8 +53,11 @@ class Lifespan(Generic[T]):
         **options: Unpack[ServiceOptions],
     ) -> None:
         self.service = Service(name, **options)
-        self._into, self._profile, self._on_disk = into, profile, on_disk
-        self._client, self._options = client, options
+        self._into = into
+        self._profile = profile
+        self._on_disk = on_disk
+        self._client = client
+        self._options = options
         self._registry: Registry | None = None
         self._config: Config[T] | None = None
 
@@ -72,7 +75,8 @@ class Lifespan(Generic[T]):
 
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
-        name, options = self.service.name, self._options.copy()
+        name = self.service.name
+        options = self._options.copy()
         # A web server opens its port only after the lifespan has started, so keep the instance
         # critical until then. Do not wait under a test client, which never opens the port.
         options.setdefault("wait_for_port", bool(self.service.port) and is_under_server())

@@ -61,7 +61,8 @@ class Registry:
     ) -> None:
         self._connection = Connection(address, token, seconds(timeout))
         self._cache_dir = Path(cache_dir) if cache_dir else None
-        self._tasks, self._turns = Tasks(), Turns()
+        self._tasks = Tasks()
+        self._turns = Turns()
         self._catalog = Catalog(self._connection, self._tasks)
         self._instances: dict[str, str] = {}  # the id of our own instance, by application
         self._expected: set[str] = set()  # ids of instances that are not registered yet
@@ -86,7 +87,8 @@ class Registry:
         """In a forked child, reconnect and restart the watches on the current event loop."""
         for part in (self._connection, self._tasks, self._catalog):
             part.after_fork()
-        self._turns, self._checked = Turns(), set()
+        self._turns = Turns()
+        self._checked = set()
         # The parent reports the releases of the configurations that it follows for its instances.
         # A configuration that only the child reads is reported by the child.
         if reads := [each.after_fork(self._instances) for each in self._followers.values()]:

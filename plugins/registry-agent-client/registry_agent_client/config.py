@@ -75,7 +75,9 @@ class Config(Generic[T]):
         self, connection: Connection, value: Latest[T], status: Latest[Status], freshness: Freshness
     ) -> None:
         self._freshness = freshness
-        self._connection, self._value, self._status = connection, value, status
+        self._connection = connection
+        self._value = value
+        self._status = status
 
     @property
     def value(self) -> T:
@@ -114,10 +116,13 @@ class Source(Generic[T]):
         follows: bool,
     ) -> None:
         validate_type(into)
-        self.connection, self.wanted = connection, wanted
+        self.connection = connection
+        self.wanted = wanted
         self.freshness = Freshness(connection)
         self.path = path_of("/v1/appconfig", wanted.app)
-        self._into, self._last_good, self._follows = into, last_good, follows
+        self._into = into
+        self._last_good = last_good
+        self._follows = follows
 
     def parameters(self, instance: str) -> Parameters:
         parameters = {"profile": ",".join(self.wanted.profiles) or None}
@@ -205,7 +210,8 @@ async def start_following(
     `reports` is False, the release in use is not reported until `Follower.follow_as` is called.
     """
     instance = source.wanted.instance
-    watch, stored = source.watch(instance), await asyncio.to_thread(source.stored)
+    watch = source.watch(instance)
+    stored = await asyncio.to_thread(source.stored)
     problem: RegistryError | None = None
     try:
         document = _document_of(await watch.first(retries=not stored))
@@ -235,9 +241,12 @@ class Follower(Generic[T]):
         problem: RegistryError | None,
         reports: bool,
     ) -> None:
-        self._source, self._tasks, self._start_checks = source, tasks, start_checks
+        self._source = source
+        self._tasks = tasks
+        self._start_checks = start_checks
         self._checks: list[asyncio.Event] = []  # set as each health check has run on the new value
-        self._document, self._instance = document, source.wanted.instance
+        self._document = document
+        self._instance = source.wanted.instance
         self._value = Latest(value)
         self._shared = SharedDocument()
         self._from_parent: Document | None = None  # the parent's document, until it is in use
@@ -330,7 +339,8 @@ class Follower(Generic[T]):
     async def _follow(self, watch: Watch) -> None:
         await self._catch_up_with_parent()
         while True:
-            problem, offered = None, None
+            problem = None
+            offered = None
             response = None
             try:
                 offered = _release_of(response := await watch.next())
@@ -382,7 +392,8 @@ class Follower(Generic[T]):
             # outdated check result could be credited to the new release.
             while running := [each for each in self._checks if not each.is_set()]:
                 await running[0].wait()
-            status, attempt = self._reportable.value, attempt + 1
+            status = self._reportable.value
+            attempt = attempt + 1
             try:
                 if status:
                     await self._send(instance, status)

@@ -37,7 +37,8 @@ REQUESTS_MAX = 16
 
 #: Texts of errors that are not worth a retry, although the API returns them with status 500.
 _PERMANENT = ("Invalid Session TTL", "No path to datacenter")
-_NOT_MODIFIED, _FORBIDDEN = 304, 403
+_NOT_MODIFIED = 304
+_FORBIDDEN = 403
 _NO_LEADER = "the agent has no contact with a leader"
 
 
@@ -174,7 +175,8 @@ class Connection:
         A write with an unknown outcome is repeated only if `is_repeatable`.
         """
         retried = Unavailable if is_repeatable or method == "GET" else NotApplied
-        deadline, failures = now() + self.timeout_s, itertools.count(1)
+        deadline = now() + self.timeout_s
+        failures = itertools.count(1)
         while True:
             try:
                 async with self._requests:
@@ -200,8 +202,11 @@ class Freshness:
     """Whether the last answer of a watch is current. Any thread may read `error`."""
 
     def __init__(self, connection: Connection, wait_s: float | None = None) -> None:
-        self._connection, self.wait_s = connection, wait_s or WAIT_S
-        self._error, self._answered_at, self._index = "", now(), 0
+        self._connection = connection
+        self.wait_s = wait_s or WAIT_S
+        self._error = ""
+        self._answered_at = now()
+        self._index = 0
 
     @property
     def error(self) -> str:
@@ -242,14 +247,18 @@ class Watch:
         freshness: Freshness | None = None,
     ) -> None:
         self.freshness = freshness or Freshness(connection)
-        self._connection, self._path = connection, path
-        self._parameters, self._accept = parameters, accept
+        self._connection = connection
+        self._path = path
+        self._parameters = parameters
+        self._accept = accept
         self._index = 0
         # The ETag and body of the last response. With the ETag, the agent keeps blocking until the
         # body really changes.
-        self._etag, self._body = "", b""
+        self._etag = ""
+        self._body = b""
         self._failures = 0  # all reads since the last successful blocking read; sets the backoff
-        self._has_failed, self._asked_s = False, 0.0
+        self._has_failed = False
+        self._asked_s = 0.0
         self._outage = Outage(f"follow {path}")
 
     async def first(self, *, retries: bool = True) -> httpx.Response:
@@ -271,7 +280,8 @@ class Watch:
         # Forget the index until this read succeeds: after an error, the servers may have an older
         # state with a lower index.
         index, self._index = self._index, 0
-        self._failures, self._has_failed = self._failures + 1, True
+        self._failures = self._failures + 1
+        self._has_failed = True
         started = now()
         try:
             response = await blocking_read(
@@ -348,10 +358,12 @@ class Outage:
 
 
 def status_error(response: httpx.Response) -> RegistryError:
-    status, reason = response.status_code, response.text.strip()[:500]
+    status = response.status_code
+    reason = response.text.strip()[:500]
     text = f"the agent answered {status}: {reason or response.reason_phrase}"
     if status == 429 or (status >= 500 and reason == "No cluster leader"):
-        error, seconds = NotApplied(text), response.headers.get("retry-after", "")
+        error = NotApplied(text)
+        seconds = response.headers.get("retry-after", "")
         error.retry_after_s = float(seconds) if seconds.isdecimal() else 0
         return error
     if status >= 500 and not any(each in reason for each in _PERMANENT):

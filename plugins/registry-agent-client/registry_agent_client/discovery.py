@@ -77,7 +77,8 @@ class _Row(msgspec.Struct, rename="pascal"):
     fail_open: bool = False
 
     def instance(self) -> Instance:
-        service, weights = self.service, self.service.weights or _Weights()
+        service = self.service
+        weights = self.service.weights or _Weights()
         statuses = {check.status for check in self.checks or ()}
         status = next((each for each in ("critical", "warning") if each in statuses), "passing")
         return Instance(
@@ -121,7 +122,8 @@ class Catalog:
     """Keeps the instances of the most recently used services up to date."""
 
     def __init__(self, connection: Connection, tasks: Tasks) -> None:
-        self._connection, self._tasks = connection, tasks
+        self._connection = connection
+        self._tasks = tasks
         self._followed: OrderedDict[Query, _Followed] = OrderedDict()
         self._inherited: dict[Query, tuple[Instance, ...]] = {}
 
@@ -184,7 +186,8 @@ class Discovery:
     """
 
     def __init__(self, catalog: Catalog, query: Query) -> None:
-        self._catalog, self._query = catalog, query
+        self._catalog = catalog
+        self._query = query
 
     @property
     def error(self) -> str:
@@ -197,7 +200,8 @@ class Discovery:
 
     async def pick(self, *, wait: Duration = 0) -> Instance:
         """Return a random instance, by weight. Raises `NoInstance` if none appears in `wait`."""
-        wait_s, found = seconds(wait), await self._catalog.instances(self._query)
+        wait_s = seconds(wait)
+        found = await self._catalog.instances(self._query)
         if not found.value:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):

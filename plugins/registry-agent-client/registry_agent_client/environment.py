@@ -83,7 +83,8 @@ def tls_context(url: str) -> ssl.SSLContext:
     if not url.startswith("https:"):
         # Plain HTTP does not use the context, so load no CAs.
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    ca_file, ca_path = variable("CACERT") or None, variable("CAPATH") or None
+    ca_file = variable("CACERT") or None
+    ca_path = variable("CAPATH") or None
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate

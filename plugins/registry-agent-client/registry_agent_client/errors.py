@@ -21,7 +21,8 @@ class Refused(RegistryError):
 
     def __init__(self, text: str, status: int) -> None:
         super().__init__(text, status)
-        self.text, self.status = text, status
+        self.text = text
+        self.status = status
 
     def __str__(self) -> str:
         return self.text
@@ -35,7 +36,8 @@ class ConfigRejected(RegistryError):
 
     def __init__(self, text: str, kind: str = "invalid", setting: str = "") -> None:
         super().__init__(text)
-        self.kind, self.setting = kind, setting
+        self.kind = kind
+        self.setting = setting
 
 
 class NoInstance(RegistryError):

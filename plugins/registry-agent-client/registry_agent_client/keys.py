@@ -100,7 +100,8 @@ class KeyWatch(AsyncGenerator[Entry | None, None]):
     """Iterates over a key's changes. It sends requests only while the caller awaits a change."""
 
     def __init__(self, watch: Watch) -> None:
-        self._freshness, self._entries = watch.freshness, _versions(watch)
+        self._freshness = watch.freshness
+        self._entries = _versions(watch)
 
     @property
     def error(self) -> str:

@@ -59,7 +59,9 @@ class _Session:
     """A session, and the time on our own clock until which we can rely on it."""
 
     def __init__(self, connection: Connection, name: str, ttl_s: float) -> None:
-        self._connection, self._name, self.ttl_s = connection, name, ttl_s
+        self._connection = connection
+        self._name = name
+        self.ttl_s = ttl_s
         self.id = ""
         self.safe_until = -math.inf
 
@@ -71,7 +73,8 @@ class _Session:
 
     async def renew(self) -> bool:
         """Renew once. Returns False if the session has ended."""
-        sent_at, path = now(), f"/v1/session/renew/{self.id}"
+        sent_at = now()
+        path = f"/v1/session/renew/{self.id}"
         answer = await self._connection.send("PUT", path, accept=[404], timeout_s=self.ttl_s)
         if answer.is_success:
             self.safe_until = max(self.safe_until, sent_at + self.ttl_s * SAFE_PART)
@@ -114,11 +117,14 @@ class Contender:
     ) -> None:
         if not 0 < seconds(ttl) <= TTL_MAX_S:
             raise ValueError(f"the ttl of a lock must be more than 0, and at most {TTL_MAX_S}s")
-        self._connection, self._name, self._on_lost = connection, name, on_lost
+        self._connection = connection
+        self._name = name
+        self._on_lost = on_lost
         self._path = path_of(KV, f"{name.strip('/')}/.lock")
         self._turn = turns.of(self._path)
         self._session = _Session(connection, f"Lock at '{name}'", seconds(ttl))
-        self._fence, self._pid = 0, os.getpid()
+        self._fence = 0
+        self._pid = os.getpid()
         self._ended = ""  # the reason why the lock is no longer held
 
     @asynccontextmanager
@@ -153,7 +159,8 @@ class Contender:
         return LockTimeout(f"the lock {self._name} did not become free in time")
 
     async def _acquire(self, deadline: float) -> None:
-        outage, failures = Outage(f"acquire the lock {self._name}"), 0
+        outage = Outage(f"acquire the lock {self._name}")
+        failures = 0
         while True:
             try:
                 if await self._try_to_acquire(deadline):

@@ -136,7 +136,8 @@ class Portal:
             else:
                 forks.inherited.append(manager)
 
-        pid, entered = os.getpid(), self.call(manager.__aenter__)
+        pid = os.getpid()
+        entered = self.call(manager.__aenter__)
         try:
             yield entered
         except BaseException as error:

@@ -42,7 +42,8 @@ def listening() -> set[int] | None:
 
 async def wait_until_open(port: int) -> None:
     """Wait until this process listens on `port`. After `OTHER_PORT_S`, any port will do."""
-    deadline, has_warned = now() + OTHER_PORT_S, False
+    deadline = now() + OTHER_PORT_S
+    has_warned = False
     while (ports := await asyncio.to_thread(listening)) is not None:
         if port in ports or (ports and now() > deadline):
             return

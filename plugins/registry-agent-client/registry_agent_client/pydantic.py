@@ -29,7 +29,9 @@ class RegistrySource(InitSettingsSource):
         **options: Unpack[ConfigOptions],
     ) -> None:
         super().__init__(settings_cls, {})
-        self._app, self._client, self._options = app, client, options
+        self._app = app
+        self._client = client
+        self._options = options
 
     def __call__(self) -> dict[str, Any]:
         # A stand-in type: converting to it validates the merged settings, but returns only the

@@ -109,7 +109,8 @@ class Registration:
         tasks: Tasks,
         cache_dir: Path | None,
     ) -> None:
-        self._tasks, self._worker = tasks, Worker(cache_dir, connection.address, service.id)
+        self._tasks = tasks
+        self._worker = Worker(cache_dir, connection.address, service.id)
         self._heartbeats: asyncio.Task[None] | None = None
         self._has_registered = False
         self.has_left = False
@@ -117,7 +118,9 @@ class Registration:
         self.gunicorn_address = gunicorn_server.master_address()
         self._starts_critical = service.wait_for_port or bool(self.gunicorn_address)
         self._write_s = min(max(WRITE_S_MIN, seconds(service.ttl) / HEARTBEATS_PER_TTL), ANSWER_S)
-        self._connection, self.service, self._on_registered = connection, service, on_registered
+        self._connection = connection
+        self.service = service
+        self._on_registered = on_registered
         self._check_id = f"service:{service.id}"
         self._update_path = path_of("/v1/agent/check/update", self._check_id)
         self._deregister_path = path_of("/v1/agent/service/deregister", service.id)
@@ -127,7 +130,8 @@ class Registration:
         #: catalog.
         self._registered_with = ""
         self._output = ""
-        self._is_due, self._next_beat = asyncio.Event(), asyncio.Event()
+        self._is_due = asyncio.Event()
+        self._next_beat = asyncio.Event()
 
     def check_now(self) -> asyncio.Event:
         """Send a heartbeat now. The returned event is set once it is sent, or when `kept` ends."""
@@ -210,7 +214,8 @@ class Registration:
         token = self._connection.credentials.token()
         if self._is_registered and await self._update(update) and token == self._registered_with:
             return
-        self._is_registered, self._registered_with = False, token
+        self._is_registered = False
+        self._registered_with = token
         await self._register(update["Status"])
         if self._starts_critical:  # registering does not change an existing check's status
             await self._update(update)
@@ -237,14 +242,16 @@ class Registration:
         return is_late and await self._registered_notes() == self._notes
 
     async def _health(self) -> dict[str, str]:
-        output, failure = "", None
+        output = ""
+        failure = None
         try:
             if self.service.check and not await _call(self.service.check):
                 output = "the application's check did not return True"
         except Exception as error:
             # Name only the exception's type. Its text may contain a password, and a check's output
             # is widely readable.
-            output, failure = f"the application's check raised {type(error).__name__}", error
+            output = f"the application's check raised {type(error).__name__}"
+            failure = error
         if output and output != self._output:
             logger.warning("%s: service=%s", output, self.service.id, exc_info=failure)
         self._output = output

@@ -109,7 +109,8 @@ class _Handler:
 
     def __init__(self) -> None:
         self.leavers: list[Leaver] = []
-        self.pid, self.former = os.getpid(), signal.getsignal(signal.SIGTERM)
+        self.pid = os.getpid()
+        self.former = signal.getsignal(signal.SIGTERM)
         self._held: int | None = None
         self.was_called = False
         # Handle SIGINT only if it has the same handler as SIGTERM. Some programs go on after

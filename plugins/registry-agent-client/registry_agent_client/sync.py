@@ -31,7 +31,8 @@ class SyncKeys:
     """`Keys` for synchronous code."""
 
     def __init__(self, portal: Portal, keys: Keys) -> None:
-        self._portal, self._keys = portal, keys
+        self._portal = portal
+        self._keys = keys
 
     def get(self, key: str) -> Entry | None:
         return self._portal.call(self._keys.get, key)
@@ -53,7 +54,9 @@ class SyncKeyWatch(Generator[Entry | None, None, None]):
     """`KeyWatch` for synchronous code."""
 
     def __init__(self, portal: Portal, watch: KeyWatch) -> None:
-        self._portal, self._watch, self._entries = portal, watch, portal.iterate(watch)
+        self._portal = portal
+        self._watch = watch
+        self._entries = portal.iterate(watch)
 
     @property
     def error(self) -> str:
@@ -71,7 +74,8 @@ class SyncConfig(Generic[T]):
     """`Config` for synchronous code."""
 
     def __init__(self, portal: Portal, config: Config[T]) -> None:
-        self._portal, self._config = portal, config
+        self._portal = portal
+        self._config = config
 
     @property
     def _current(self) -> Config[T]:
@@ -98,7 +102,8 @@ class SyncDiscovery:
     """`Discovery` for synchronous code."""
 
     def __init__(self, portal: Portal, discovery: Discovery) -> None:
-        self._portal, self._discovery = portal, discovery
+        self._portal = portal
+        self._discovery = discovery
 
     @property
     def error(self) -> str:

@@ -49,7 +49,8 @@ class Tasks:
     def after_fork(self) -> None:
         """Forget the tasks of the parent process."""
         forks.inherited.append(self._running | self._cleanups)
-        self._running, self._cleanups = set(), set()
+        self._running = set()
+        self._cleanups = set()
 
     def _add(
         self, work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]

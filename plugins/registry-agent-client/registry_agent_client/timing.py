@@ -11,7 +11,8 @@ from datetime import timedelta
 #: Seconds, a `timedelta`, or a text such as "500ms", "10s" or "1h30m".
 Duration = float | timedelta | str
 
-PAUSE_FIRST_S, PAUSE_MAX_S = 0.1, 5.0
+PAUSE_FIRST_S = 0.1
+PAUSE_MAX_S = 5.0
 
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 _PART = r"(\d+(?:\.\d+)?)(ms|s|m|h)"

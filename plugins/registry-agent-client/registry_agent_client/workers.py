@@ -33,7 +33,8 @@ class Worker:
 
     async def join(self, limit_s: float) -> None:
         """Take the shared lock. Waits up to `limit_s` for a predecessor that is deregistering."""
-        deadline, failures = now() + limit_s, itertools.count(1)
+        deadline = now() + limit_s
+        failures = itertools.count(1)
         with suppress(OSError, RuntimeError):
             while not self._lock() and now() < deadline:
                 await pause(next(failures), 0.2)

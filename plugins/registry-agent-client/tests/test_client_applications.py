@@ -130,7 +130,8 @@ def test_a_rotated_token_file_is_followed(tmp_path: Path, monkeypatch: pytest.Mo
     with guarded_thread(tmp_path, "test-node", "-dev") as agent:
         master = Client(Settings(address=agent.address, token=ROOT))
         rules = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'
-        old, new = agent.issue(rules), agent.issue(rules)
+        old = agent.issue(rules)
+        new = agent.issue(rules)
         (file := tmp_path / "token").write_text(old.secret)
         monkeypatch.setenv("REGISTRY_HTTP_TOKEN_FILE", str(file))
         health = Mock(return_value=True)

@@ -61,7 +61,8 @@ def sessions_of(agent: Client, name: str) -> list[dict[str, Any]]:
 
 
 async def test_keys_are_written_read_and_deleted(registry: Registry, name: str) -> None:
-    kv, odd = registry.kv, f"{name}/ä b?c#d%2F"
+    kv = registry.kv
+    odd = f"{name}/ä b?c#d%2F"
     assert (await kv.get(odd), await kv.list(name)) == (None, [])
     assert await kv.put(odd, "ö", flags=7, cas=0)
     assert await kv.put(f"{name}/empty", b"")
@@ -226,7 +227,8 @@ def register(agent: Client, name: str, id: str, status: str, **fields: Any) -> N
 
 
 async def test_discovery_selects_as_dns_does(registry: Registry, agent: Client, name: str) -> None:
-    name, weights = name.upper(), {"Passing": 5, "Warning": 0}
+    name = name.upper()
+    weights = {"Passing": 5, "Warning": 0}
     for status in ("passing", "warning", "critical"):
         register(agent, name, status, status, Tags=[status.title()], Weights=weights)
     found = await registry.discover(name).instances()
@@ -354,7 +356,8 @@ async def test_a_lost_lock_cancels_its_block(
 async def test_a_lock_is_given_up_11_s_after_the_last_renewal(
     registry: Registry, cable: Cable, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock, held = [0.0], []
+    clock = [0.0]
+    held = []
     monkeypatch.setattr(locks, "now", lambda: clock[0])
     monkeypatch.setattr(locks, "RENEWALS_PER_TTL", 1000)
 
@@ -379,7 +382,8 @@ async def test_renewals_move_the_deadline(
 
     def is_held_at(time: float) -> bool:
         before, clock[0] = clock[0], time
-        is_held, clock[0] = lock.held, before
+        is_held = lock.held
+        clock[0] = before
         return is_held
 
     async with registry.lock(name, ttl=LONG) as lock:
@@ -392,7 +396,8 @@ async def test_renewals_move_the_deadline(
 async def test_a_holder_without_answers_stops_before_the_next_one_starts(
     registry: Registry, agent: Client, cable: Cable, name: str
 ) -> None:
-    steps, is_held = [], asyncio.Event()
+    steps = []
+    is_held = asyncio.Event()
 
     async def hold() -> None:
         async with registry.lock(name, ttl="1s"):

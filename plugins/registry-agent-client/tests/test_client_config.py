@@ -239,7 +239,8 @@ async def test_a_canary_is_saved_only_after_its_promotion(
         (file,) = (tmp_path / "cache").glob("*.json")
         return msgspec.json.decode(file.read_bytes())["release"]
 
-    first, canary = release(1), {"Bake": "1h", "Timeout": "1h"}
+    first = release(1)
+    canary = {"Bake": "1h", "Timeout": "1h"}
     async with registry.service(name, id=name, ttl="1h"):
         settings = await registry.config(name, into=Settings)
         await until(lambda: agent.get(f"/v1/health/service/{name}", {"passing": True}).json())

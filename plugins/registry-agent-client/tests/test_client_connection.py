@@ -115,7 +115,8 @@ def test_which_errors_allow_a_retry(status: int, text: str, kind: type) -> None:
 async def test_a_write_waits_for_an_agent_with_tls_and_a_socket(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    authority, (port,) = FileAuthority(tmp_path), free_ports(1)
+    authority = FileAuthority(tmp_path)
+    (port,) = free_ports(1)
     own = authority.issue("application")
     monkeypatch.chdir(tmp_path)  # the path of a socket must be short
     for name, value in {
@@ -165,7 +166,8 @@ async def test_an_unchanged_configuration_is_not_sent_again(
     connection = Connection(cable.address, "", 10)
     try:
         watch = Watch(connection, f"/v1/appconfig/{name}", {})
-        first, again = await watch.first(), await watch.next()
+        first = await watch.first()
+        again = await watch.next()
     finally:
         await connection.close()
     assert again.json() == first.json() == {"port": 1}

@@ -128,7 +128,9 @@ def test_a_rolling_deploy_fails_no_request(name: str) -> None:
     def start() -> tuple[subprocess.Popen[bytes], int]:
         return stack.enter_context(serving(UVICORN, name, "6s"))
 
-    served, failed, ended = [], [], threading.Event()
+    served = []
+    failed = []
+    ended = threading.Event()
     with ExitStack() as stack, SyncRegistry() as registry, ThreadPoolExecutor() as threads:
         old, _ = start()
         registry.discover(name).pick(wait="90s")
@@ -232,7 +234,8 @@ def test_a_client_starts_while_the_servers_are_away(
             SyncRegistry(own.http_address) as registry,
             registry.service("web", id="web-1", ttl="3s", check=check),
         ):
-            found, settings = registry.discover("db", tag="primary"), registry.config("web")
+            found = registry.discover("db", tag="primary")
+            settings = registry.config("web")
             assert (found.pick().port, settings.value) == (5432, {"a": 1})
             wait_until(lambda: len(beats) > 3, "more heartbeats than fit in a TTL", seconds=90)
             wait_until(lambda: found.error and settings.error, "news of the outage", seconds=90)

@@ -310,7 +310,8 @@ def test_the_workers_of_gunicorn_follow(agent: Client, tmp_path: Path) -> None:
     release(1)
     (tmp_path / "wsgi.py").write_text(WSGI)
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        url, descriptor = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        descriptor = listener.fileno()
         words = ["gunicorn", "--preload", "--timeout=0", f"--bind=fd://{descriptor}", "wsgi:app"]
         server = subprocess.Popen(
             [sys.executable, "-m", *words],

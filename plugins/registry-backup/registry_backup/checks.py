@@ -26,7 +26,8 @@ def warning(text: str, remedy: str) -> Finding:
 
 def schedule_findings(status: Status, interval_s: float, now_ms: int) -> list[Finding]:
     """Return warnings if the last backup failed, is missing or is overdue. Reads no file."""
-    found, last = [], status.last
+    found = []
+    last = status.last
     if failure := status.failure:
         text = f"The last backup failed on {failure.node}: {failure.error}."
         found.append(warning(text, f"Check that it can write to the directory, and {_AGAIN}"))
@@ -91,7 +92,8 @@ class Checker:
         return await self._context.api.snapshots.keys_error(found)
 
     async def _read(self, file: str, *, restore: bool = False) -> None:
-        version, snapshots = await _version_of(file), self._context.api.snapshots
+        version = await _version_of(file)
+        snapshots = self._context.api.snapshots
         try:
             self._known = version, await snapshots.verify(Path(file), restore=restore)
         except (OSError, RegistryError) as error:

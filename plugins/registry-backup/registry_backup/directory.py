@@ -25,7 +25,8 @@ class Directory:
     """The snapshots of one datacenter in a directory, which several servers may share."""
 
     def __init__(self, path: Path, datacenter: str) -> None:
-        self._path, self._datacenter = path, datacenter
+        self._path = path
+        self._datacenter = datacenter
         name = re.escape(datacenter)
         start = rf"{name}-\d{{8}}T\d{{6}}\.\d{{3}}Z-"
         self._snapshot = re.compile(start + _NAME_END)

@@ -158,8 +158,11 @@ class Schedule:
 
     async def _save(self, directory: Directory, term: int, *, is_extra: bool) -> Backup:
         """Write a snapshot, test that it loads, and only then give the file its final name."""
-        context, partial = self.context, directory.partial_path(term)
-        time_ms, began_s, size_bytes = _now_ms(), time.monotonic(), 0
+        context = self.context
+        partial = directory.partial_path(term)
+        time_ms = _now_ms()
+        began_s = time.monotonic()
+        size_bytes = 0
         try:
             with await _create_partial(directory, term) as file:
                 async with aclosing(context.api.snapshots.save()) as parts:
@@ -199,7 +202,8 @@ class Schedule:
     async def _read(self) -> tuple[Status, int]:
         """Return the status and its modify index."""
         entry = await self.context.store.get(KEY)
-        status, index = Status(), entry.modify_index if entry else 0
+        status = Status()
+        index = entry.modify_index if entry else 0
         if entry:
             with suppress(msgspec.DecodeError):  # the next backup replaces an unreadable status
                 status = msgspec.json.decode(entry.value, type=Status)

@@ -136,7 +136,9 @@ async def test_backups_are_private_can_be_restored_and_old_ones_go(
 async def test_a_backup_that_is_cancelled_while_its_file_is_created_leaves_nothing(
     tmp_path: Path,
 ) -> None:
-    loop, partial, files = asyncio.get_running_loop(), tmp_path / "partial", []
+    loop = asyncio.get_running_loop()
+    partial = tmp_path / "partial"
+    files = []
 
     def create(term: int) -> Any:
         loop.call_soon_threadsafe(saving.cancel)
@@ -230,7 +232,8 @@ async def test_it_does_nothing_until_a_reload_configures_it(
 async def test_a_rotation_of_secrets_ends_with_a_backup_that_needs_no_old_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    old, new = new_key(), new_key()
+    old = new_key()
+    new = new_key()
     secrets = {"key_file": write_keys(tmp_path / "keys", old)}
     async with agent_with({**section(tmp_path), "acl": ACL, "secrets": secrets}) as agent:
         await back_up_a_secret(agent)

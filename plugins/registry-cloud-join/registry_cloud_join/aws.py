@@ -48,9 +48,13 @@ def validate(arguments: Arguments) -> list[str]:
 
 
 def discover(arguments: Arguments) -> list[str]:
-    service, find, permissions = "ec2", _instances, "ec2:DescribeInstances"
+    service = "ec2"
+    find = _instances
+    permissions = "ec2:DescribeInstances"
     if arguments.get("service") == "ecs":
-        service, find, permissions = "ecs", _tasks, "ecs:ListClusters, ListTasks and DescribeTasks"
+        service = "ecs"
+        find = _tasks
+        permissions = "ecs:ListClusters, ListTasks and DescribeTasks"
     with (
         fails_with(f"check the network, the credentials, and that they allow {permissions}"),
         closing(_client(service, arguments)) as client,

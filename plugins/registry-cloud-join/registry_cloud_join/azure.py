@@ -20,7 +20,8 @@ from .common import (
     validate_installed,
 )
 
-BY_TAG, BY_SCALE_SET = {"tag_name", "tag_value"}, {"resource_group", "vm_scale_set"}
+BY_TAG = {"tag_name", "tag_value"}
+BY_SCALE_SET = {"resource_group", "vm_scale_set"}
 #: The environment variables that replace missing arguments.
 VARIABLES = {
     "subscription_id": "ARM_SUBSCRIPTION_ID",

@@ -66,7 +66,8 @@ def _zones(arguments: Arguments) -> Any:
 
 def _address(instance: Any, arguments: Arguments) -> str | None:
     """The first private address, or None if the instance is not selected."""
-    tag, label = arguments.get("tag_value"), arguments.get("label_key")
+    tag = arguments.get("tag_value")
+    label = arguments.get("label_key")
     if instance.get("status", "RUNNING") != "RUNNING":
         return None
     if tag and tag not in instance.get("tags", {}).get("items", ()):

@@ -21,7 +21,8 @@ from .common import (
 
 ARGUMENTS = ("kubeconfig", "namespace", "label_selector", "field_selector", "host_network")
 PORT_ANNOTATION = "consul.hashicorp.com/auto-join-port"
-TRUE, FALSE = ("1", "t", "true"), ("0", "f", "false")
+TRUE = ("1", "t", "true")
+FALSE = ("0", "f", "false")
 
 
 def validate(arguments: Arguments) -> list[str]:

@@ -199,7 +199,8 @@ def interface(address: str, **tags: str) -> Any:
 
 
 def test_azure_by_tag_with_a_client_secret(tls_stub: Stub, monkeypatch: pytest.MonkeyPatch) -> None:
-    url, routes = tls_stub.url, tls_stub.routes
+    url = tls_stub.url
+    routes = tls_stub.routes
     routes["/t/v2.0/.well-known/openid-configuration"] = {
         "authorization_endpoint": f"{url}/t/authorize",
         "token_endpoint": f"{url}/t/token",

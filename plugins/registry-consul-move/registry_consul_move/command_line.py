@@ -16,7 +16,9 @@ class Flag:
     """A flag of a command. `options` are passed to `ArgumentParser.add_argument`."""
 
     def __init__(self, name: str, about: str, **options: Any) -> None:
-        self._name, self._about, self._options = name, about, options
+        self._name = name
+        self._about = about
+        self._options = options
 
     def add_to(self, parser: ArgumentParser) -> None:
         name = self._name

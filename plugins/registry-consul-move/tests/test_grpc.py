@@ -57,7 +57,8 @@ class View:
     """Keeps the list of a stream, by the rules of Consul's client."""
 
     def __init__(self, call: Any, index: int) -> None:
-        self.call, self.index = call, index
+        self.call = call
+        self.index = index
         self.instances: dict[str, bytes] = {"of/another server": b""} if index else {}
         self.events = 0
 
@@ -66,7 +67,8 @@ class View:
         event = await self.call.read()
         if at(event, 3):
             assert self.index, "only a resumed stream may begin with a reset"
-            self.instances, self.index = {}, 0
+            self.instances = {}
+            self.index = 0
         for change in at(event, 4, 1, 10):
             self.events += 1
             key = b"/".join(at(change, 2, 1, 2) + at(change, 2, 2, 2)).decode()
@@ -140,7 +142,8 @@ async def scene(
 ) -> AsyncIterator[Scene]:
     monkeypatch.setattr(subscription, "RETRY_S", 0)
     authority = FileAuthority(tmp_path)
-    keys, tls = authority.issue(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    keys = authority.issue()
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.load_verify_locations(authority.file)
     tls.load_cert_chain(keys["cert_file"], keys["key_file"])
     async with (
@@ -158,7 +161,8 @@ async def scene(
 
 
 async def test_a_snapshot_and_then_each_change(scene: Scene) -> None:
-    server, view = scene.server, scene.view()
+    server = scene.server
+    view = scene.view()
     assert await view.next() == {"a/web"}
     node_id = "11111111-2222-3333-4444-555555555555"
     await server.register("b", "web", ID=node_id)
@@ -180,7 +184,8 @@ async def test_a_snapshot_and_then_each_change(scene: Scene) -> None:
 
 
 async def test_resuming_at_any_index_and_a_restore(scene: Scene) -> None:
-    server, first = scene.server, scene.view()
+    server = scene.server
+    first = scene.view()
     await first.next()
     saved = (await server.send("GET snapshot")).content
     views = [scene.view(index=index) for index in (1, first.index - 1, 1 << 60)]

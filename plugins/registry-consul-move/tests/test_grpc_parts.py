@@ -30,11 +30,13 @@ class Peer:
     """A client, and the `ServerConnection` to it. A call gets as many bytes as its path says."""
 
     def __init__(self) -> None:
-        self.http2, self.sent = H2Connection(), asyncio.Queue[bytes]()
+        self.http2 = H2Connection()
+        self.sent = asyncio.Queue[bytes]()
         self.http2.initiate_connection()
         self.events: list[Any] = []
         self.is_ending = asyncio.Event()
-        self.read, self.ending = self.sent.get, self.is_ending.wait
+        self.read = self.sent.get
+        self.ending = self.is_ending.wait
         self.held_bytes = self.calls = self.largest_write = 0
 
     async def write(self, data: bytes) -> None:

@@ -119,7 +119,8 @@ class BridgeSearch(LeakSearch):
         arguments = codec.encode(json.loads(sent))
         try:
             reply = await answer(self.keeper.context, caller(), row[0], arguments)
-            is_done, text = True, reply.decode("latin-1")
+            is_done = True
+            text = reply.decode("latin-1")
         except CallError as error:
             is_done, text = False, str(error)
         found = (canaries_in(text) - canaries_in(sent)) & self._canaries.keys()
@@ -144,7 +145,8 @@ class BridgeSearch(LeakSearch):
 
 @pytest.fixture(scope="module")
 def search(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BridgeSearch]:
-    root, keeper = tmp_path_factory.mktemp("bridge"), ContextKeeper()
+    root = tmp_path_factory.mktemp("bridge")
+    keeper = ContextKeeper()
     keys = {
         "encrypt": GOSSIP_KEY,
         "secrets": {"key_file": write_keys(root / "keys", new_key())},

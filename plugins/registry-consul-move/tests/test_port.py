@@ -63,7 +63,8 @@ async def call(
 ) -> Any:
     """Return the value of the reply, the text of its error, or None if there is no reply."""
     request = codec.encode({"ServiceMethod": method, "Seq": 1}) + codec.encode(arguments)
-    values, unpacker = [], msgpack.Unpacker(unicode_errors="surrogateescape")
+    values = []
+    unpacker = msgpack.Unpacker(unicode_errors="surrogateescape")
     with suppress(OSError):
         async with connected(agent, first, tls) as (reader, writer):
             writer.write(bytes([Kind.PLAIN]) + request if first == Kind.TLS else request)
@@ -157,7 +158,9 @@ async def test_certificates(tmp_path: Path, caplog: pytest.LogCaptureFixture) ->
     tls = {"tls": {"internal_rpc": VERIFY | ours.issue()}, "auto_encrypt": {"allow_tls": True}}
     selection = turned_on(client_ca_file=str(old.file))["plugins"]
     async with guarded_agent(BRIDGE, selection=selection, tokens={}, **tls) as closed:
-        agent, applicant, key = closed.agent, tls_client(ours), new_key()
+        agent = closed.agent
+        applicant = tls_client(ours)
+        key = new_key()
         token = await closed.token(node="=web1:write")
 
         async def is_served(context: ssl.SSLContext | None) -> bool:

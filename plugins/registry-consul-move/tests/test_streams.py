@@ -36,9 +36,11 @@ class Peer:
     def __init__(self) -> None:
         self.incoming = asyncio.Queue[bytes]()
         self.written = bytearray()
-        self.held, self.warnings = (0, 0), []
+        self.held = (0, 0)
+        self.warnings = []
         self.working: set[str] = set()
-        self.release, self.is_ending = asyncio.Event(), asyncio.Event()
+        self.release = asyncio.Event()
+        self.is_ending = asyncio.Event()
         self.read, self.warn = self.incoming.get, self.warnings.append
         self.ending = self.is_ending.wait
         self.is_full = False
@@ -66,7 +68,8 @@ class Peer:
         self.incoming.put_nowait(HEAD.pack(0, DATA, flags, stream, len(data)) + data)
 
     def frames(self) -> list[tuple[int, int, int, bytes]]:
-        found, data = [], bytes(self.written)
+        found = []
+        data = bytes(self.written)
         while data:
             _, kind, flags, stream, n = HEAD.unpack_from(data)
             end = HEAD.size + (n if kind == DATA else 0)
@@ -232,7 +235,9 @@ async def test_a_plain_connection_can_be_half_closed(index: int, expected: bytes
 
 async def test_responses_count_at_once_and_few_large_ones_are_converted_together() -> None:
     peer = Peer()
-    memory, converting, shared = Memory(peer.hold), [], bytes(500)
+    memory = Memory(peer.hold)
+    converting = []
+    shared = bytes(500)
 
     async def call(size: int) -> None:
         async def respond() -> RelayedResponse:

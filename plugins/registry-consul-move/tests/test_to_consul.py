@@ -26,7 +26,8 @@ def member(name: str, **tags: str) -> Member:
     return Member(name, "10.0.0.1", 8301, {"build": "1.8.4:abc"} | tags, MemberStatus.ALIVE)
 
 
-CONSUL_SERVER, CONSUL_CLIENT = member("a", role="consul"), member("web", role="node")
+CONSUL_SERVER = member("a", role="consul")
+CONSUL_CLIENT = member("web", role="node")
 OUR_SERVER = member("new", role="consul", ft_level="4")
 OUR_CLIENT = member("db", role="node", ft_level="4")
 

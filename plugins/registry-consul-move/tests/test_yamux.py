@@ -64,7 +64,8 @@ def test_frames_may_arrive_in_any_parts(step: int) -> None:
 
 
 def test_a_slow_reader_gets_only_its_window_and_delays_no_other_stream() -> None:
-    side, large = opened(1, 3), random.Random(1).randbytes(3 * WINDOW_BYTES)
+    side = opened(1, 3)
+    large = random.Random(1).randbytes(3 * WINDOW_BYTES)
     side.send(1, large)
     side.send(3, b"small")
     frames = list(sent(side))
@@ -120,7 +121,8 @@ def test_new_streams_are_refused_beyond_the_limit_and_after_go_away(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(yamux, "STREAMS_MAX", 2)
-    full, leaving = opened(1, 3), opened(1)
+    full = opened(1, 3)
+    leaving = opened(1)
     leaving.go_away()
     assert list(sent(leaving)) == [(GO_AWAY, 0, 0, 0)]
     for side in (full, leaving):
@@ -148,7 +150,8 @@ def test_hostile_frames_end_the_connection(data: bytes, error: str) -> None:
 
 def test_random_frames_leave_no_memory_behind() -> None:
     for seed in range(60):
-        rng, side = random.Random(seed), opened(1, 3, 5)
+        rng = random.Random(seed)
+        side = opened(1, 3, 5)
         try:
             for _ in range(30):
                 stream, flags = rng.choice((1, 3, 5)), rng.choice((0, 0, 0, ACK, FIN, RST, SYN))

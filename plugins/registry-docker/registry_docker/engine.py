@@ -30,7 +30,8 @@ from .settings import Settings
 #: The timeout of a request to Docker. At startup, it also limits the wait for slow containers
 #: before the others are registered.
 TIMEOUT_S = 10.0
-RECONNECT, REREAD = Backoff(0.1, 1.0), Backoff(0.1, 30.0)
+RECONNECT = Backoff(0.1, 1.0)
+REREAD = Backoff(0.1, 30.0)
 
 #: The most services that the agent accepts from one source. It refuses a longer list entirely.
 SERVICES_MAX = 4096

@@ -130,7 +130,8 @@ def _published(container: Container, settings: Settings) -> list[Endpoint]:
     endpoints = []
     for port, bindings in (container.network_settings.ports or {}).items():
         if bindings:
-            address, number = bindings[0].host_ip, int(bindings[0].host_port)
+            address = bindings[0].host_ip
+            number = int(bindings[0].host_port)
             if address in ("", "0.0.0.0", "::"):
                 address = settings.address
             endpoints.append(Endpoint(*_split_port(port), address, number))
@@ -191,7 +192,8 @@ def _check(endpoint: Endpoint, options: Options) -> SourcedCheck | None:
         if path := options.get(f"check_{scheme}"):
             if not path.startswith("/"):  # "@example.com" would change the host
                 raise ValueError(f"SERVICE_CHECK_{scheme.upper()} must be a path, such as /health")
-            url, method = f"{scheme}://{target}{path}", options.get(f"check_{scheme}_method", "")
+            url = f"{scheme}://{target}{path}"
+            method = options.get(f"check_{scheme}_method", "")
             return replace(base, http=url, method=method, expect_status=_PASSING_CODES)
     if _is_set(options, "check_tcp"):
         return replace(base, tcp=target)

@@ -217,7 +217,8 @@ class Docker:
     """Serves the three calls that the plugin makes, on a Unix socket."""
 
     def __init__(self, path: str) -> None:
-        self.path, self.host = path, f"unix://{path}"
+        self.path = path
+        self.host = f"unix://{path}"
         self.containers: dict[str, Json] = {}
         self.hanging: set[str] = set()
         self._connections: set[asyncio.StreamWriter] = set()
@@ -272,7 +273,8 @@ class Docker:
             exited = {k for k, v in self.containers.items() if v["State"]["Status"] == "exited"}
             ids = exited if "exited" in path else self.containers.keys() - exited
             answer = [{"Id": k} for k in ids] if name == "json" else self.containers.get(name)
-            body, status = json.dumps(answer), 404 if answer is None else 200
+            body = json.dumps(answer)
+            status = 404 if answer is None else 200
             writer.write(f"HTTP/1.1 {status} \r\nContent-Length: {len(body)}\r\n\r\n".encode())
             writer.write(body.encode())
 

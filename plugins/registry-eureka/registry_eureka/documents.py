@@ -34,7 +34,8 @@ def registration_of(row: InstanceHealth) -> Registration:
         check = lease_check(row)
         if found := from_catalog(service, check.notes if check else ""):
             return found
-    meta, address = service.meta or {}, service.address or row.node.address
+    meta = service.meta or {}
+    address = service.address or row.node.address
     is_secure = meta.get("secure") == "true"
     instance = Instance(
         instance_id=service.id if is_leased(row) else f"{row.node.node}:{service.id}",
@@ -57,7 +58,8 @@ def document(row: InstanceHealth) -> Document | None:
     if has_lapsed(row) and not row.fails_open:
         return None
     found = registration_of(row)
-    instance, renewal_s = found.instance, found.instance.lease_info.renewal_interval_in_secs
+    instance = found.instance
+    renewal_s = found.instance.lease_info.renewal_interval_in_secs
     status, overridden = _statuses(row, instance)
     return {
         "instanceId": instance.id,

@@ -51,7 +51,8 @@ class Entry:
 
 class Listing:
     def __init__(self, covers: Callable[[str], bool], retention_s: float) -> None:
-        self._covers, self._retention_s = covers, retention_s
+        self._covers = covers
+        self._retention_s = retention_s
         self.rows: Sequence[InstanceHealth] = ()
         self._shown: dict[tuple[str, str], tuple[InstanceHealth, Document | None]] = {}
         #: The present and the removed instances are each ordered by their last change.
@@ -80,7 +81,8 @@ class Listing:
                 shown[place] = row, old[1]
             elif self._covers(row.service.name.lower()):
                 shown[place] = row, document(row)
-        self.rows, self._shown = rows, shown
+        self.rows = rows
+        self._shown = shown
         self._replace({(it["app"], it["instanceId"]): it for _, it in shown.values() if it}, now_s)
 
     def _replace(self, present: dict[Key, Document], now_s: float) -> None:

@@ -76,7 +76,8 @@ class Listings:
             self._kept.put(key, kept, kept.listing.size)
         # Serve an old listing only while `api.permissions()` returns the same object. It returns a
         # new object after the token's rules change, or when the ACL down policy applies.
-        listing, permissions = kept.listing, await api.permissions() if self.has_tokens else ""
+        listing = kept.listing
+        permissions = await api.permissions() if self.has_tokens else ""
         may_answer = not source and kept.permissions is permissions
         if may_answer and time.monotonic() < kept.rests_until_s:
             return listing, kept.age_s
@@ -104,7 +105,8 @@ class Listings:
 
     async def follow(self) -> None:
         """Keep the agent's view alive, so that even new clients get an answer during an outage."""
-        api, index = self._context.api.using(consistency="cached", token=""), 0
+        api = self._context.api.using(consistency="cached", token="")
+        index = 0
         while True:
             with suppress(Unavailable):
                 index = (await api.health.instances(shared=True).fetch(index=index)).index
@@ -162,7 +164,8 @@ async def by_virtual_address(request: Request) -> Response:
 
 
 async def application(request: Request) -> Response:
-    app, is_json = _readable_app(request).upper(), _wants_json(request)
+    app = _readable_app(request).upper()
+    is_json = _wants_json(request)
     entries = [each for key, each in (await _listing(request)).entries.items() if key[0] == app]
     if not entries:
         raise HTTPException(404, "There is no such application")
@@ -172,7 +175,8 @@ async def application(request: Request) -> Response:
 
 async def instance_of_application(request: Request) -> Response:
     """Return one instance. Ask the leader first, since tools read back what they just wrote."""
-    app, wanted = _readable_app(request), request.path_params["id"]
+    app = _readable_app(request)
+    wanted = request.path_params["id"]
     with suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(0 if request.state.context.state.is_outage else _LEADER_WAIT_S):
             rows = await request.state.api.using(consistency="default").health.service(app)
@@ -183,7 +187,8 @@ async def instance_of_application(request: Request) -> Response:
 
 
 async def instance(request: Request) -> Response:
-    entries, wanted = (await _listing(request)).entries, request.path_params["id"]
+    entries = (await _listing(request)).entries
+    wanted = request.path_params["id"]
     return _instance(request, next((entries[key] for key in entries if key[1] == wanted), None))
 
 
@@ -235,9 +240,11 @@ def _instance(request: Request, entry: Entry | None) -> Response:
 
 def _response(request: Request, name: str, part: bytes) -> Response:
     if _wants_json(request):
-        body, kind = b'{"%b":%b}' % (name.encode(), part), "application/json"
+        body = b'{"%b":%b}' % (name.encode(), part)
+        kind = "application/json"
     else:
-        body, kind = part, "application/xml"
+        body = part
+        kind = "application/xml"
     headers = {"Vary": "Accept"}
     # Set `Age` if the answer came from our own listing. Otherwise the agent sets the header.
     if (age_s := getattr(request.state, "age_s", None)) is not None:

@@ -31,7 +31,8 @@ _UNKNOWN = "There is no such instance"
 
 
 async def register(request: Request) -> Response:
-    api, app = _api(request), _app(request)
+    api = _api(request)
+    app = _app(request)
     is_json = "json" in request.headers.get("content-type", "")
     try:
         body = formats.decode(await request.body(), is_json=is_json)
@@ -54,7 +55,8 @@ async def register(request: Request) -> Response:
 
 async def renew(request: Request) -> Response:
     """Renew a lease. A 404 makes the client register again, and a 503 try its next agent."""
-    app, instance_id = _app(request), request.path_params["id"]
+    app = _app(request)
+    instance_id = request.path_params["id"]
     changed_ms = _parameter(request, "lastDirtyTimestamp", int, "0")
     if (found := await _renewed(request, app, instance_id)) is None:
         raise HTTPException(404, _UNKNOWN)
@@ -79,7 +81,9 @@ async def _renewed(request: Request, app: str, instance_id: str) -> Registration
 
 
 async def cancel(request: Request) -> Response:
-    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    api = _api(request)
+    app = _app(request)
+    instance_id = request.path_params["id"]
     was_known = await api.leases.deregister(app, instance_id)
     # End the drain too: Eureka's scripts take an instance out, restart it, and expect it back.
     await drains.end_own(api, Target(service=app, service_id=instance_id))
@@ -89,7 +93,9 @@ async def cancel(request: Request) -> Response:
 
 
 async def change_status(request: Request) -> Response:
-    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    api = _api(request)
+    app = _app(request)
+    instance_id = request.path_params["id"]
     value = _parameter(request, "value", Status, "" if request.method == "PUT" else "UNKNOWN")
     status = value if request.method == "PUT" and value != "UP" else "UNKNOWN"
     old = await _leased(api, app, instance_id)
@@ -116,7 +122,9 @@ async def _target(api: Api, shown: Target) -> Target:
 
 
 async def update_metadata(request: Request) -> Response:
-    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    api = _api(request)
+    app = _app(request)
+    instance_id = request.path_params["id"]
     old = await _leased(api, app, instance_id)
     if old is None:
         raise HTTPException(404, _UNKNOWN)
@@ -169,7 +177,8 @@ async def _store(api: Api, app: str, new: Registration, old: Registration | None
         now_ms = time.time_ns() // 1_000_000
         up_since_ms = new.up_since_ms or (now_ms if new.instance.status == "UP" else 0)
         new = replace(new, updated_ms=now_ms, up_since_ms=up_since_ms)
-    instance, (service, notes) = new.instance, to_catalog(app, new)
+    instance = new.instance
+    (service, notes) = to_catalog(app, new)
     try:
         if (status := instance.overridden_status) not in ("UP", "UNKNOWN"):
             await drains.set_status(api, Target(service=app, service_id=instance.id), status)

@@ -191,7 +191,8 @@ async def test_zones_and_weights_count(agent: InProcessAgent) -> None:
 
 async def test_the_status_after_each_story(agent: InProcessAgent) -> None:
     """A step is a registration or a request. Numbers are issues of Netflix/eureka."""
-    starting, drain = {"status": "STARTING"}, f"PUT /status?value={OUT}"
+    starting = {"status": "STARTING"}
+    drain = f"PUT /status?value={OUT}"
     late = starting | {"lastDirtyTimestamp": 999}
     stories: dict[str, list[Any]] = {
         "802": [{}, late, "UP"],
@@ -349,7 +350,9 @@ async def test_the_permissions_of_the_caller_apply() -> None:
             return "any", made.raise_for_status().json()["SecretID"]
 
         await until(lambda: answers(agent, f"/v1/acl/tokens?token={root}", 200))
-        reader, writer, body = await token("read"), await token("write"), {"instance": INSTANCE}
+        reader = await token("read")
+        writer = await token("write")
+        body = {"instance": INSTANCE}
         for auth, status in ((("", ""), 403), (("", "wrong"), 403), (reader, 403), (writer, 204)):
             response = await agent.http.post("/eureka/apps/SHOP", json=body, auth=auth)
             assert response.status_code == status
@@ -393,13 +396,15 @@ async def test_a_virtual_address_needs_the_right_to_its_name() -> None:
 
 
 async def test_the_audit_log_names_the_token_in_the_password(tmp_path: Path) -> None:
-    root, path = str(uuid.uuid4()), tmp_path / "audit.json"
+    root = str(uuid.uuid4())
+    path = tmp_path / "audit.json"
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": root, "agent": root}}
     audit = {"enabled": True, "sink": {"main": {"path": str(path)}}}
     async with eureka_agent(acl=acl, audit=audit) as agent:
         await until(lambda: answers(agent, f"/v1/acl/tokens?token={root}", 200))
         accessor = (await agent.http.get(f"/v1/acl/token/self?token={root}")).json()["AccessorID"]
-        body, auth = {"instance": INSTANCE}, ("any", root)
+        body = {"instance": INSTANCE}
+        auth = ("any", root)
         assert (await agent.http.post("/eureka/apps/SHOP", json=body, auth=auth)).status_code == 204
         assert (await agent.http.get("/v1/acl/tokens", auth=auth)).status_code == 403
     events = [json.loads(line)["payload"] for line in path.read_text().splitlines()]

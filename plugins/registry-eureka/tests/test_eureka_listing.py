@@ -15,7 +15,8 @@ from registry.values.catalog import Check, InstanceHealth, Node, Service
 
 def test_a_delta_has_all_that_may_be_new_to_its_client() -> None:
     def update(first: int, now_s: float) -> None:
-        node, checks = Node(node="n"), [Check(status="passing", output=f"at {now_s}")]
+        node = Node(node="n")
+        checks = [Check(status="passing", output=f"at {now_s}")]
         services = [Service(name="db", id=str(n)) for n in range(first, first + 300)]
         list(listing.update([InstanceHealth(node, each, checks) for each in services], now_s))
 

@@ -63,7 +63,9 @@ class Follower:
     def __init__(
         self, context: PluginContext[Settings], repository: Repository, clones: Path
     ) -> None:
-        self._context, self._repository, self._clones = context, repository, clones
+        self._context = context
+        self._repository = repository
+        self._clones = clones
         self._name = repository.release_name
         self.is_due = asyncio.Event()
         #: The commit and the reason, while the head is refused. It is tried at each look, because

@@ -636,7 +636,8 @@ def test_ssh_needs_a_known_host_and_the_key(
     host: GitHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", "/usr/sbin", prepend=os.pathsep)
-    sshd, (port,) = need("sshd"), free_ports(1)
+    sshd = need("sshd")
+    (port,) = free_ports(1)
     for name in ("host", "user", "other"):
         subprocess.run(["ssh-keygen", "-qted25519", "-N", "", "-f", tmp_path / name], check=True)
     known = tmp_path / "known hosts"
@@ -647,7 +648,8 @@ def test_ssh_needs_a_known_host_and_the_key(
     commit = host.push({WEB: "pool: 1"})
 
     def fetched(key: str, known_hosts: Path) -> str:
-        url, files = f"ssh://127.0.0.1:{port}{host.bare}", {"known_hosts_file": str(known_hosts)}
+        url = f"ssh://127.0.0.1:{port}{host.bare}"
+        files = {"known_hosts_file": str(known_hosts)}
         return asyncio.run(fetch(host, url=url, ssh_key_file=str(tmp_path / key), **files)).commit
 
     def is_listening() -> bool:

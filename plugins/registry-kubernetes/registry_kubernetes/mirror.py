@@ -41,7 +41,8 @@ class Mirror:
 
     def __init__(self, context: PluginContext[Settings]) -> None:
         settings = context.settings
-        self._context, self._api = context, context.api
+        self._context = context
+        self._api = context.api
         # No client uses the node's address, because each instance has its own.
         self._node = Node(node=settings.node, address="127.0.0.1", meta=SOURCE | OWNER)
         self._wanted = Instances(settings)
@@ -99,7 +100,8 @@ class Mirror:
 
         A comparison also follows when the blocking read times out, which catches all other changes.
         """
-        checks, index = self._api.health.node(self._node.node), 0
+        checks = self._api.health.node(self._node.node)
+        index = 0
         while True:
             try:
                 index = (await checks.fetch(index=index)).index
@@ -109,7 +111,8 @@ class Mirror:
             await asyncio.sleep(COMPARISON_PAUSE_S)
 
     async def _write_changes(self) -> None:
-        failures, is_first_round = 0, True
+        failures = 0
+        is_first_round = True
         while True:
             await self._has_work.wait()
             try:
@@ -136,7 +139,8 @@ class Mirror:
                 group.create_task(self._write(changed.popitem()[0]))
 
     async def _write(self, instance_id: str) -> None:
-        wanted, registered = self._wanted.get(instance_id), self._registered.get(instance_id)
+        wanted = self._wanted.get(instance_id)
+        registered = self._registered.get(instance_id)
         if wanted == registered:
             return
         if wanted is None:
@@ -190,7 +194,8 @@ class Mirror:
 
     async def _wait_for_node(self) -> None:
         """Wait while the node belongs to somebody else, such as an agent."""
-        name, is_reported = self._node.node, False
+        name = self._node.node
+        is_reported = False
         async with aclosing(self._api.catalog.nodes().watch()) as lists:
             async for nodes in lists:
                 if all(_is_own(each) for each in nodes if each.node.lower() == name.lower()):

@@ -52,8 +52,11 @@ class Watcher:
         apply: Callable[[Key, Any], None],
         listed: Callable[[], None],
     ) -> None:
-        self._context, self._kind, self._namespace = context, kind, namespace
-        self._apply, self._listed = apply, listed
+        self._context = context
+        self._kind = kind
+        self._namespace = namespace
+        self._apply = apply
+        self._listed = listed
         self._subject = f"kind={kind.__name__} namespace={namespace}"
         self._versions: dict[Key, str] = {}
         self._error, self._failures = "", 0  # the last error, and how often in a row it came
@@ -100,7 +103,8 @@ class Watcher:
         return version
 
     def _update(self, given: Any) -> None:
-        key, version = _key(given), given.metadata.resourceVersion
+        key = _key(given)
+        version = given.metadata.resourceVersion
         if self._versions.get(key) != version:
             self._versions[key] = version
             self._apply(key, given)
@@ -113,7 +117,8 @@ class Watcher:
         """Reset the failure count. Only a watch counts: listing may work while watching fails."""
         if self._error:
             self._context.logger.info("resumed watching Kubernetes: %s", self._subject)
-        self._error, self._failures = "", 0
+        self._error = ""
+        self._failures = 0
 
     def _note_failure(self, error: Exception) -> float:
         """Report the error unless it repeats. Returns the pause before the next attempt."""
@@ -122,7 +127,8 @@ class Watcher:
             return _IN_OUTAGE.pause_s(0, random.Random())
         self._context.metrics.count("api_errors")
         if (text := _describe(error, status)) != self._error:
-            self._error, self._failures = text, 0
+            self._error = text
+            self._failures = 0
             self._context.logger.warning(
                 "cannot watch Kubernetes, so its instances stay as they are: %s error=%s",
                 self._subject,

@@ -78,7 +78,8 @@ def pod_token(kube: KubeApiServer, tmp_path: Path, monkeypatch: pytest.MonkeyPat
 @pytest.fixture
 def writes(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     """The server and the instance's id of each registration."""
-    seen, register = [], mirror.Mirror._register
+    seen = []
+    register = mirror.Mirror._register
 
     async def record(self: Any, instance: Any) -> None:
         seen.append((self._context.node_name, instance.service.id))
@@ -92,7 +93,8 @@ class Namespace:
     """A new namespace with the Service `web`, which has the ports `http` and `grpc`."""
 
     def __init__(self, kube: KubeApiServer) -> None:
-        self._kube, self.name = kube, f"ns{next(_numbers)}"
+        self._kube = kube
+        self.name = f"ns{next(_numbers)}"
         self.web = f"web-{self.name}"
         self._services = f"/api/v1/namespaces/{self.name}/services"
         self._slices = f"/apis/discovery.k8s.io/v1/namespaces/{self.name}/endpointslices"
@@ -134,7 +136,9 @@ class Agent:
     """An agent with ACLs. Requests have the management token, and DNS may read everything."""
 
     def __init__(self, thread: AgentThread, http: httpx.Client, dns_port: int) -> None:
-        self.thread, self.http, self._dns_port = thread, http, dns_port
+        self.thread = thread
+        self.http = http
+        self._dns_port = dns_port
 
     def get(self, path: str) -> Any:
         return self.http.get(path).raise_for_status().json()
@@ -171,7 +175,8 @@ def start_agent(stack: ExitStack, config: Mapping[str, Any] = {}, **options: Any
     thread = stack.enter_context(
         agent_thread({NAME: registry_kubernetes}, config=config, **options)
     )
-    url, headers = f"http://{thread.http_address}/v1/", {"X-Consul-Token": ROOT}
+    url = f"http://{thread.http_address}/v1/"
+    headers = {"X-Consul-Token": ROOT}
     http = httpx.Client(base_url=url, headers=headers, timeout=60, verify=False, trust_env=False)
     return Agent(thread, stack.enter_context(http), ports["dns"])
 
@@ -217,7 +222,8 @@ def log_in(agent: Agent, bearer_token: str) -> httpx.Response:
 def test_a_service_account_gets_only_the_rights_of_its_service(
     kube: KubeApiServer, agent: Agent, tmp_path: Path
 ) -> None:
-    shop, other = Namespace(kube).name, Namespace(kube).name
+    shop = Namespace(kube).name
+    other = Namespace(kube).name
     for namespace in (shop, other):
         kube.create_account(namespace, "web")
     reviewer = kube.token("default", "reviewer")
@@ -300,7 +306,8 @@ def test_an_unready_endpoint_leaves_dns_also_after_a_restart_of_the_api(
 def test_slices_ports_families_and_namespaces(
     kube: KubeApiServer, agent: Agent, kubeconfig: Path
 ) -> None:
-    shop, other = Namespace(kube), Namespace(kube)
+    shop = Namespace(kube)
+    other = Namespace(kube)
     shop.set_slice("a", {"10.0.0.1": True})
     shop.set_slice("b", {"10.0.0.2": True})
     shop.set_slice("c", {"fd00::1": True})
@@ -330,7 +337,8 @@ def test_nothing_is_removed_until_kubernetes_has_answered(
     caplog: pytest.LogCaptureFixture,
     writes: list[Any],
 ) -> None:
-    shop, other = Namespace(kube), Namespace(kube)
+    shop = Namespace(kube)
+    other = Namespace(kube)
     shop.set_slice("a", {"10.0.0.1": True})
     shop.set_slice("b", {"10.0.0.2": True})
     other.set_slice("a", {"10.0.1.1": True})
@@ -362,7 +370,8 @@ def test_a_watch_is_renewed_and_a_version_that_is_gone_causes_a_list(
     shop.set_slice("a", {"10.0.0.1": True})
     shop.set_slice("b", {"10.0.0.2": True})
     calls: list[str] = []
-    real_list, real_watch = watching.Watcher._list, watching.Watcher._watch
+    real_list = watching.Watcher._list
+    real_watch = watching.Watcher._watch
 
     async def list_(self: Any, client: Any) -> str:
         version = await real_list(self, client)
@@ -472,7 +481,8 @@ def test_many_endpoints_cost_one_write_each(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(watching, "PAGE_SIZE", 2)
-    shop, count = Namespace(kube), size(5, 100)
+    shop = Namespace(kube)
+    count = size(5, 100)
     slices = [{f"10.1.{n}.{m}": True for m in range(100)} for n in range(count)]
     for number, readiness in enumerate(slices):
         shop.set_slice(f"s{number}", readiness)

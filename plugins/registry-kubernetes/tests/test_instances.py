@@ -128,7 +128,8 @@ def test_an_endpoint_stays_while_any_slice_has_it() -> None:
 def test_a_change_costs_only_its_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     instances = mirrored(service(), *(endpoints(f"10.0.{n}.1", f"10.0.{n}.2") for n in range(50)))
     instances.changed.clear()
-    derived, health = [], module._health
+    derived = []
+    health = module._health
     monkeypatch.setattr(module, "_health", lambda each: derived.append(each) or health(each))
     instances.set_service(WEB, service())
     instances.set_slice(Key("shop", "7"), endpoints("10.0.7.1", "10.0.7.3"))

@@ -62,7 +62,8 @@ class Follower:
         while True:
             page = await self._next_page(wait_s)
             await self._wait_for_room()
-            began_s, last_number = time.monotonic(), self._state.last_number
+            began_s = time.monotonic()
+            last_number = self._state.last_number
             await self._read(page)
             wait_s = await self._review_incidents()
             work_s = time.monotonic() - began_s
@@ -88,10 +89,12 @@ class Follower:
 
     async def _wait_for_room(self) -> None:
         """Remove the delivered messages from the outbox, and wait while it is still full."""
-        state, index = self._state, 0
+        state = self._state
+        index = 0
         while True:
             found = await self._context.store.get(SENT_KEY).fetch(index=index)
-            sent, index = sent_number(found.value), found.index
+            sent = sent_number(found.value)
+            index = found.index
             state.outbox = {number: each for number, each in state.outbox.items() if number > sent}
             if self._has_room:
                 return
@@ -117,7 +120,8 @@ class Follower:
 
     async def _review_incidents(self) -> float | None:
         """Add the alarms and recoveries that are due. Returns the time until the next one."""
-        context, state = self._context, self._state
+        context = self._context
+        state = self._state
         outages = await find_outages(context.api, self._starting)
         self._incidents.update(outages, state.alarms, time.monotonic())
         waits_s = []
@@ -147,7 +151,8 @@ class Follower:
             self._state.add(messages.recovery(self._context, ended, missing))
 
     async def _save(self) -> None:
-        store, value = self._context.store, msgspec.json.encode(self._state)
+        store = self._context.store
+        value = msgspec.json.encode(self._state)
         await store.put(STATE_KEY, value, cas=self._stored_index)
         stored = await store.get(STATE_KEY)
         if stored is None or stored.value != value:

@@ -38,7 +38,8 @@ class Incidents:
         self, outages: Iterable[Outage], alarms: Mapping[str, Message], now_s: float
     ) -> None:
         """Add the elapsed time to each incident, and assign the current `outages` to incidents."""
-        elapsed_s, self._updated_s = now_s - self._updated_s, now_s
+        elapsed_s = now_s - self._updated_s
+        self._updated_s = now_s
         for incident in self.open.values():
             if incident.outages:
                 incident.down_s += elapsed_s

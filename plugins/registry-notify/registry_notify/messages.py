@@ -70,7 +70,8 @@ def sent_number(stored: Entry | None) -> int:
 
 
 def alarm(context: PluginContext, outages: Sequence[Outage]) -> Message:
-    services, first = tuple(outage.service for outage in outages), outages[0]
+    services = tuple(outage.service for outage in outages)
+    first = outages[0]
     message = _message(context, "down", f"{_names_are(services)} down: {first.reason}")
     return msgspec.structs.replace(message, services=services, node=first.failed_node)
 

@@ -103,7 +103,9 @@ async def _send_with_apprise(context: PluginContext[Settings], message: Message)
 async def _send_signed(context: PluginContext[Settings], message: Message) -> None:
     import httpx  # imported here: only agents with settings need it
 
-    settings, body, now = context.settings, msgspec.json.encode(message), int(time.time())
+    settings = context.settings
+    body = msgspec.json.encode(message)
+    now = int(time.time())
     signature = hmac.new(settings.secret.encode(), b"%d.%b" % (now, body), hashlib.sha256)
     headers = {
         "Content-Type": "application/json",

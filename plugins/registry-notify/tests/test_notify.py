@@ -28,7 +28,8 @@ from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.platforms.git_host import git_host
 from support.timing.waiting import until
 
-SECRET, KEY = "a secret of the tests", "k3y-of-the-chat"
+SECRET = "a secret of the tests"
+KEY = "k3y-of-the-chat"
 WAIT_S = 0.5
 FINDINGS = "operator/findings"
 
@@ -40,7 +41,8 @@ class Chat:
     """Accepts messages while its status is 200."""
 
     def __init__(self, stub: Stub) -> None:
-        self.stub, self.status = stub, 200
+        self.stub = stub
+        self.status = 200
         self.messages: list[dict[str, Any]] = []
         stub.answers[f"POST /{KEY}"] = self._receive
 

@@ -50,7 +50,9 @@ class PrimaryPool:
     """A pool of connections to the primary. Each running call has its own connection."""
 
     def __init__(self, settings: Settings, name: str) -> None:
-        self._settings, self._name, self._tls = settings, name, _tls(settings)
+        self._settings = settings
+        self._name = name
+        self._tls = _tls(settings)
         self._hosts = parse_url(settings.url).hosts
         #: The host in use, and the other ones that accepted writes when it was chosen.
         self.primary: Primary | None = None
@@ -185,7 +187,9 @@ class PrimaryPool:
 
     async def _examine(self, address: Address) -> tuple[Session, _Rank]:
         session = await Session.open(address, self._settings, self._tls)
-        has_items, epoch, end = False, 0, 0
+        has_items = False
+        epoch = 0
+        end = 0
         try:
             missing = await session.missing_tables()
             if "registry_logs" not in missing and "registry_batches" not in missing:
@@ -195,8 +199,10 @@ class PrimaryPool:
         except BaseException:
             session.close()
             raise
-        primary, earliness = session.primary, -self._hosts.index(address)
-        has_log, is_in_use = has_items or epoch > 0, primary == self.primary
+        primary = session.primary
+        earliness = -self._hosts.index(address)
+        has_log = has_items or epoch > 0
+        is_in_use = primary == self.primary
         return session, _Rank(has_log, primary.timeline, epoch, is_in_use, end, earliness)
 
     def _former_error(self, primary: Primary) -> str:

@@ -26,11 +26,14 @@ POLLING = Backoff(0.005, 0.1)
 
 class EndListener:
     def __init__(self, pool: PrimaryPool, name: str, channel: str) -> None:
-        self._pool, self._name, self._channel = pool, name, channel
+        self._pool = pool
+        self._name = name
+        self._channel = channel
         self._session: Session | None = None
         self._end = 0
         self._trusted_until_s = 0.0
-        self._changed, self._asking = asyncio.Event(), asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._asking = asyncio.Lock()
 
     async def wait(self, after: int) -> None:
         """Wait for an entry. Returns early on a lost connection; raises if connecting fails."""

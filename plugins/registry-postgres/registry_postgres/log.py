@@ -29,12 +29,14 @@ class PostgresLog:
     """Implements `registry.hooks.ExternalLog`."""
 
     def __init__(self, settings: Settings, name: str) -> None:
-        self._name, self._pool = name, PrimaryPool(settings, name)
+        self._name = name
+        self._pool = PrimaryPool(settings, name)
         digest = hashlib.sha256(f"{settings.schema}.{name}".encode()).hexdigest()
         self._channel = f"registry_{digest[:32]}"  # a channel's name has at most 63 bytes
         self._listener = EndListener(self._pool, name, self._channel)
         # The last renewal count seen of another server's claim, and when that claim expires.
-        self._seen_renewals, self._expires_s = 0, 0.0
+        self._seen_renewals = 0
+        self._expires_s = 0.0
 
     async def claim(self, holder: str, ttl_s: float) -> int:
         if not ttl_s:

@@ -56,9 +56,11 @@ class Session:
     def __init__(
         self, connection: asyncpg.Connection, primary: Primary, schema: str, guard: str
     ) -> None:
-        self.connection, self.primary = connection, primary
+        self.connection = connection
+        self.primary = primary
         self.is_pooled = guard != _NO_GUARD
-        self._schema, self._guard = schema, guard
+        self._schema = schema
+        self._guard = guard
         self._prepared: dict[str, PreparedStatement] = {}
 
     @classmethod

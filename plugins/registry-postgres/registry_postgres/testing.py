@@ -167,11 +167,13 @@ class LocalPostgres:
         if (programs := program_directory()) is None:
             raise RegistryError(missing())
         with ExitStack() as stack:
-            data_dir, options = str(self.data_dir), dict[str, Any]()
+            data_dir = str(self.data_dir)
+            options = dict[str, Any]()
             if os.geteuid() == 0:
                 # PostgreSQL refuses to run as root. Another user may have no access to the parent
                 # directories, so it gets the data directory as an open file.
-                user, opened = unprivileged_user(), os.open(data_dir, os.O_RDONLY)
+                user = unprivileged_user()
+                opened = os.open(data_dir, os.O_RDONLY)
                 stack.callback(os.close, opened)
                 data_dir = f"/proc/self/fd/{opened}"
                 options.update(user=user.pw_uid, group=user.pw_gid, extra_groups=[])
@@ -205,7 +207,8 @@ class LocalPgBouncer:
         [self.port], self.password = free_ports(1), postgres.password
         self.url = url_of(self)
         self.settings: dict[str, Any] = {"url": self.url}
-        self.log_file, self._config = directory / "pgbouncer.log", directory / "pgbouncer.ini"
+        self.log_file = directory / "pgbouncer.log"
+        self._config = directory / "pgbouncer.ini"
         (users := directory / "users").touch(0o600)
         users.write_text(f'"registry" "{self.password}"\n')
         self._config.write_text(

@@ -337,7 +337,9 @@ async def test_hosts_are_chosen_by_their_log_and_timeline(
         LocalPostgres(tmp_path / "old") as old,
         old.standby(tmp_path / "new", is_synchronous=False) as new,
     ):
-        url, old_host, new_host = url_of(old, new), f"127.0.0.1:{old.port}", f"127.0.0.1:{new.port}"
+        url = url_of(old, new)
+        old_host = f"127.0.0.1:{old.port}"
+        new_host = f"127.0.0.1:{new.port}"
         running = opened(url=url)
         await running.append(await running.claim("a", 600), 1, [b"1"])
         [warning] = (await running.describe()).warnings
@@ -404,7 +406,8 @@ class TestBehindPgBouncer(LogEngineContract):
         with LocalPgBouncer(tmp_path, postgres, size=1) as pooler:
             url = url_of(pooler, database="pooled")
             other = await asyncpg.connect(url, statement_cache_size=0)
-            before, log = await other.fetchrow(state), opened(url=url)
+            before = await other.fetchrow(state)
+            log = opened(url=url)
             await log.describe()  # creates the tables
             await other.execute(REFUSE_ASYNCHRONOUS_WRITES)
             for position in (1, 2):
@@ -421,7 +424,8 @@ class TestBehindPgBouncer(LogEngineContract):
         self, opened: Open, tmp_path: Path
     ) -> None:
         with LocalPostgres(tmp_path) as server, LocalPgBouncer(tmp_path, server) as pooler:
-            reader, getter = opened(url=pooler.url), opened(url=pooler.url)
+            reader = opened(url=pooler.url)
+            getter = opened(url=pooler.url)
             assert (await reader.read(1), await getter.get("key")) == ([], None)
             (server.data_dir / "standby.signal").touch()
             server.restart()  # the connections to the pooler stay
@@ -435,7 +439,9 @@ class TestBehindPgBouncer(LogEngineContract):
 
 def serve_tls(postgres: LocalPostgres) -> None:
     """The role "certified" then logs in by certificate, for which the server's own one serves."""
-    ca_key, key, day = new_key(), new_key(), timedelta(days=1)
+    ca_key = new_key()
+    key = new_key()
+    day = timedelta(days=1)
     ca = new_authority(ca_key, "right", day)
     names = {"name": "certified", "dns_names": [], "addresses": ["127.0.0.1"]}
     files = {
@@ -458,7 +464,8 @@ async def test_tls(opened: Open, tmp_path: Path) -> None:
         admin = await asyncpg.connect(server.url)
         await admin.execute("CREATE USER certified SUPERUSER")
         await admin.close()
-        url, files = f"postgresql://certified@127.0.0.1:{server.port}/postgres", server.data_dir
+        url = f"postgresql://certified@127.0.0.1:{server.port}/postgres"
+        files = server.data_dir
         with pytest.raises(RegistryError, match="rejected SSL"):
             await opened(url=f"{server.url}?sslmode=verify-full").read(1)
         serve_tls(server)

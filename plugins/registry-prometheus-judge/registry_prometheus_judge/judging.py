@@ -105,7 +105,8 @@ def escaped(value: str) -> str:
 
 async def _query(client: httpx.AsyncClient, query: str, at_ms: int) -> float:
     """Return the value of a query at a time, or NaN if there is no data."""
-    form, body = {"query": query, "time": f"{at_ms / 1000:.3f}"}, bytearray()
+    form = {"query": query, "time": f"{at_ms / 1000:.3f}"}
+    body = bytearray()
     async with client.stream("POST", "api/v1/query", data=form) as response:
         async for part in response.aiter_bytes():
             body += part

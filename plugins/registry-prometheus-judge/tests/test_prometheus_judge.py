@@ -135,7 +135,8 @@ def prometheus(folder: Path, address: str, target: str) -> Iterator[None]:
 @pytest.mark.slow
 async def test_rollouts_with_prometheus(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registry_prometheus_judge, "INTERVAL_S", 0.3)
-    address, counts = f"127.0.0.1:{free_ports(1)[0]}", Counter[str]()
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    counts = Counter[str]()
     odd = '"}\\|.*(é'  # in each label, to be escaped
     own = section(address, instance=f"$id{odd}") | {"window_min_s": 2}
 
@@ -162,13 +163,15 @@ async def test_rollouts_with_prometheus(tmp_path: Path, monkeypatch: pytest.Monk
             )
         )
         fleet = await stack.enter_async_context(fleet_of(agent, {"web/default.yaml": "a: 1"}))
-        programs, exporter = await fleet.start(3), stack.enter_context(Stub())
+        programs = await fleet.start(3)
+        exporter = stack.enter_context(Stub())
         exporter.answers["GET /metrics"] = metrics
         with prometheus(tmp_path, address, exporter.address):
             good = await release("a: 2")
             assert good["State"] == "promoted"
             assert good["Reason"].endswith("the judge prometheus passed it")
-            now_ms, scraped = round(time.time() * 1000), replace(A, id=programs[0].id)
+            now_ms = round(time.time() * 1000)
+            scraped = replace(A, id=programs[0].id)
             step = replace(STEP, instances=(scraped, B), others=(), began_ms=now_ms)
             partly = await judge(msgspec.convert(own, Settings), step)
             assert partly == StepVerdict("wait", "only 1 of 2 instances have data for errors")

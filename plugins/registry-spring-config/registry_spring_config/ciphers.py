@@ -62,7 +62,8 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
 
     @cached_property
     def _decrypt(self) -> Callable[[str], str | None]:
-        data, salt = _read(self.file), bytes.fromhex(self.salt)
+        data = _read(self.file)
+        salt = bytes.fromhex(self.salt)
         if data.startswith(_JAVA_KEY_STORES):
             remedy = "convert it with `keytool -importkeystore -deststoretype pkcs12`"
             raise ValueError(f"{self.file} is a key store in Java's old format: {remedy}")
@@ -128,7 +129,8 @@ def _with_aes(password: bytes, salt: bytes, data: bytes, *, is_gcm: bool) -> byt
     from cryptography.hazmat.primitives.padding import PKCS7
 
     key = hashlib.pbkdf2_hmac("sha1", password, salt, iterations=1024, dklen=32)
-    iv, encrypted = data[:_BLOCK_BYTES], data[_BLOCK_BYTES:]
+    iv = data[:_BLOCK_BYTES]
+    encrypted = data[_BLOCK_BYTES:]
     if is_gcm:
         return aead.AESGCM(key).decrypt(iv, encrypted, None)
     decryptor = Cipher(algorithms.AES(key), modes.CBC(iv)).decryptor()

@@ -29,7 +29,8 @@ class Decrypter:
         self._key = settings.keys.get(repository)
         self._denial = denial  # why the client gets no plain text, or ""
         self._warn = warn
-        self._repository, self._is_off = repository, repository in settings.decrypted_by_clients
+        self._repository = repository
+        self._is_off = repository in settings.decrypted_by_clients
         self._count = 0
 
     @classmethod

@@ -34,7 +34,9 @@ LATE_MAX: Final = 1024
 #: The most applications in one request.
 NAMES_MAX: Final = 8
 
-_JSON, _TEXT, _BYTES = "application/json", "text/plain", "application/octet-stream"
+_JSON = "application/json"
+_TEXT = "text/plain"
+_BYTES = "application/octet-stream"
 _SOURCES: Final = "spring-sources"
 _FORMATS: Final = {"yml": "yaml", "yaml": "yaml", "properties": "properties", "json": "json"}
 #: Forbid caching, because a body may contain secrets. Also keep a released HTML file from running
@@ -65,7 +67,8 @@ def routes() -> list[Route]:
 
 async def document(format: str, request: Request) -> Response:
     _validate_label(request, request.path_params.get("label"))
-    app, fills = request.path_params["app"], _wants_placeholders_filled(request)
+    app = request.path_params["app"]
+    fills = _wants_placeholders_filled(request)
     found = await _read(request, app, format=format)
     body = found.body
     if MARK.encode() in body or (fills and b"${" in body):

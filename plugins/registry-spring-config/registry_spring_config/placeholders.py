@@ -27,7 +27,8 @@ class Placeholders:
     """Fills in the placeholders of one answer."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
-        self._values, self._characters = values, 0
+        self._values = values
+        self._characters = 0
 
     def filled(self, text: str) -> str:
         r"""Fill in placeholders; `\${` gives a literal `${`. Raises `InvalidInput` at a limit."""

@@ -48,7 +48,8 @@ _Outdated = tuple[InstanceReport, tuple[str, str, int, str]]
 
 class Refresher:
     def __init__(self, context: PluginContext[Settings]) -> None:
-        self._context, self._api = context, context.api
+        self._context = context
+        self._api = context.api
         self._slots = asyncio.Semaphore(ALL_AT_ONCE)
         self._transport = httpx.AsyncHTTPTransport(limits=httpx.Limits(max_keepalive_connections=0))
 
@@ -150,7 +151,8 @@ async def _addresses(host: str) -> list[str]:
 
 
 def _registered(instance: InstanceHealth) -> tuple[str, str, int, str]:
-    service, meta = instance.service, instance.service.meta or {}
+    service = instance.service
+    meta = instance.service.meta or {}
     scheme = "https" if meta.get("secure") == "true" else "http"
     return scheme, service.address or instance.node.address, service.port, meta[REFRESH_META]
 

@@ -54,13 +54,15 @@ def _ranked(app: str, sources: Sequence[Source]) -> Iterator[tuple[tuple[int, ..
     An imported file ranks next to the file that imports it. If the importing file has no profile,
     the imported file's profile variants rank above all other files.
     """
-    is_in_folder, is_own = False, False
+    is_in_folder = False
+    is_own = False
     variants: tuple[str, ...] = ()  # the prefixes of the paths of profile variants
     for source in sources:
         folder, file = posixpath.split(source.path)
         is_common = file.startswith(("application.", "application-"))
         if is_common or folder == app or file.startswith((f"{app}.", f"{app}-")):
-            is_in_folder, is_own = bool(folder), folder == app or not is_common
+            is_in_folder = bool(folder)
+            is_own = folder == app or not is_common
         elif not source.position:
             variants += (f"{posixpath.splitext(source.path)[0]}-",)
         if not source.path:

@@ -162,7 +162,9 @@ async def test_the_work_of_one_answer_is_bounded(
 async def test_slow_decrypting_leaves_the_agent_its_threads(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    loop, has_begun, may_end = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+    loop = asyncio.get_running_loop()
+    has_begun = asyncio.Event()
+    may_end = threading.Event()
 
     def decrypt(*_: object) -> str:
         loop.call_soon_threadsafe(has_begun.set)

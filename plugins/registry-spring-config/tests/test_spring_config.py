@@ -139,7 +139,8 @@ async def test_placeholders_are_bounded(agent: Guarded, value: str) -> None:
 
 
 async def test_the_token_is_a_password_or_springs_header(agent: Guarded) -> None:
-    token, path = await agent.token(key="config/base/:read"), "/spring-config/base/prod"
+    token = await agent.token(key="config/base/:read")
+    path = "/spring-config/base/prod"
     assert (await agent.http.get(path)).status_code == 403
     assert (await agent.http.get(path, auth=("any", token))).status_code == 200
     header = {"X-Config-Token": token}
@@ -182,7 +183,8 @@ class Instances:
     """Records the requests to refresh. Paths below `/moved` get a redirect."""
 
     def __init__(self) -> None:
-        self.port, self.asked = 0, list[str]()
+        self.port = 0
+        self.asked = list[str]()
 
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):

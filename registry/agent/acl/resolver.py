@@ -120,15 +120,19 @@ class TokenResolver:
         """`age_in_outage_s(token)` returns the age of the token's views during an outage, and
         `stored_grant(token)` its grant from the agent's last run. See `Views` for both.
         """
-        self._age_in_outage_s, self._stored_grant = age_in_outage_s, stored_grant
+        self._age_in_outage_s = age_in_outage_s
+        self._stored_grant = stored_grant
         #: Publishes a token when a server reports a grant that differs from the cached grant.
         self.grant_changes = Publisher[str]()
         #: Publishes a token when a server confirms its cached grant.
         self.confirmations = Publisher[str]()
-        self._acl, self._is_server = config.acl, config.server
+        self._acl = config.acl
+        self._is_server = config.server
         self._datacenter = config.datacenter
         recorder = recorder or NullRecorder()
-        self._tokens, self._backend, self._count = tokens, backend, recorder.count
+        self._tokens = tokens
+        self._backend = backend
+        self._count = recorder.count
         self._time_resolving = recorder.timer("acl.ResolveToken").add
         self._clock = clock or LoopClock()
         self._used_permissions = used_permissions
@@ -216,7 +220,8 @@ class TokenResolver:
             return self._while_down(token, error)
         if found.known_leader or found.index < self._acl_index:
             return await self.permissions(token)
-        grant, kept = found.value, self._kept.get(token)
+        grant = found.value
+        kept = self._kept.get(token)
         if (known := self._last_grant(token)) is not None and known[0] != grant:
             self.forget(token)
             self.grant_changes.publish(token)
@@ -369,7 +374,8 @@ class TokenResolver:
         Returns None if the caller must do a normal lookup. The result never exceeds the token's
         last known permissions, even with the down policy "allow".
         """
-        policy, age_s = self._acl.down_policy, self._age_in_outage_s(token)
+        policy = self._acl.down_policy
+        age_s = self._age_in_outage_s(token)
         if self._is_server or (age_s is None and (kept is None or policy != "extend-cache")):
             return None
         renewed = self._start_renewal(token)

@@ -36,7 +36,9 @@ class Revalidation:
         drop: Callable[[set[bytes]], None],
     ) -> None:
         """`held` returns the cached grants, and `drop` removes grants, both by `token_digest`."""
-        self._backend, self._held, self._drop = backend, held, drop
+        self._backend = backend
+        self._held = held
+        self._drop = drop
         self.has_new_grants = asyncio.Event()
 
     async def run(self) -> None:
@@ -67,7 +69,8 @@ class Revalidation:
         options = ReadOptions(min_index=index, wait_ms=_WAIT_S * 1000)
         found = await self._backend.read(OutdatedGrants(proofs=proofs), options)
         if found.value:
-            digests, latest = list(held), self._held()
+            digests = list(held)
+            latest = self._held()
             outdated = (digests[position] for position in found.value)
             self._drop({each for each in outdated if latest.get(each) == held[each]})
         return found.index or 1

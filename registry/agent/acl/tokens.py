@@ -96,14 +96,16 @@ class AgentTokens:
 
     def replaced_kinds(self) -> list[str]:
         """Return the kinds of token whose configured value was replaced over HTTP."""
-        configured, given = self._acl.tokens, self._from_api
+        configured = self._acl.tokens
+        given = self._from_api
         return [
             kind for kind in KINDS if given.get(kind, "") not in ("", getattr(configured, kind))
         ]
 
     def configure(self, acl: Acl) -> None:
         """Apply reloaded settings."""
-        before, self._acl = self._acl.tokens, acl
+        before = self._acl.tokens
+        self._acl = acl
         if acl.tokens == before:
             return
         for kind in KINDS:

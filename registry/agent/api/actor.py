@@ -103,7 +103,8 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         return permissions
 
     async def permissions(self) -> Permissions:
-        of_token, declared = await self.run(self.token_permissions), self.declared()
+        of_token = await self.run(self.token_permissions)
+        declared = self.declared()
         if ALL_PERMISSIONS in (of_token, declared):
             return declared if of_token is ALL_PERMISSIONS else of_token
         return CommonPermissions(declared, of_token)
@@ -167,7 +168,8 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
 
     def target(self) -> AgentFacade:
         """Return the facade for the token and the datacenter. Call it on the agent's event loop."""
-        agent, name = self.agent.acting_as(self.current_token()), self.options.datacenter
+        agent = self.agent.acting_as(self.current_token())
+        name = self.options.datacenter
         there = agent if name == agent.datacenter else agent.elsewhere(name)
         if there is None:
             raise NoPath
@@ -207,7 +209,8 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         found = await self.run(read, blocks=bool(index))
         if is_cached and self.note_age is not None:
             self.note_age(found.last_contact_ms)
-        value, index = _accepted(found.value), found.index or 1
+        value = _accepted(found.value)
+        index = found.index or 1
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
 
     def read(
@@ -221,7 +224,8 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
             validate()
             result = await self.fetch(query, index, wait_s, is_cached=self.is_cached)
             validate()  # a reload may have changed the plugin's declared permissions meanwhile
-            value, declared = result.value, self.declared()
+            value = result.value
+            declared = self.declared()
             if value is not None and declared is not ALL_PERMISSIONS:
                 value = query.visible(declared, value)
             return with_value(result, convert(value))

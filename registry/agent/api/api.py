@@ -43,7 +43,8 @@ class AgentApi:
     def __init__(self, actor: Actor) -> None:
         self._actor = actor
         self.kv = AgentKeys(actor)
-        self.catalog, self.health = AgentCatalog(actor), AgentHealth(actor)
+        self.catalog = AgentCatalog(actor)
+        self.health = AgentHealth(actor)
         self.agent = AgentServices(actor)
         self.sessions = AgentSessions(actor)
         self.snapshots = AgentSnapshots(actor)
@@ -88,7 +89,9 @@ class AgentApi:
         token: str | None = None,
     ) -> Api:
         actor = self._actor
-        options, origin, is_cached = actor.options, actor.origin, actor.is_cached
+        options = actor.options
+        origin = actor.origin
+        is_cached = actor.is_cached
         if datacenter is not None:
             options = replace(options, datacenter=datacenter or actor.agent.datacenter)
         if consistency is not None:

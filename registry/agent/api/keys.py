@@ -133,7 +133,8 @@ class AgentKeys(msgspec.Struct, frozen=True):
 
     def _value(self, key: str, value: bytes) -> bytes:
         value = value_bytes(value)
-        size, limit = len(value), self._actor.agent.config.limits.kv_max_value_size
+        size = len(value)
+        limit = self._actor.agent.config.limits.kv_max_value_size
         if size > limit:
             raise TooLarge(f"the value for key {key!r} is too large ({size} > {limit} bytes)")
         return value

@@ -37,7 +37,8 @@ class AgentServices(msgspec.Struct, frozen=True):
         async def find() -> list[Service]:
             return list(map(catalog_service, actor.agent.local.services.values()))
 
-        permissions, found = await actor.permissions(), await actor.run(find)
+        permissions = await actor.permissions()
+        found = await actor.run(find)
         # Copies, because the records share their dictionaries with the agent.
         return [
             copy.deepcopy(each)
@@ -58,9 +59,11 @@ class AgentServices(msgspec.Struct, frozen=True):
         return await self._actor.run(find)
 
     async def register(self, definition: Mapping[str, Any]) -> None:
-        actor, agent = self._actor, self._actor.agent
+        actor = self._actor
+        agent = self._actor.agent
         actor.reaches("path", "/v1/agent/service/register")
-        body, permissions = copy.deepcopy(dict(definition)), await self._permissions()
+        body = copy.deepcopy(dict(definition))
+        permissions = await self._permissions()
 
         async def add() -> None:
             check_types = agent.plugins.check_types()
@@ -88,7 +91,8 @@ class AgentServices(msgspec.Struct, frozen=True):
             raise CommandRefused(f"invalid service definition: {error}", "bad-request") from error
 
     async def deregister(self, service_id: str) -> bool:
-        actor, agent = self._actor, self._actor.agent
+        actor = self._actor
+        agent = self._actor.agent
         actor.reaches("path", f"/v1/agent/service/deregister/{service_id}")
         authorize = partial((await self._permissions()).validate_service, service_id, "write")
 
@@ -102,7 +106,8 @@ class AgentServices(msgspec.Struct, frozen=True):
         return await actor.run(remove)
 
     async def update_ttl(self, check_id: str, status: str, output: str = "") -> None:
-        actor, agent = self._actor, self._actor.agent
+        actor = self._actor
+        agent = self._actor.agent
         actor.reaches("path", f"/v1/agent/check/update/{check_id}")
         if status not in STATUSES:
             raise Rejected(f"Invalid check status: {status!r}")

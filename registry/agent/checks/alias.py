@@ -98,7 +98,8 @@ class AliasRunner(BoundRunner):
                     await waiter.event.wait()
 
     def _local_result(self, permissions: Permissions) -> CheckResult:
-        local, node = self.context.local, self.context.node_name
+        local = self.context.local
+        node = self.context.node_name
         service = local.service(self.definition.alias_service)
         exists = service is not None and permissions.allows(
             "service", service.definition.name, "read"
@@ -108,14 +109,16 @@ class AliasRunner(BoundRunner):
         return self._result(node, checks, exists=exists)
 
     async def _follow_catalog(self, report: Report) -> None:
-        index, failures = 0, 0
+        index = 0
+        failures = 0
         while True:
             try:
                 index, result = await self._remote_result(index)
                 failures = 0
                 report(result)
             except RegistryError as error:
-                index, failures = 0, failures + 1
+                index = 0
+                failures = failures + 1
                 await self._fail(report, error, failures)
 
     async def _fail(self, report: Report, error: RegistryError, failures: int) -> None:
@@ -123,7 +126,8 @@ class AliasRunner(BoundRunner):
 
         An outage of the servers says nothing about the target, so it changes no status.
         """
-        context, is_outage = self.context, isinstance(error, Unavailable)
+        context = self.context
+        is_outage = isinstance(error, Unavailable)
         own = context.local.check_views().get(context.check_id)
         if not is_outage or own is None or own.status == CRITICAL:
             report(CheckResult(CRITICAL, f"Failure checking aliased node or service: {error}"))

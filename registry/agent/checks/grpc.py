@@ -28,8 +28,12 @@ if TYPE_CHECKING:
 
 METHOD = "/grpc.health.v1.Health/Check"
 SERVING = 1
-_FIELD_1_STRING, _FIELD_1_VARINT = 0x0A, 0x08
-_WIRE_VARINT, _WIRE_64, _WIRE_BYTES, _WIRE_32 = 0, 1, 2, 5
+_FIELD_1_STRING = 0x0A
+_FIELD_1_VARINT = 0x08
+_WIRE_VARINT = 0
+_WIRE_64 = 1
+_WIRE_BYTES = 2
+_WIRE_32 = 5
 #: Matches grpcio's message for "out of local ports", which has no error code. Only for IPv4: with
 #: IPv6 the same text may mean that the host has no suitable address.
 _NO_LOCAL_PORT = re.compile(r"failed to connect to all .* ipv4:.*assign requested address")
@@ -48,7 +52,8 @@ def decode_response(raw: bytes) -> int:
 
     Raises `ValueError` if the message is malformed.
     """
-    status, at = 0, 0
+    status = 0
+    at = 0
     while at < len(raw):
         tag, at = _decode_varint(raw, at)
         wire_type = tag & 7
@@ -184,7 +189,8 @@ class GrpcRunner(BoundRunner):
                 return transport.get_extra_info("ssl_object")
 
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         pem = ssl.DER_cert_to_PEM_cert((await handshake(context)).getpeercert(binary_form=True))
         # Python decodes a certificate only if it has verified it.
         context.verify_mode = ssl.CERT_REQUIRED

@@ -16,7 +16,9 @@ from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-SETTINGS, PING, GOAWAY = 4, 6, 7
+SETTINGS = 4
+PING = 6
+GOAWAY = 7
 ACK = 1
 _HEAD = struct.Struct(">BHBBI")  # length in three bytes, type, flags, stream
 _PAYLOAD = b"registry"

@@ -110,7 +110,8 @@ class _Youth:
     """Counts a probe towards `YOUNG_MAX`, until `YOUNG_S` has passed or `end` is called."""
 
     def __init__(self, slots: asyncio.Semaphore, clock: Clock) -> None:
-        self._slots, self._has_ended = slots, False
+        self._slots = slots
+        self._has_ended = False
         self._timer = clock.call_later(YOUNG_S, self.end)
 
     def end(self) -> None:

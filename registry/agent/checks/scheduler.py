@@ -64,13 +64,18 @@ def counted_result(check: LocalCheck, result: CheckResult) -> CheckResult | None
 
     Returns the result if it is accepted, a warning in its place, or None to keep the status.
     """
-    definition, progress = check.definition, check.progress
+    definition = check.definition
+    progress = check.progress
     if result.status == CRITICAL:
-        outcome, kind, needed = "failed", "failure", definition.failures_before_critical
+        outcome = "failed"
+        kind = "failure"
+        needed = definition.failures_before_critical
         progress.successes = 0
         count = progress.failures = min(progress.failures + 1, needed)
     else:
-        outcome, kind, needed = "passed", "success", definition.success_before_passing
+        outcome = "passed"
+        kind = "success"
+        needed = definition.success_before_passing
         progress.failures = 0
         count = progress.successes = min(progress.successes + 1, needed)
     if count >= needed or result.status == check.status:
@@ -89,7 +94,8 @@ class StartQueue:
     """Spreads the first runs of checks that start together."""
 
     def __init__(self, clock: Clock, rng: random.Random) -> None:
-        self._clock, self._rng = clock, rng
+        self._clock = clock
+        self._rng = rng
         self._free_at = 0.0
         self._latest: deque[float] = deque(maxlen=CROWD_SIZE + 1)
 
@@ -127,7 +133,9 @@ async def run_check(
     count of successes or failures has changed. Each run holds the semaphore `turn`, which a group
     of checks can share.
     """
-    runner, definition, progress = check.runner, check.definition, check.progress
+    runner = check.runner
+    definition = check.definition
+    progress = check.progress
     assert runner is not None, "maintenance checks do not run"
     if hasattr(runner, "follow"):  # `isinstance` is slow with protocols
         following = _follow(cast("Follower", runner), definition.id, report, clock)
@@ -141,7 +149,9 @@ async def run_check(
                 ran(False)
     interval_s = period_s(definition)
     pause_s, head_start_s = _first_pause(progress, interval_s, clock.monotonic(), rng, starts)
-    timeout_ns, was_slow, has_failed = timeout_of(definition), False, False
+    timeout_ns = timeout_of(definition)
+    was_slow = False
+    has_failed = False
     while True:
         due = await _until_due(check, pause_s, clock)
         async with turn or nullcontext():
@@ -160,7 +170,8 @@ async def run_check(
             report(counted)
         progress.ran_at = clock.monotonic() - head_start_s
         ran(counters != (progress.successes, progress.failures))
-        pause_s, head_start_s = interval_s - head_start_s, 0.0
+        pause_s = interval_s - head_start_s
+        head_start_s = 0.0
 
 
 async def _until_due(check: LocalCheck, pause_s: float, clock: Clock) -> float:

@@ -19,7 +19,8 @@ class TcpRunner(BoundRunner):
     """Opens a connection and closes it."""
 
     async def run(self) -> CheckResult:
-        address, tls = self.definition.tcp, self.definition.tcp_use_tls
+        address = self.definition.tcp
+        tls = self.definition.tcp_use_tls
         try:
             transport, _ = await connect(self, asyncio.Protocol, address, tls=tls)
         except (OSError, ValueError) as error:
@@ -36,7 +37,8 @@ async def connect(
 ) -> tuple[asyncio.Transport, P]:
     """Open a connection; with TLS, negotiate `alpn`. Raises `OSError`, `ValueError`."""
     host, port = split_address(address)
-    dialer, verify = runner.context.dialer, not runner.definition.tls_skip_verify
+    dialer = runner.context.dialer
+    verify = not runner.definition.tls_skip_verify
     context = await dialer.tls_context(verify=verify, protocol=alpn) if tls else None
     return await dialer.connect(protocol, host, port, context, runner.definition.tls_server_name)
 

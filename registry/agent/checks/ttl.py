@@ -55,7 +55,8 @@ class TtlRunner:
 
     def refresh(self, output: str) -> None:
         """Restart the TTL after a report of the application."""
-        self._last_output, self._graces = output, 0
+        self._last_output = output
+        self._graces = 0
         was_expired = self._deadline is None
         self._deadline = self._clock.monotonic() + self._ttl_s
         if was_expired:

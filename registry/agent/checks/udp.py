@@ -22,7 +22,8 @@ class UdpRunner(BoundRunner):
 
     def __init__(self, definition: CheckDefinition) -> None:
         super().__init__(definition)
-        self._address, self._body = str(definition.plugin_settings["udp"]), definition.body.encode()
+        self._address = str(definition.plugin_settings["udp"])
+        self._body = definition.body.encode()
         self._is_sent = False
 
     async def run(self) -> CheckResult:

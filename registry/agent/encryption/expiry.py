@@ -73,14 +73,16 @@ def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCer
     """
     from registry.runtime.certificates import chain_of, lifetime_of, read_certificate_files
 
-    settings, is_issued = getattr(config.tls, listener), uses_issued(config, listener)
+    settings = getattr(config.tls, listener)
+    is_issued = uses_issued(config, listener)
     own_file = issued_file(config) if is_issued else Path(settings.cert_file)
     own = read_certificate_files([own_file])
     trusted: dict[Certificate, Path] = {}
     for place in (settings.ca_file, settings.ca_path):
         with suppress(OSError):  # TLS has just loaded these files; a reload will report errors
             trusted |= read_certificate_files(authority_files(place))
-    found, authorities = [], []
+    found = []
+    authorities = []
     if own:
         leaf, *authorities = chain_of(next(iter(own)), [*own, *trusted])
         from_s, until_s = lifetime_of(leaf)
@@ -110,7 +112,9 @@ class ExpiryWarnings:
         metrics: Metrics,
         clock: Clock,
     ) -> None:
-        self._config, self._announce, self._clock = config, announce, clock
+        self._config = config
+        self._announce = announce
+        self._clock = clock
         self._reloaded = Wakeup(clock)
         self._watched: list[WatchedCertificate] = []
         self._tags: dict[str, str] = {}
@@ -136,7 +140,9 @@ class ExpiryWarnings:
         """Log the warnings that are due. Returns the seconds until the next call, or None if there
         is no certificate.
         """
-        now_s, tags, pauses = self._clock.wall(), {}, []
+        now_s = self._clock.wall()
+        tags = {}
+        pauses = []
         for expiry, file, warning_s, remedy in self._watched:
             left_s = expiry.at_s - now_s
             if left_s > warning_s:

@@ -40,7 +40,8 @@ class LoadedFiles:
     def _parse(self) -> Fingerprints:
         from registry.runtime.certificates import certificates_in, chain_of, fingerprint_of
 
-        own, trusted = certificates_in(self._own), certificates_in(self._trusted)
+        own = certificates_in(self._own)
+        trusted = certificates_in(self._trusted)
         return Fingerprints(
             authorities=tuple(map(fingerprint_of, trusted)),
             issuer=fingerprint_of(chain_of(own[0], own + trusted)[-1]) if own else "",

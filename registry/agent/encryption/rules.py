@@ -19,8 +19,10 @@ from registry.rpc.security import SecurityRules, TlsPurpose
 
 def security_rules(config: AgentConfig) -> SecurityRules:
     """Return the rules, with the certificates that the files have now. Raises `ConfigError`."""
-    auto, has_key = config.auto_encrypt, has_gossip_key(config)
-    rpc, accepting = config.tls.internal_rpc, partial(accepting_context, config, "internal_rpc")
+    auto = config.auto_encrypt
+    has_key = has_gossip_key(config)
+    rpc = config.tls.internal_rpc
+    accepting = partial(accepting_context, config, "internal_rpc")
     verifies = config.server and requires_certificates(config)
     accepts = config.server and bool(rpc.cert_file)
     tells_servers = verifies and (rpc.verify_server_hostname or has_server_name(config))

@@ -73,7 +73,8 @@ class ClusterFile:
         address = format_address((member.address, member.port))
         if member.name == self._node_name and cluster != self.id:
             logger.info("this agent is part of a cluster: cluster=%s", cluster)
-            self.id, self._has_former_servers = cluster, True
+            self.id = cluster
+            self._has_former_servers = True
             self._changed.set()
         elif cluster != self.id:
             return  # a member of another cluster, as seen during a leave

@@ -40,12 +40,15 @@ class CoordinateSync(msgspec.Struct, frozen=True):
 
     async def run(self) -> None:
         """Update the catalog until cancelled; retry after errors."""
-        denials, was_denied = 0, False
+        denials = 0
+        was_denied = False
         while True:
             try:
-                stored, was_denied = await self.send(), False
+                stored = await self.send()
+                was_denied = False
             except PermissionDenied as denied:
-                level, was_denied = logging.DEBUG if was_denied else logging.WARNING, True
+                level = logging.DEBUG if was_denied else logging.WARNING
+                was_denied = True
                 logger.log(level, "Coordinate update blocked by ACLs: error=%s", denied)
                 # Retry quickly at first: the token may be created soon after the agent's start.
                 await asyncio.sleep(Backoff(RETRY_SECONDS, self.pause_s()).pause_s(denials))

@@ -236,7 +236,8 @@ class EventsElsewhere:
     """
 
     def __init__(self, seen: Events, there: Backend) -> None:
-        self._seen, self._there = seen, there
+        self._seen = seen
+        self._there = there
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
         """Send the event, and return it with its id. Raises `Rejected`, `TooLarge`, `NoPath`."""

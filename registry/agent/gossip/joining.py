@@ -114,7 +114,8 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
     if not plan.retry:
         return
     logger.info("Joining cluster...: cluster=%s", plan.pool)
-    retries, logged = 0, ""
+    retries = 0
+    logged = ""
     for pause_s, is_counted in retry_pauses(plan.interval_ns / SECOND):
         count, reasons = await _join_all(membership, plan.retry, plan.wan, plan.providers)
         is_last = 0 < plan.attempts_max <= retries
@@ -127,7 +128,8 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
         if reason != logged:
             text = "Join cluster failed, will retry: cluster=%s error=%s"
             logger.warning(text, plan.pool, reason)
-        retries, logged = retries + is_counted, reason
+        retries = retries + is_counted
+        logged = reason
         await _pause(pause_s)
 
 
@@ -156,10 +158,13 @@ def retry_pauses(interval_s: float) -> Iterator[tuple[float, bool]]:
     In the first interval the pauses start short and double, and the retries after them do not
     count. So `retry_max` intervals pass before an agent gives up, as documented.
     """
-    early, retries, waited_s = Backoff(EARLY_PAUSE_S, interval_s), 0, 0.0
+    early = Backoff(EARLY_PAUSE_S, interval_s)
+    retries = 0
+    waited_s = 0.0
     while waited_s + (pause_s := early.pause_s(retries)) < interval_s:
         yield pause_s, False
-        retries, waited_s = retries + 1, waited_s + pause_s
+        retries = retries + 1
+        waited_s = waited_s + pause_s
     yield interval_s - waited_s, True
     while True:
         yield interval_s, True
@@ -169,7 +174,10 @@ async def _join_all(
     membership: Membership, addresses: Sequence[str], wan: bool, providers: Providers
 ) -> tuple[int, list[str]]:
     """Return how many agents answered, and the reason for each address that failed."""
-    count, reasons, of_providers, foreign = 0, [], [], []
+    count = 0
+    reasons = []
+    of_providers = []
+    foreign = []
     for given in sorted(addresses, key=is_discovery):  # a slow cloud must not delay the others
         try:
             found = await _find_addresses(given, providers)

@@ -137,7 +137,8 @@ class Pools:
         """
         if not self.has_started or self._is_leaving:
             return
-        own, states = self.local_member().name, (MemberStatus.ALIVE, MemberStatus.FAILED)
+        own = self.local_member().name
+        states = (MemberStatus.ALIVE, MemberStatus.FAILED)
         others = (each for each in self.members() if each.status in states and each.name != own)
         if servers := [each for each in others if read_server(each.tags)]:
             self.lan.reconnect(random.choice(servers))

@@ -20,7 +20,8 @@ class ServerGossip:
     """
 
     def __init__(self, own: Member, pools: Pools) -> None:
-        self._own, self._pools = own, pools
+        self._own = own
+        self._pools = pools
 
     def members(self) -> Sequence[Member]:
         return self._pools.members() if self._pools.has_started else (self._own,)

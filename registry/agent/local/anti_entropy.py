@@ -149,7 +149,9 @@ class AntiEntropy:
         self._node = node_registration(local.config, node_id)
         self._cluster_size = cluster_size
         self._steps = steps
-        self._clock, self._rng, self._wakeup = local.clock, local.rng, local.sync_wanted
+        self._clock = local.clock
+        self._rng = local.rng
+        self._wakeup = local.sync_wanted
         self._syncing = GroupLock()
         self._is_stopped = False
         self._in_flight: set[asyncio.Timeout] = set()
@@ -162,7 +164,8 @@ class AntiEntropy:
         self.flushed = Publisher[str]()
         #: Publishes when `run` fails although the catalog was outdated already.
         self.keeps_failing = Publisher[None]()
-        self._failures, self._logged_failure = 0, ""
+        self._failures = 0
+        self._logged_failure = ""
         self.is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # number of syncs that no server has answered
         #: The records that servers have denied since the last full sync began, by kind and id.
@@ -179,7 +182,8 @@ class AntiEntropy:
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
         self._rechecks = 0  # extra full syncs still to run; see `RECHECKS`
-        self._announce, self._is_outdated = announce, False
+        self._announce = announce
+        self._is_outdated = False
         #: Set once the catalog can be trusted about this node's checks. Right after a restart, it
         #: may still show checks as passing whose state the agent has lost.
         self.has_caught_up = has_caught_up
@@ -243,7 +247,8 @@ class AntiEntropy:
         """Apply reloaded settings, which may change the metadata of the node."""
         node = node_registration(config, self._node.id)
         if node != self._node:
-            self._node, self._node_in_sync = node, False
+            self._node = node
+            self._node_in_sync = False
         self.trigger_full()
 
     # Running
@@ -253,7 +258,9 @@ class AntiEntropy:
         while True:
             try:
                 await self._sync_due()
-                self._failures, self._logged_failure, self.is_outage = 0, "", False
+                self._failures = 0
+                self._logged_failure = ""
+                self.is_outage = False
                 self._set_outdated(False)
             except RegistryError as error:
                 self._failures += 1
@@ -411,7 +418,8 @@ class AntiEntropy:
             logger.warning("sync blocked by %s: %s=%s %s", cause, kind, name, details)
 
     def _retry_later(self, kind: str, name: str, cause: Cause, error: str = "") -> None:
-        service, shown = "", name
+        service = ""
+        shown = name
         if kind == "check" and (check := self._local.checks.get(name)):
             service = check.service_name
         elif kind == "service" and (found := self._local.services.get(name)):
@@ -507,7 +515,8 @@ class AntiEntropy:
         self._synced_version = version
 
     async def _adopt_states(self) -> None:
-        checks, options = [], ReadOptions(datacenter=self._node.datacenter)
+        checks = []
+        options = ReadOptions(datacenter=self._node.datacenter)
         with self._unless_denied("node", self._node.node):
             checks = (await self._backend.read(NodeChecks(node=self._node.node), options)).value
         self._local.adopt_states({check.check_id: check for check in checks})

@@ -81,7 +81,9 @@ class ChangeQueue:
         #: the queue must hold it too.
         self.lock = GroupLock()
         self.is_held = asyncio.Event()
-        self._persistence, self._find_check, self._install = persistence, find_check, install
+        self._persistence = persistence
+        self._find_check = find_check
+        self._install = install
         self._requests: deque[_Request] = deque()
 
     async def submit(

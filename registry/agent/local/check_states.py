@@ -102,7 +102,8 @@ class CheckStates:
         self, data_dir: Path | None, checks: Mapping[str, LocalCheck], clock: Clock
     ) -> None:
         self._file = None if data_dir is None else _StateFile(data_dir)
-        self._checks, self._clock = checks, clock
+        self._checks = checks
+        self._clock = clock
         self._boot_id = ""
         self._returns_by = 0.0
         self._changed: set[str] = set()
@@ -121,14 +122,16 @@ class CheckStates:
         if state.status == IN_CATALOG:
             check.awaits_state = state.boot_id == self._boot_id
             return
-        wall, now = self._clock.wall(), self._clock.monotonic()
+        wall = self._clock.wall()
+        now = self._clock.monotonic()
         is_same_probe = state.probe == check.probe
         # The state of an unchanged TTL check is never too old, because its TTL expires it anyway.
         is_recent = wall <= state.trusted_until or (is_same_probe and check.definition.ttl_ns)
         if state.boot_id != self._boot_id or state.saved_at > wall + 1 or not is_recent:
             check.status = CRITICAL
             return
-        check.status, check.output = state.status, state.output
+        check.status = state.status
+        check.output = state.output
         if state.critical_since is not None:
             check.critical_since = state.critical_since - wall + now
         if is_same_probe:
@@ -179,7 +182,9 @@ class CheckStates:
     def _state_of(self, check_id: str) -> CheckState:
         if (check := self._checks.get(check_id)) is None:
             return CheckState(check_id=check_id)
-        wall, progress, since = self._clock.wall(), check.progress, check.critical_since
+        wall = self._clock.wall()
+        progress = check.progress
+        since = check.critical_since
         offset = wall - self._clock.monotonic()
         ran_at = None if progress.ran_at is None else progress.ran_at + offset
         due = wall if ran_at is None else ran_at + period_s(check.definition)
@@ -204,17 +209,16 @@ class CheckStates:
 
 def _verify_now(check: LocalCheck, now: float) -> None:
     """Make the check due, and let its first failure count whatever its thresholds say."""
-    progress, overdue_at = check.progress, now - period_s(check.definition)
+    progress = check.progress
+    overdue_at = now - period_s(check.definition)
     if progress.ran_at is not None:
         progress.ran_at = min(progress.ran_at, overdue_at)
         progress.failures = check.definition.failures_before_critical
 
 
 def _extend_ttl(check: LocalCheck, now: float) -> None:
-    progress, began = (
-        check.progress,
-        now - max(0.0, check.definition.ttl_ns / SECOND - REPORT_S_MAX),
-    )
+    progress = check.progress
+    began = now - max(0.0, check.definition.ttl_ns / SECOND - REPORT_S_MAX)
     if (
         progress.ran_at is not None
         and progress.ran_at < began
@@ -235,7 +239,8 @@ class _StateFile:
 
     def read(self) -> tuple[str, dict[str, CheckState]]:
         """Return the id of this boot, and the states."""
-        boot, states = boot_id(), {}
+        boot = boot_id()
+        states = {}
         with suppress(OSError):
             for line in self._path.read_bytes().splitlines():
                 with suppress(ValueError):
@@ -263,7 +268,8 @@ class _StateFile:
         except OSError as error:
             if not self._has_failed:
                 logger.error("cannot store the states of checks: error=%s", error)
-            self._has_failed, self._room_bytes = True, 0
+            self._has_failed = True
+            self._room_bytes = 0
             with suppress(OSError):
                 self._path.unlink()
 

@@ -31,7 +31,8 @@ def demand_passes(local: LocalState, service_id: str, since: float) -> bool:
 
 def _with_aliased(local: LocalState, service_id: str) -> Iterator[LocalCheck]:
     """Yield the checks of a service, and of each local service that its alias checks point to."""
-    left, seen = [service_id], {service_id}
+    left = [service_id]
+    seen = {service_id}
     while left:
         for check in local.checks_of(left.pop()):
             yield check

@@ -23,7 +23,8 @@ class LocalPermissions:
     """What one token may do with the local records. `validate_*` raise `PermissionDenied`."""
 
     def __init__(self, local: LocalState, permissions: Permissions) -> None:
-        self._local, self._permissions = local, permissions
+        self._local = local
+        self._permissions = permissions
 
     def shows(self, check: LocalCheck) -> bool:
         return self._permissions.allows(*self._need(check.service_id, "read"))
@@ -97,7 +98,8 @@ class LocalPermissions:
 
     def _validate_owner(self, service_id: str, access: str) -> None:
         """Validate the permission on a service, or on the node if `service_id` is ""."""
-        permissions, need = self._permissions, self._need(service_id, access)
+        permissions = self._permissions
+        need = self._need(service_id, access)
         if permissions.allows(*need):
             return
         if service_id and not permissions.enforced.would_allow("service", need.name, "read"):

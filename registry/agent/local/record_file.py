@@ -158,7 +158,8 @@ class RecordFile:
         assert self._descriptor is not None, "the file is open"
         while data:
             written = os.pwrite(self._descriptor, data, offset)
-            data, offset = data[written:], offset + written
+            data = data[written:]
+            offset = offset + written
         self._capacity_bytes = max(self._capacity_bytes, offset)
 
     def rewrite(self) -> None:

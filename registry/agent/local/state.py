@@ -623,7 +623,8 @@ class LocalState:
             self._put_check(check)
 
     def _put_stored(self, stored: StoredService) -> None:
-        definition, listing = stored.service, stored.listing
+        definition = stored.service
+        listing = stored.listing
         source = FROM_PLUGIN if listing else FROM_API
         self._put_service(LocalService(definition, definition, source, listing))
         if listing is not None:
@@ -634,7 +635,8 @@ class LocalState:
 
         They are not stored on disk, because they can be rebuilt from `listing`.
         """
-        check_id, name = listing_check_id(service_id), f"Status from {listing.source}"
+        check_id = listing_check_id(service_id)
+        name = f"Status from {listing.source}"
         status = CheckDefinition(id=check_id, name=name, service_id=service_id)
         wanted = {check_id: LocalCheck(status, "source", FROM_PLUGIN)}
         if given := listed_check(listing.service, service_id):
@@ -667,7 +669,8 @@ class LocalState:
             if check.source == FROM_PLUGIN and service.listing is None:
                 self._drop_check(check.check_id)  # the service no longer comes from a plugin
             elif (check.service_name, check.service_tags) != (definition.name, definition.tags):
-                check.service_name, check.service_tags = definition.name, definition.tags
+                check.service_name = definition.name
+                check.service_tags = definition.tags
                 self.mark_unsynced(check)
         self._changed("service", definition.id)
 
@@ -709,7 +712,8 @@ class LocalState:
 
     def _start_check(self, check: LocalCheck) -> None:
         """Run the check instead of an earlier one with the same id."""
-        runner, definition = check.runner, check.definition
+        runner = check.runner
+        definition = check.definition
         if runner is None:
             self._scheduler.stop(check.check_id)
             return
@@ -822,7 +826,8 @@ class LocalState:
         check.runner.refresh(output)
         check.awaits_state = False
         self._set_state(check, status, output)
-        check.progress.ran_at, check.progress.extensions = self.clock.monotonic(), 0
+        check.progress.ran_at = self.clock.monotonic()
+        check.progress.extensions = 0
         check.progress.passed_at = None if status == CRITICAL else check.progress.ran_at
         self._states.note(check_id)
         self._note_run(check)

@@ -65,7 +65,8 @@ class SyncReports:
         self._refusals = 0
 
     async def run(self) -> None:
-        synced, failures = Epoch(), 0
+        synced = Epoch()
+        failures = 0
         while True:
             try:
                 epoch = await self._report(synced)

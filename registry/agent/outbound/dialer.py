@@ -60,7 +60,8 @@ class Dialer:
         self, tls: ClientTls | None = None, networks: AllowedNetworks | None = None
     ) -> None:
         """If `networks` is given, connecting to a host outside these networks raises `Rejected`."""
-        self._tls, self.networks = tls, networks
+        self._tls = tls
+        self.networks = networks
         self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
         self._making = asyncio.Lock()
         # DNS lookups get their own threads. With the event loop's `getaddrinfo`, two hanging
@@ -71,7 +72,8 @@ class Dialer:
 
     def configure(self, tls: ClientTls | None) -> None:
         """Use these TLS files for new connections. The files are read again."""
-        self._tls, self._contexts = tls, {}
+        self._tls = tls
+        self._contexts = {}
 
     def close(self) -> None:
         """Shut down the threads for DNS lookups, without waiting for them."""
@@ -203,7 +205,8 @@ async def _connect_to_any(addresses: list[str], port: int) -> socket.socket:
 
     try:
         async with asyncio.TaskGroup() as group:
-            untried, attempts = addresses[::-1], []
+            untried = addresses[::-1]
+            attempts = []
             while not connected and len(errors) < len(addresses):
                 if untried:
                     attempts.append(group.create_task(attempt(untried.pop())))

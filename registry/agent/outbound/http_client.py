@@ -122,7 +122,8 @@ def make_request(
     defaults: Sequence[tuple[str, str]] = (),
 ) -> Request:
     """Return a request; a user in the URL becomes basic authentication. Raises `RequestFailed`."""
-    parsed, given = _parse_url(url), urlsplit(url)
+    parsed = _parse_url(url)
+    given = urlsplit(url)
     headers = _without(headers, _FRAMING)
     if not TOKEN.fullmatch(method):
         raise RequestFailed("net/http: invalid method")
@@ -150,7 +151,8 @@ async def send(
     With `needs_body`, a redirect that would drop the request's body is a failure.
     """
     for _ in range(REDIRECTS_MAX + 1):
-        url, tls = request.url, None
+        url = request.url
+        tls = None
         try:
             if url.scheme == "https":
                 tls = await dialer.tls_context(verify=verify, protocol="http/1.1")
@@ -212,10 +214,13 @@ def _redirected(request: Request, code: int, location: bytes) -> Request:
     default ports. Another server gets none of the user's headers. Raises `RequestFailed` if it
     would get the body, because a request without its body would mean something else.
     """
-    old, method, body = request.url, request.method, request.body
+    old = request.url
+    method = request.method
+    body = request.body
     new = _parse_url(location.decode("utf-8", "replace"), old)
     if (code in (302, 303) and method not in ("GET", "HEAD")) or (code, method) == (301, "POST"):
-        method, body = "GET", b""
+        method = "GET"
+        body = b""
     is_upgrade = (old.scheme, old.port, new.scheme, new.port) == ("http", 80, "https", 443)
     if (new.scheme, new.address) == (old.scheme, old.address):
         headers = request.headers
@@ -255,10 +260,12 @@ class _Exchange(asyncio.Protocol):
     _encrypted: asyncio.Transport | None = None
 
     def __init__(self, request: Request, follow: bool) -> None:
-        self.code, self.phrase = 0, b""
+        self.code = 0
+        self.phrase = b""
         #: The target of a redirect that we will follow. The redirect's body is not read.
         self.location: bytes | None = None
-        self._request, self._follow = request, follow
+        self._request = request
+        self._follow = follow
         self._headers: dict[bytes, bytes] = {}
         self._head: bytearray | None = bytearray()
         self._head_bytes = self._unread_bytes = 0
@@ -298,8 +305,11 @@ class _Exchange(asyncio.Protocol):
         while True:
             await self._has_news.wait()
             self._has_news.clear()
-            data, is_complete, error = b"".join(self._unread), self._is_complete, self._error
-            self._unread, self._unread_bytes = [], 0
+            data = b"".join(self._unread)
+            is_complete = self._is_complete
+            error = self._error
+            self._unread = []
+            self._unread_bytes = 0
             if data and (window_bits := _window_bits(self._headers, data)):
                 inflater = inflater or _Inflater(window_bits)
                 for piece in inflater.expand(data):
@@ -343,7 +353,8 @@ class _Exchange(asyncio.Protocol):
         self._head += data
         if not (end := _END_OF_HEAD.search(self._head, searched)):
             return b""
-        received, self._head = bytes(self._head), None
+        received = bytes(self._head)
+        self._head = None
         lines = dict.fromkeys(received[: end.start()].split(b"\n"))
         return b"\n".join(lines) + received[end.start() :]
 

@@ -37,7 +37,8 @@ class SearchedTail(OutputTail):
 
     def __init__(self, limit: int, wanted: bytes) -> None:
         super().__init__(limit)
-        self._wanted, self._overlap = wanted, b""
+        self._wanted = wanted
+        self._overlap = b""
         self.is_found = not wanted
 
     def write(self, data: bytes) -> None:

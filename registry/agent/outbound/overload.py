@@ -46,7 +46,8 @@ class TargetTimeout:
     def __init__(self, seconds: float, clock: Clock) -> None:
         #: Seconds that did not count towards the timeout, because the agent caused the delay.
         self.lost_s = 0.0
-        self._step_s, self._clock = seconds / STEPS, clock
+        self._step_s = seconds / STEPS
+        self._clock = clock
         self._steps = 0
         self._is_paused = False
         self._limit = asyncio.timeout(None)

@@ -46,7 +46,8 @@ async def run_process(
     Cancelling this call ends the program and all its descendants first. A program that exits by
     itself may leave others running in the background. Raises `CannotStart`.
     """
-    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    exited = asyncio.Event()
 
     def report_exit() -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed

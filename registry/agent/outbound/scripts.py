@@ -212,7 +212,8 @@ async def _connect_to_new_reaper() -> _Reaper:
     try:
         ours, theirs = socket.socketpair()
         with ours, theirs:
-            process, loop = _start_process(theirs), asyncio.get_running_loop()
+            process = _start_process(theirs)
+            loop = asyncio.get_running_loop()
             _, connection = await loop.create_connection(lambda: _Reaper(process), sock=ours.dup())
     except BlockingIOError as error:
         raise Overloaded(PROCESS_LIMIT) from error

@@ -38,7 +38,8 @@ def host_errors(config: AgentConfig) -> ErrorCollector:
 
 def socket_owner(unix: UnixSockets) -> tuple[int, int]:
     """Return the ids of user and group for `os.chown`; -1 if not set. Raises `MissingOnHost`."""
-    user, group = unix.user, unix.group
+    user = unix.user
+    group = unix.group
     try:
         user_id = int(user) if user.isdigit() else pwd.getpwnam(user).pw_uid if user else -1
     except KeyError:
@@ -111,7 +112,8 @@ def _files(config: AgentConfig) -> Iterator[MissingOnHost]:
     if config.data_dir and (reason := _path_error(config.data_dir)):
         reason = f"cannot create the data directory {config.data_dir}: {reason}"
         yield MissingOnHost("data_dir", reason)
-    log, pid = config.log_file and str(log_path(config.log_file)), config.pid_file
+    log = config.log_file and str(log_path(config.log_file))
+    pid = config.pid_file
     for key, path in (("log_file", log), ("pid_file", pid)):
         reason = _path_error(path) if path else None
         if path and os.path.isdir(path):

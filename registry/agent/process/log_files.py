@@ -76,7 +76,8 @@ class LogFile:
         self._file = file
         if self.on_open:
             self.on_open(file.fileno())
-        self._started_at, self._is_torn = time.time(), False
+        self._started_at = time.time()
+        self._is_torn = False
         if self._is_regular:
             with suppress(OSError):  # the file may be writable but not readable
                 self._read_old_lines()

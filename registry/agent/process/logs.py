@@ -119,7 +119,8 @@ class JsonFormatter(logging.Formatter):
 
 def split_fields(message: str) -> tuple[str, dict[str, str]]:
     """Return the message without the `key=value` pairs at its end, and the pairs."""
-    start, tail = len(message), []
+    start = len(message)
+    tail = []
     for pair in reversed(list(_PAIR.finditer(message))):
         if pair.end() != start:
             break
@@ -234,7 +235,8 @@ class LogTap:
     @contextlib.contextmanager
     def watch(self, level: int, *, as_json: bool = False) -> Iterator[LiveLog]:
         """Open a live view of lines from now on, of this level and above."""
-        view, root = LiveLog(level), logging.getLogger(ROOT)
+        view = LiveLog(level)
+        root = logging.getLogger(ROOT)
         view.setFormatter(formatter(as_json=as_json))
         if not self._views:
             self._level_before = root.level

@@ -173,7 +173,8 @@ class ServerRole(AgentRole):
                 if isinstance(cause, Exception) and (found := self.diagnose(cause)) is not cause:
                     raise found from cause
             raise
-        self.backend, self.datacenters = self.server, self.server.datacenters
+        self.backend = self.server
+        self.datacenters = self.server.datacenters
         self.cache_validator = self.server.cache_validator
         if self.server.authorizer is not None:
             self.server_token = self.server.authorizer.server_tokens.own

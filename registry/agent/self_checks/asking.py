@@ -42,7 +42,8 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
 
 
 async def log_engine(agent: AgentFacade) -> list[Finding]:
-    log, name = agent.own_log_status(), agent.node_name
+    log = agent.own_log_status()
+    name = agent.node_name
     if not (log and log.is_on_engine and log.problem):
         return []
     what = "waits for its log in" if log.waiting else "cannot use the log engine"

@@ -24,7 +24,8 @@ from registry.server.server import Server
 from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
 from registry.values.members import MemberStatus
 
-DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
+DISK_VARIABLE = "REGISTRY_DISK_WARNING_PERCENT"
+DISK_PERCENT_MAX = 90
 
 #: Time limit for reaching another datacenter. It is shorter than the limit of the whole check.
 DATACENTER_S = 1.5

@@ -57,10 +57,12 @@ class SelfChecks:
     """Runs the self-checks of a server. Concurrent callers share one run."""
 
     def __init__(self, server: Server, agent: Callable[[], AgentFacade]) -> None:
-        self._server, self._agent = server, agent
+        self._server = server
+        self._agent = agent
         self._core = core_checks(server)
         self._flights = SingleFlight()
-        self._kept, self._kept_at_s = Findings([]), -math.inf
+        self._kept = Findings([])
+        self._kept_at_s = -math.inf
 
     async def of_all(self, call: AllFindingsCall) -> Findings:
         if call.is_fresh:
@@ -103,7 +105,8 @@ class SelfChecks:
         self, call: Call[T], here: Callable[[Any], Awaitable[T]]
     ) -> list[tuple[str, T | RegistryError]]:
         """Send `call` to all servers, always including this one. Returns (name, answer) pairs."""
-        driver, names = self._server.driver, self._server.members.server_names()
+        driver = self._server.driver
+        names = self._server.members.server_names()
         ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
         answers = await self._server.peers.ask_each(
             ids, call, limit_s=ANSWER_S, token=self._agent().server_token, here=here
@@ -122,15 +125,18 @@ class SelfChecks:
             *expiry_findings(self._server.members.pool.members(), time.time()),
             *([] if any(each.leads for each in answers) else [_NO_LEADER]),
         ]
-        self._kept, self._kept_at_s = Findings(_worst_first(found), names), time.monotonic()
+        self._kept = Findings(_worst_first(found), names)
+        self._kept_at_s = time.monotonic()
         return self._kept
 
     async def _run_checks(self) -> OwnFindings:
-        server, agent = self._server, self._agent()
+        server = self._server
+        agent = self._agent()
         # The rate limits of clients do not apply.
         backend = server.acting_as(agent.server_token)
         agent = agent.acting_as(agent.server_token).through(agent.datacenter, backend)
-        leads, checks = server.driver.is_leader, (*self._core, *agent.plugins.self_checks())
+        leads = server.driver.is_leader
+        checks = (*self._core, *agent.plugins.self_checks())
         due = (each for each in checks if leads or each.where == "server")
         results = await asyncio.gather(*(_run(each, agent) for each in due))
         found = [each for result in results for each in result]

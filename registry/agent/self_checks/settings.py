@@ -33,8 +33,11 @@ _SHOWN = (
     "tls.internal_rpc.verify_server_hostname",
 )
 
-_AUTHORITIES, _KEYS, _PRIMARY = "their authorities", "their gossip keys", "the primary gossip key"
-_VALIDATORS, _LEADER_PLUGINS = "their validators", "the plugins that work on the leader"
+_AUTHORITIES = "their authorities"
+_KEYS = "their gossip keys"
+_PRIMARY = "the primary gossip key"
+_VALIDATORS = "their validators"
+_LEADER_PLUGINS = "the plugins that work on the leader"
 
 _GOSSIP_REMEDY = "All servers need the same keys. `registry keyring -list` shows the keyrings."
 _REMEDIES = {
@@ -51,7 +54,8 @@ _REMEDY = "Give all servers the same value, and restart those that change, one a
 
 def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str]:
     """Return the settings that this server runs with, which may differ from its current files."""
-    keys, tls = security.lan_keys(), security.rules.dialling
+    keys = security.lan_keys()
+    tls = security.rules.dialling
     return {
         **{name: str(attrgetter(name)(config)).lower() for name in _SHOWN},
         "secrets.key_file": "set" if config.secrets.key_file else "none",

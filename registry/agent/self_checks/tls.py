@@ -24,7 +24,8 @@ _ROUND_TRIPS_MAX = 3
 
 
 async def rejected_certificate(server: Server, agent: AgentFacade) -> list[Finding]:
-    rules, name = server.network.rpc.security.rules, agent.node_name
+    rules = server.network.rpc.security.rules
+    name = agent.node_name
     if not rules.dials_only_tls:
         return []
     if error := await asyncio.to_thread(_handshake_error, rules):
@@ -42,7 +43,8 @@ def _handshake_error(rules: SecurityRules) -> str | None:
         return None
     name = server_name(rules.datacenter, rules.domain) if rules.verifies_server_name else ""
     try:
-        dialler, acceptor = TlsLayer(rules.dialling, name), TlsLayer(rules.accepting)
+        dialler = TlsLayer(rules.dialling, name)
+        acceptor = TlsLayer(rules.accepting)
         for _ in range(_ROUND_TRIPS_MAX):
             acceptor.receive(dialler.send(b""))
             dialler.receive(acceptor.send(b""))

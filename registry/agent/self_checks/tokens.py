@@ -49,13 +49,15 @@ class TokenCheck:
         await self._server.reads.admit(ReadOptions())
         by_node = self._server.syncs.tokens_by_node()
         missing = await self._missing({it for each in by_node.values() for it in each.values()})
-        found, absent = [], missing
+        found = []
+        absent = missing
         remote: dict[str, Grant] = {}
         if agent.config.primary_datacenter != agent.datacenter:
             found = [_TOO_MANY] if len(missing) > ASKED_MAX else []
             asked = sorted(missing)[:ASKED_MAX]
             remote = await self._grants_in_primary(asked)
-            missing, absent = set(asked) - remote.keys(), absent - remote.keys()
+            missing = set(asked) - remote.keys()
+            absent = absent - remote.keys()
         for_dns = {node: each["dns"] for node, each in by_node.items() if "dns" in each}
         useless = await self._without_reads(set(for_dns.values()) - absent, remote)
         found += [
@@ -83,9 +85,11 @@ class TokenCheck:
         ]
 
     async def _missing(self, secrets: set[str]) -> set[str]:
-        machine, missing = self._server.machine, set()
+        machine = self._server.machine
+        missing = set()
         if (version := (machine.restore_index, acl_index(machine.reader))) != self._version:
-            self._version, self._lasting = version, set()
+            self._version = version
+            self._lasting = set()
         for count, secret in enumerate(secrets - self._lasting, 1):
             token = token_with_secret(machine.reader, secret)
             if token is None or 0 < token.expires_ms <= now_ms():
@@ -97,7 +101,8 @@ class TokenCheck:
         return missing
 
     async def _without_reads(self, secrets: set[str], remote: Mapping[str, Grant]) -> set[str]:
-        authorizer, found = self._server.authorizer, set()
+        authorizer = self._server.authorizer
+        found = set()
         assert authorizer is not None, "access control is on"
         for secret in secrets:
             if secret in remote:

@@ -69,7 +69,8 @@ class HostMeter:
         return {**shares, "cpu.total": 100 - shares["cpu.idle"] - shares["cpu.iowait"]}
 
     def _disk(self) -> dict[str, float]:
-        usage, files = psutil.disk_usage(self._path), os.statvfs(self._path)
+        usage = psutil.disk_usage(self._path)
+        files = os.statvfs(self._path)
         return {
             "size": usage.total,
             "used": usage.used,

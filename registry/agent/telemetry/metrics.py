@@ -111,7 +111,9 @@ class Meter:
     def __init__(
         self, metrics: Metrics, series: Series, table: Callable[[Interval], _Table]
     ) -> None:
-        self._metrics, self.names, self._table = metrics, [series], table
+        self._metrics = metrics
+        self.names = [series]
+        self._table = table
         self._start_s = math.inf  # start of the interval that `_aggregate` belongs to
         self._aggregate = Aggregate()
 
@@ -119,7 +121,8 @@ class Meter:
         if not self._start_s <= self._metrics.clock() < self._start_s + INTERVAL_S:
             interval = self._metrics.current()
             self._start_s = float(interval.start_s)
-            table, self._aggregate = self._table(interval), Aggregate()
+            table = self._table(interval)
+            self._aggregate = Aggregate()
             for series in filter(self._metrics.keeps, self.names):
                 self._aggregate = table.setdefault(series, self._aggregate)
         self._aggregate.add(value)
@@ -140,7 +143,9 @@ class Metrics:
         filter_default: bool = True,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._prefix, self._host, self.clock = f"{prefix}." if prefix else "", host, clock
+        self._prefix = f"{prefix}." if prefix else ""
+        self._host = host
+        self.clock = clock
         self.set_filters(filters, filter_default)
         #: The last intervals, oldest first.
         self.intervals: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
@@ -186,7 +191,8 @@ class Metrics:
             return verdict
         if len(self._verdicts) >= SERIES_MAX:
             return False
-        plain, long = series[0], self.with_host(series[0])
+        plain = series[0]
+        long = self.with_host(series[0])
         extra = len(long) - len(plain)
         matches = [
             (len(start) + extra * plain.startswith(start), drops)

@@ -34,7 +34,8 @@ def add_collectors(config: AgentConfig, pools: Pools, metrics: Metrics) -> None:
 
 
 def _measure_pool(pool: GossipPool, metrics: Metrics) -> None:
-    statistics, network = pool.statistics(), pool.settings.label
+    statistics = pool.statistics()
+    network = pool.settings.label
     metrics.gauge("memberlist.health.score", statistics["health_score"], network=network)
     for queue in ("Intent", "Event", "Query"):
         metrics.sample(f"serf.queue.{queue}", statistics[f"{queue.lower()}_queue"], network=network)

@@ -49,7 +49,8 @@ class ServerGauges:
     """Registers the collectors of a server's gauges with `Metrics`."""
 
     def __init__(self, server: Server, metrics: Metrics, measures: Sequence[MeasureState]) -> None:
-        self._server, self._metrics = server, metrics
+        self._server = server
+        self._metrics = metrics
         self._measures = (_count_state, self._instances, *measures)
         self._datacenter = server.settings.facts.datacenter
         #: On a follower: the leader's id, and the cluster health that this leader last reported.
@@ -63,7 +64,8 @@ class ServerGauges:
         metrics.slow_collectors += [SlowCollector(self._ask_leader), SlowCollector(self._count)]
 
     def _set_consensus(self, metrics: Metrics) -> None:
-        server, driver = self._server, self._server.driver
+        server = self._server
+        driver = self._server.driver
         driver.set_gauges()
         metrics.gauge("server.isLeader", int(driver.is_leader))
         metrics.gauge("server.hasLeader", int(bool(driver.leader_id)))
@@ -84,7 +86,8 @@ class ServerGauges:
 
     def _set_health(self, metrics: Metrics) -> None:
         """Set the health gauges from the leader's report. Without a leader they show unhealthy."""
-        driver, health = self._server.driver, None
+        driver = self._server.driver
+        health = None
         if driver.is_leader:
             report = self._server.autopilot.report()
             health = ClusterHealth(report.healthy, report.failure_tolerance)
@@ -104,7 +107,8 @@ class ServerGauges:
         metrics.gauge("state.comparison_age", age_s)
 
     async def _ask_leader(self) -> None:
-        server, leader = self._server, self._server.driver.leader_id
+        server = self._server
+        leader = self._server.driver.leader_id
         reported = None
         if not server.driver.is_leader and (address := server.peers.address_of(leader)):
             try:

@@ -78,7 +78,8 @@ class StatsdSink(msgspec.Struct):
 
     async def _send_to(self, connection: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        flush, flushes = 0, RESOLVE_S / FLUSH_S if self.kind == socket.SOCK_DGRAM else math.inf
+        flush = 0
+        flushes = RESOLVE_S / FLUSH_S if self.kind == socket.SOCK_DGRAM else math.inf
         while flush < flushes:
             lines: list[str] = []
             if flush % round(INTERVAL_S / FLUSH_S) == 0:

@@ -38,7 +38,8 @@ class StatsdLines:
         first = next((at for at, each in enumerate(intervals) if each is self._interval), 0)
         for interval in intervals[first:]:
             if interval is not self._interval:
-                self._interval, self._sent = interval, {}
+                self._interval = interval
+                self._sent = {}
             for series, _, _, total in self._changed("c", interval.counters):
                 yield from self._lines(series, [f"{_number(total)}|c"])
             for series, aggregate, count, _ in self._changed("ms", interval.samples):

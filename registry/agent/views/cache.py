@@ -135,7 +135,8 @@ class ViewCache(Views, Generic[V]):
         self._refused.put(key, time.monotonic() + REFUSED_S, 256 + sum(map(len, key)))
 
     def _put(self, view: V, size: int) -> None:
-        is_empty, is_reserved = not view.result.value, view.token in self._own_tokens()
+        is_empty = not view.result.value
+        is_reserved = view.token in self._own_tokens()
         now_s = time.monotonic()
         self.table.put(view.key, view, size, now_s, is_empty=is_empty, is_reserved=is_reserved)
 

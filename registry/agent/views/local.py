@@ -67,7 +67,8 @@ class LocalView(CachedView):
 
     def outdate(self) -> None:
         if self.permissions is not None:
-            self.permissions, self.outdated_at_s = None, time.monotonic()
+            self.permissions = None
+            self.outdated_at_s = time.monotonic()
 
     async def changed(self, min_index: int) -> None:
         latest = await self._views.read(self.query, self.token, min_index)
@@ -94,10 +95,12 @@ class LocalViews(ViewCache[LocalView]):
         implicit_tokens: Callable[[], list[str]] = lambda: [""],
     ) -> None:
         super().__init__(backend, bytes_max, recorder)
-        self.server, self._implicit_tokens = server, implicit_tokens
+        self.server = server
+        self._implicit_tokens = implicit_tokens
         self._by_topic = TopicIndex(LocalView.outdate)
         server.machine.topics.indexes.append(self._by_topic)
-        self._restart_age, self._has_waited_in_vain = restart_age, False
+        self._restart_age = restart_age
+        self._has_waited_in_vain = False
 
     async def start(self) -> None:
         if self._restart_age is not None:
@@ -144,7 +147,8 @@ class LocalViews(ViewCache[LocalView]):
         return await self._loads.queued(key, partial(self._load, query, key))
 
     async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
-        token, machine = key[1], self.server.machine
+        token = key[1]
+        machine = self.server.machine
         if (view := self.find(query, token)) is not None:
             return view
         last = self.table.get(key)
@@ -166,7 +170,8 @@ class LocalViews(ViewCache[LocalView]):
         view = view or LocalView(self, query, key, result)
         self._by_topic.remove(view, view.topics)
         self._by_topic.add(view, topics)
-        view.result, view.topics = result, topics
+        view.result = result
+        view.topics = topics
         # Treat the view as outdated if a write came meanwhile, or if the leader has answered
         # because this server's state is too old or lacks the token.
         is_current = result.mode == "stale" and not writes.event.is_set()
@@ -181,7 +186,8 @@ class LocalViews(ViewCache[LocalView]):
 
     def _is_held(self, view: LocalView, permissions: object | None) -> bool:
         """Whether to keep the last result while agents refill the catalog after a restore."""
-        reads, before = self.server.reads, view.read_with
+        reads = self.server.reads
+        before = view.read_with
         if not (reads.may_lack_records(view.query) and reads.may_answer(_STALE)):
             return False
         if reads.restored_at_s is None:

@@ -61,7 +61,8 @@ class OutageViews(RemoteViews):
         cluster_id: Callable[[], str],
     ) -> None:
         super().__init__(backend, config.performance.view_cache_mb << 20, recorder, config.acl)
-        self._config, self.cluster_id = config, cluster_id
+        self._config = config
+        self.cluster_id = cluster_id
         self._file = ViewFile(data_dir) if data_dir and self._is_enabled else None
         #: Results from the agent's last run. A result is dropped here when a view starts from it,
         #: or when its token changes.
@@ -77,7 +78,8 @@ class OutageViews(RemoteViews):
 
     async def start(self, local: LocalState, resolver: TokenResolver | None) -> None:
         """Read the file. `local` and `resolver` are passed here because they are built later."""
-        self._local, self._resolver = local, resolver
+        self._local = local
+        self._resolver = resolver
         if resolver is not None:
             resolver.grant_changes.subscribe(self._grant_changed)
             resolver.confirmations.subscribe(lambda _: self._saver.request(CONFIRMED))
@@ -111,7 +113,8 @@ class OutageViews(RemoteViews):
 
     def _take(self, answer: Updates) -> None:
         if answer.has_leader and not self._is_live:
-            self._has_waited_in_vain, self._has_had_leader = False, True
+            self._has_waited_in_vain = False
+            self._has_had_leader = True
             self._became_live.set()
         super()._take(answer)
         self._saver.request(CONFIRMED)
@@ -181,7 +184,8 @@ class OutageViews(RemoteViews):
         known = self._stored_now().views.get(token_digest(token), {}).get(query)
         if known is None or self.table.get(key):
             return None
-        terms, latest = known.terms, self._terms.get(token, known.terms)
+        terms = known.terms
+        latest = self._terms.get(token, known.terms)
         is_outdated = terms.fingerprint and latest.fingerprint and terms != latest
         has_expired = 0 < terms.expires_ms <= time.time() * 1000
         age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
@@ -287,7 +291,8 @@ class OutageViews(RemoteViews):
         if (file := self._file) is None or not self.cluster_id():
             return 0
         stored = self._to_store()
-        before, now = self._tokens_in_file, {*stored.views, *stored.grants}
+        before = self._tokens_in_file
+        now = {*stored.views, *stored.grants}
         self._tokens_in_file = now
         if not (before or now or self._had_adjustments):
             return 0

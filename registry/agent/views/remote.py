@@ -94,8 +94,11 @@ class RemoteView(CachedView):
         served until a server has confirmed it.
         """
         super().__init__(views, query, key, result)
-        self.number, self.digest, self.terms = number, version.digest, terms
-        self.position, self.size = position, version.size
+        self.number = number
+        self.digest = version.digest
+        self.terms = terms
+        self.position = position
+        self.size = version.size
         #: Whether the current subscription has brought this view up to date.
         self.is_confirmed = False
         #: The id of the cluster from which `result` came; "" if unknown.
@@ -122,7 +125,8 @@ class RemoteView(CachedView):
         return expires_ms / 1000 - time.time() if expires_ms else math.inf
 
     async def changed(self, min_index: int) -> None:
-        result, was_current = self.result, not self.age_s
+        result = self.result
+        was_current = not self.age_s
         while self.result is result and result.index <= min_index and not self.is_dropped:
             if result.index < min_index and not (was_current or self.age_s):
                 return  # the outage is over, but the view still lags: let the caller decide
@@ -172,7 +176,8 @@ class RemoteView(CachedView):
                 index=version.index, value=self.draft.value, mode="stale", filtered=version.filtered
             )
         self.digest, self.position, self.terms = version.digest, current.position, current.terms
-        self.draft, self.is_confirmed = None, True
+        self.draft = None
+        self.is_confirmed = True
         self.cluster = self._views.cluster_id()
         self.wake_waiters()
 
@@ -252,7 +257,8 @@ class RemoteViews(ViewCache[RemoteView]):
         return result.index
 
     async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
-        token, began_at = key[1], self.position
+        token = key[1]
+        began_at = self.position
         result = await self.read(query, token)
         position = await self._position_of(result, token)
         # Never replace an existing view. Even if it cannot be served now, it may be newer than
@@ -290,7 +296,8 @@ class RemoteViews(ViewCache[RemoteView]):
     def _dropped(self, view: RemoteView) -> None:
         super()._dropped(view)
         view.note_current(time.monotonic() - view.age_s)
-        view.is_confirmed, view.draft = False, None
+        view.is_confirmed = False
+        view.draft = None
         view.wake_waiters()
         del self._by_number[view.number]
         if self._subscription is not None:
@@ -357,7 +364,8 @@ class RemoteViews(ViewCache[RemoteView]):
             self._stop_being_live(subscription.unheard_s())
             self._subscription = None
             for view in self.table:
-                view.is_confirmed, view.draft = False, None
+                view.is_confirmed = False
+                view.draft = None
 
     def _has_new_cluster(self) -> bool:
         """Whether the servers were replaced since the last call. Their indexes start again."""

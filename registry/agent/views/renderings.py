@@ -38,13 +38,17 @@ class FromView:
         """`shown_s` is the age that the rendering shows, if any. Another age invalidates it."""
         # Weak references, so that a rendering does not keep an evicted view or an old result in
         # memory.
-        self._view, self._result = ref(view), ref(view.result)
-        self._demand, self._shown_s, self.token = demand, shown_s, view.token
+        self._view = ref(view)
+        self._result = ref(view.result)
+        self._demand = demand
+        self._shown_s = shown_s
+        self.token = view.token
         #: The age of the result at the last use.
         self.last_contact_ms = 0
 
     def use(self) -> bool:
-        view, result = self._view(), self._result()
+        view = self._view()
+        result = self._result()
         if view is None or result is None or view.may_lack_own_change():
             return False
         if view.use(result, CURRENT):  # the usual case, which needs only one look at the clock
@@ -70,7 +74,8 @@ class Renderings(Generic[K, V]):
     """
 
     def __init__(self, bytes_max: int, share_max: float = 0.25) -> None:
-        self.bytes_max, self._entry_bytes_max = bytes_max, bytes_max * share_max
+        self.bytes_max = bytes_max
+        self._entry_bytes_max = bytes_max * share_max
         self.size_bytes = self.hits = 0
         self.by_key: OrderedDict[K, Entry[K, V]] = OrderedDict()
         #: Finds the entries that a write invalidates. On a server, the owner subscribes this index
@@ -124,7 +129,9 @@ class Renderings(Generic[K, V]):
         if size_bytes > self._entry_bytes_max:
             self.drop(entry)
         elif self.by_key.get(entry.key) is entry:
-            entry.value, entry.source, entry.size_bytes = value, source, size_bytes
+            entry.value = value
+            entry.source = source
+            entry.size_bytes = size_bytes
             self.size_bytes += size_bytes
             while self.size_bytes > self.bytes_max:
                 self.drop(next(iter(self.by_key.values())))

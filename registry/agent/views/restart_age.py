@@ -35,7 +35,8 @@ _UNAPPLIED_BYTES_MAX: Final = 4 << 20
 
 class RestartAge:
     def __init__(self, machine: StateMachine, consensus: ClusterConsensus) -> None:
-        self._machine, self._consensus = machine, consensus
+        self._machine = machine
+        self._consensus = consensus
         self._at_s: float | None = None
 
     def age_s(self) -> float | None:

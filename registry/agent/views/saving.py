@@ -33,9 +33,11 @@ class Saver:
     def __init__(self, write: Callable[[], Awaitable[int]]) -> None:
         """`write` saves the views, and returns the number of bytes written."""
         self._write = write
-        self._written_at_s, self._size = -math.inf, 0
+        self._written_at_s = -math.inf
+        self._size = 0
         self._pace: Pace | None = None
-        self._wakeup, self._writing = asyncio.Event(), asyncio.Lock()
+        self._wakeup = asyncio.Event()
+        self._writing = asyncio.Lock()
 
     def request(self, pace: Pace) -> None:
         if self._pace is None or pace < self._pace:

@@ -135,7 +135,8 @@ class ViewFile:
 
 
 def _encode(stored: StoredViews, owner: str, throttle: Throttle) -> bytes:
-    now_s, wall_s = time.monotonic(), time.time()
+    now_s = time.monotonic()
+    wall_s = time.time()
     grants = (_Grant(token, it, now_s - at_s) for token, (it, at_s) in stored.grants.items())
     views = (_record(token, known, now_s, throttle) for token, known in _by_priority(stored))
     fitting = _fitting(grants, BYTES_MAX // 8, throttle), _fitting(views, BYTES_MAX, throttle)
@@ -146,7 +147,8 @@ def _encode(stored: StoredViews, owner: str, throttle: Throttle) -> bytes:
 def _by_priority(stored: StoredViews) -> Iterator[tuple[bytes, Known]]:
     """Order views for the file: reserved first, then by most recent use, and empty results last."""
     views = [(token, it) for token, of_token in stored.views.items() for it in of_token.values()]
-    ranked, reserve = [], BYTES_MAX // 2
+    ranked = []
+    reserve = BYTES_MAX // 2
     for token, known in sorted(views, key=lambda each: -each[1].used_at_s):
         cost = max(known.size, BYTES_MAX // VIEWS_MAX)
         if is_in_reserve := token in stored.reserved and cost <= reserve:
@@ -189,7 +191,8 @@ def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
         raise ValueError("they are from another cluster, or different ACL settings")
     if (passed_s := time.time() - file.written_at_s) < -CLOCK_STEP_S:
         raise ValueError("the clock was set back, so their age is unknown")
-    stored, written_at_s = StoredViews(file.position), time.monotonic() - max(0, passed_s)
+    stored = StoredViews(file.position)
+    written_at_s = time.monotonic() - max(0, passed_s)
     stored.adjustments = file.adjustments
     for raw in throttle.through(file.grants):
         grant = msgpack.decode(raw, type=_Grant)
@@ -208,6 +211,7 @@ def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
 def _known(view: _View, written_at_s: float, throttle: Throttle) -> Known:
     query = decode_query(view.query)
     rows = list(map(row_decoder(type(query)), throttle.through(view.rows)))
-    value, size = value_of(type(query), rows), sum(map(len, view.rows))
+    value = value_of(type(query), rows)
+    size = sum(map(len, view.rows))
     result = ReadResult(index=view.index, value=value, mode="stale", filtered=view.filtered)
     return Known(query, result, view.terms, view.position, written_at_s - view.age_s, size)

@@ -38,7 +38,8 @@ class Subscription:
     """One subscription on one connection. Any error ends it, and the caller starts a new one."""
 
     def __init__(self, connection: Connection, rng: random.Random) -> None:
-        self._connection, self._random = connection, rng
+        self._connection = connection
+        self._random = rng
         self._now_s = asyncio.get_running_loop().time
         self._follow: OrderedDict[int, Follow] = OrderedDict()
         self._unfollow: list[int] = []
@@ -102,7 +103,8 @@ class Subscription:
         while self._follow and len(follow) < FOLLOWS_MAX and size < _CALL_BYTES:
             follow.append(view := self._follow.popitem(last=False)[1])
             size += len(view.query) + len(view.token)
-        call, self._unfollow = FollowCall(False, self._unfollow, follow), []
+        call = FollowCall(False, self._unfollow, follow)
+        self._unfollow = []
         if not self._follow:
             self._has_changes.clear()
         while True:

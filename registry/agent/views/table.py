@@ -44,7 +44,9 @@ class _Queue(OrderedDict[ViewKey, None]):
 
 class _Segment:
     def __init__(self, cost_max: int) -> None:
-        self.cost_max, self.reserved, self.others = cost_max, _Queue(), _Queue()
+        self.cost_max = cost_max
+        self.reserved = _Queue()
+        self.others = _Queue()
 
     @property
     def cost(self) -> int:
@@ -124,7 +126,9 @@ class ViewTable(Generic[V]):
         if entry.queue is not queue:
             del entry.queue[key]
         entry.queue.cost -= entry.cost
-        entry.queue, entry.cost, queue[key] = queue, cost, None
+        entry.queue = queue
+        entry.cost = cost
+        queue[key] = None
         queue.cost += cost
         if size > self.result_bytes_max or cost > segment.cost_max:
             self.drop(key)

@@ -53,7 +53,9 @@ class View(Generic[T_co]):
     def __init__(
         self, views: Views, query: Query[T_co], token: str, result: ReadResult[T_co]
     ) -> None:
-        self.query, self.token, self.result = query, token, result
+        self.query = query
+        self.token = token
+        self.result = result
         self._views = views
         self._current_at_s = time.monotonic() - result.last_contact_ms / 1000
 
@@ -95,7 +97,8 @@ class View(Generic[T_co]):
         own = self._views.own_changes
         if not own.recent:
             return False
-        changed_at_s, last = own.changed_at_s(self.query), self._comparison
+        changed_at_s = own.changed_at_s(self.query)
+        last = self._comparison
         if not changed_at_s:
             return False
         # The view has the change if it equalled the leader's result afterwards, and has not been
@@ -110,7 +113,8 @@ class View(Generic[T_co]):
         return await self._views.calls.join(name, self._compare_with_leader)
 
     async def _compare_with_leader(self) -> View[T_co]:
-        views, began_s = self._views, time.monotonic()
+        views = self._views
+        began_s = time.monotonic()
         backend = views.backend.acting_as(self.token)
         latest = await views.own_changes.ask_leader(backend, self.query, ReadOptions())
         if latest is None:

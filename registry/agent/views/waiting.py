@@ -36,7 +36,8 @@ async def wait_while_current(
     """
     if agent.config.server or not _may_wait(query, options):
         return options
-    views, token = agent.views, agent.token
+    views = agent.views
+    token = agent.token
     wait = _Wait(options)
     if (view := views.find(query, token)) is None:
         # Open a view only if there is room. A watcher can wait at a server instead, and must not

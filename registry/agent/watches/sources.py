@@ -118,7 +118,8 @@ async def _known_permissions(facade: AgentFacade) -> Permissions:
 
 async def _events(facade: AgentFacade, watch: WatchDefinition) -> Results:
     """Yield the stored user events with the watch's name, or all, whenever there is a new one."""
-    seen, events = None, facade.events
+    seen = None
+    events = facade.events
     while True:
         permissions = await facade.permissions()
         listed = events.list(watch.name)
@@ -135,7 +136,9 @@ async def _events(facade: AgentFacade, watch: WatchDefinition) -> Results:
 
 async def _local_service(facade: AgentFacade, service_id: str) -> Results:
     """Yield a service of this agent; waits while it is not registered."""
-    seen, indexes, local = None, count(1), facade.local
+    seen = None
+    indexes = count(1)
+    local = facade.local
     while True:
         service = local.service(service_id)
         if service is None or service.definition is seen:

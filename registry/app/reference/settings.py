@@ -67,7 +67,8 @@ def settings_of(
         key = KEYS.get(path + key_name(field))
         if key is None or key.use != "core":
             continue
-        about, default = _comments(type(section))[field], getattr(section, field)
+        about = _comments(type(section))[field]
+        default = getattr(section, field)
         setting = Setting(key, name + key_name(field), about, default, reloads or key.reloads)
         below: list[Setting] = []
         if key.kind == "object":

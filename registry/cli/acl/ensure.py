@@ -92,7 +92,8 @@ def _watch(client: Client, declared: Sequence[_Declared], grace_s: float) -> NoR
 
     Even a denial is retried, because a restore may briefly remove the command's own token.
     """
-    index, reported = 0, ""
+    index = 0
+    reported = ""
     while True:
         try:
             client = Client(client.settings)  # a new client reads the token file again

@@ -61,7 +61,8 @@ def _identity(line: str, template: str, name: str) -> list[str]:
 
 
 def _templated(policy: Fields) -> list[str]:
-    template, name = policy["TemplateName"], policy.get("TemplateVariables", {}).get("Name", "")
+    template = policy["TemplateName"]
+    name = policy.get("TemplateVariables", {}).get("Name", "")
     return _entry(template, [*template_details(policy), *_template_rules(template, name)])
 
 

@@ -64,7 +64,8 @@ def preview(call: Invocation) -> None:
 
 
 def _lines(template: Fields, meta: Mapping[str, object]) -> list[str]:
-    name, schema = template["TemplateName"], template["Schema"]
+    name = template["TemplateName"]
+    schema = template["Schema"]
     lines = labelled({"Name": name, "Description": template["Description"]}, 17)
     example = f"\t{PROGRAM} acl token create -templated-policy {name}"
     if schema:

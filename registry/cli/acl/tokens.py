@@ -168,7 +168,8 @@ def update(call: Invocation) -> None:
     token = TOKEN.read(call, accessor) | given_fields(call, Name="name", Description="description")
     if call["upgrade-legacy"] and not token.pop("Rules", ""):
         raise CommandError("Can't use -upgrade-legacy on a non-legacy token")
-    given, appended = given_links(call), given_links(call, "append-")
+    given = given_links(call)
+    appended = given_links(call, "append-")
     for name, links in appended.items():
         if name in given:
             raise CommandError(f"Cannot combine flags that replace the {name} with -append flags")

@@ -26,7 +26,8 @@ class LastGood:
     ) -> None:
         self._directory = directory or os.environ.get("REGISTRY_CACHE_DIR")
         self._name = f"{hashlib.sha256(msgspec.json.encode(identity)).hexdigest()[:32]}.json"
-        self._keeps_secrets, self._say = keeps_secrets, say
+        self._keeps_secrets = keeps_secrets
+        self._say = say
 
     def load(self) -> Result | None:
         with self._path("read") as path:

@@ -133,9 +133,11 @@ def validate_exec(call: Invocation) -> None:
 def instance_of(call: Invocation, app: str, *, follows: bool) -> Instance:
     _need(call, "port address health", "register")
     _need(call, "register", "port", "health")
-    name, service = call["instance"], None
+    name = call["instance"]
+    service = None
     if call["register"]:
-        name, service = name or f"{app}-{socket.gethostname()}-{call['port']}", _service(call)
+        name = name or f"{app}-{socket.gethostname()}-{call['port']}"
+        service = _service(call)
     profiles = [profile for each in call["profile"] for profile in each.split(",") if profile]
     return Instance(call.client, app, profiles, name, call["node"], service, follows)
 

@@ -109,7 +109,8 @@ class Reporter:
     """Sends the newest report from the thread that calls `run`. Any thread may set the report."""
 
     def __init__(self, send: Callable[[Report], None], say: Callable[[str], None]) -> None:
-        self._send, self._say = send, say
+        self._send = send
+        self._say = say
         self._changed = threading.Condition()
         self._report = Report()
         self._is_due = self._is_closed = False
@@ -130,7 +131,8 @@ class Reporter:
             self._report = self._report._replace(error="", rejected=0)
 
     def _set(self, report: Report) -> None:
-        self._report, self._is_due = report, True
+        self._report = report
+        self._is_due = True
         self._changed.notify()
 
     def send_now(self) -> None:
@@ -144,7 +146,9 @@ class Reporter:
 
     def run(self) -> None:
         """Send reports until `close`, and retry while the agent is unreachable."""
-        failures, said, repeat_s = 0, "", None
+        failures = 0
+        said = ""
+        repeat_s = None
         while True:
             with self._changed:
                 pause_s = retry_pause_s(failures, random.Random()) if failures else repeat_s
@@ -153,7 +157,8 @@ class Reporter:
                 if self._is_closed:
                     return
                 is_repeated = not (self._is_due or failures)
-                self._is_due, report = False, self._report
+                self._is_due = False
+                report = self._report
             repeat_s = REPEAT_S
             try:
                 self._send(report)

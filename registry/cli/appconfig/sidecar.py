@@ -39,12 +39,16 @@ class Sidecar:
         reporter: Reporter,
         say: Callable[[str], None],
     ) -> None:
-        self._source, self._target, self._last_good = source, target, last_good
-        self.reporter, self._say = reporter, say
+        self._source = source
+        self._target = target
+        self._last_good = last_good
+        self.reporter = reporter
+        self._say = say
         #: Any thread may set it, to end `follow`.
         self.ended = threading.Event()
         self._applied: Result | None = None
-        self._failures, self._said = 0, ""
+        self._failures = 0
+        self._said = ""
 
     def start(self, patience_s: float, *, survives_rejection: bool) -> Changed:
         """Apply the agent's configuration, or else the cached copy. Raises `RegistryError`.
@@ -52,7 +56,8 @@ class Sidecar:
         Without a cached copy, it waits up to `patience_s` for an unreachable agent. It waits as
         long for an application or a file that has not been released yet.
         """
-        deadline, wait_s = time.monotonic() + patience_s, 0
+        deadline = time.monotonic() + patience_s
+        wait_s = 0
         while True:
             try:
                 return self._take(self._source.get(wait_s))
@@ -92,7 +97,8 @@ class Sidecar:
         """Wait until the content has not changed for `settle_s`, and return it."""
         known = self._applied.bodies if self._applied else None
         while result.bodies != known and not self.ended.wait(settle_s):
-            known, result = result.bodies, self._source.get()
+            known = result.bodies
+            result = self._source.get()
         return result
 
     def _take(self, result: Result) -> Changed:
@@ -102,14 +108,17 @@ class Sidecar:
             raise Unusable(f"release {result.release} is rejected: {error}", error.kind) from error
         if self._last_good:
             self._last_good.save(result)
-        self._applied, self._failures, self._said = result, 0, ""
+        self._applied = result
+        self._failures = 0
+        self._said = ""
         self.reporter.accepts()
         return replace(change, is_canary=result.is_canary)
 
     def _from_disk(self, cause: RegistryError) -> Changed | None:
         if self._last_good and (result := self._last_good.load()):
             with suppress(Unusable):
-                change, self._applied = self._target.apply(result), result
+                change = self._target.apply(result)
+                self._applied = result
                 self._say_once(f"starting with release {result.release} from the disk", cause)
                 return change
         return None

@@ -51,7 +51,9 @@ class Source:
     """Repeatedly requests the parts of an application's configuration."""
 
     def __init__(self, client: Client, app: str, parts: Sequence[Part]) -> None:
-        self._client, self._path, self._parts = client, key_path("/v1/appconfig", app), parts
+        self._client = client
+        self._path = key_path("/v1/appconfig", app)
+        self._parts = parts
         self._index = 0
         #: The release number in the last answer, even if that answer was unusable.
         self.release = 0

@@ -91,12 +91,18 @@ class Supervisor:
         on_failure: Callable[[str, int], None] | None = None,
         drain: Callable[[], None] | None = None,
     ) -> None:
-        self._words, self._events, self._base = words, events, base
-        self._grace_s, self._stop_signal, self._say = grace_s, stop_signal, say
+        self._words = words
+        self._events = events
+        self._base = base
+        self._grace_s = grace_s
+        self._stop_signal = stop_signal
+        self._say = say
         self._on_terminal = sys.stdin is not None and sys.stdin.isatty()
         self._newest = Changed({})
-        self._reload_signal, self._on_running = reload_signal, on_running
-        self._on_failure, self._drain = on_failure, drain
+        self._reload_signal = reload_signal
+        self._on_running = on_running
+        self._on_failure = on_failure
+        self._drain = drain
         self._is_ending = False
         #: When to kill the program, while it is being stopped.
         self._kill_at: float | None = None
@@ -145,7 +151,8 @@ class Supervisor:
         """
         if not (self._newest.is_canary and self._on_failure):
             return False
-        release, deadline = self._newest.release, time.monotonic() + ROLL_BACK_S
+        release = self._newest.release
+        deadline = time.monotonic() + ROLL_BACK_S
         reason = f"release {release} is rejected: the program has exited with status {status}"
         self._say(f"{reason}; waiting for it to be rolled back")
         self._on_failure("exited", release)

@@ -87,7 +87,8 @@ class Target:
             is_new = self._install(files, variables)
         except OSError as error:
             raise Unusable(f"cannot write the files: {error}", "write-failed") from error
-        self._files, self._variables = files, variables
+        self._files = files
+        self._variables = variables
         return Changed(variables, result.release, result.digest, is_new and not self.reload)
 
     def _install(self, files: Files, variables: Mapping[str, str]) -> bool:

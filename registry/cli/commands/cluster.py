@@ -86,7 +86,8 @@ def _segment_label(tags: dict[str, str], asked: str) -> str:
 
 def _columns(member: dict[str, Any], *, detailed: bool) -> dict[str, str]:
     """The cells of a member's row, by the title of their column."""
-    host, tags = member["Addr"], member["Tags"]
+    host = member["Addr"]
+    tags = member["Tags"]
     first = {
         "Node": member["Name"],
         "Address": f"[{host}]:{member['Port']}" if ":" in host else f"{host}:{member['Port']}",

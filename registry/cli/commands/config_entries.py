@@ -135,7 +135,8 @@ def write(call: Invocation) -> None:
             "Must provide exactly one positional argument to specify the config entry to write"
         )
     entry = _entry(call.arguments[0])
-    kind, name = _field(entry, "kind"), _field(entry, "name")
+    kind = _field(entry, "kind")
+    name = _field(entry, "name")
     parameters = {"cas": call["modify-index"] if call["cas"] else None}
     try:
         done = call.client.put("/v1/config", parameters, json_body=entry).json()

@@ -68,13 +68,15 @@ def debug(call: Invocation) -> None:
 
     if call.arguments:
         raise CommandError("==> debug: Too many arguments provided, expected 0")
-    length_s, interval_s = call["duration"] / 1e9, call["interval"] / 1e9
+    length_s = call["duration"] / 1e9
+    interval_s = call["interval"] / 1e9
     if length_s < DURATION_SECONDS_MIN:
         raise _invalid(f"duration must be longer than {DURATION_SECONDS_MIN}s")
     if interval_s < INTERVAL_SECONDS_MIN:
         # The message names the wrong limit on purpose: existing scripts expect this text.
         raise _invalid(f"interval must be longer than {DURATION_SECONDS_MIN}s")
-    length, interval = format_duration(call["duration"]), format_duration(call["interval"])
+    length = format_duration(call["duration"])
+    interval = format_duration(call["interval"])
     if length_s < interval_s:
         raise _invalid(f"duration ({length}) must be longer than interval ({interval})")
     root = Path(call["output"] or f"consul-debug-{int(time.time())}")
@@ -86,7 +88,9 @@ def debug(call: Invocation) -> None:
     wanted = _targets(call["capture"])
     if call["since"]:
         warn("The agent keeps no earlier log or metrics: -since collects only the current state.")
-        wanted, length_s, length = [each for each in wanted if each != "logs"], 0, "0s"
+        wanted = [each for each in wanted if each != "logs"]
+        length_s = 0
+        length = "0s"
     if root.exists():
         raise _invalid(f"output directory already exists: {root}")
     say_outline("Starting debugger and capturing static information...")
@@ -138,7 +142,8 @@ def _write(path: Path, value: Any) -> None:
 
 class _Capture:
     def __init__(self, call: Invocation, root: Path) -> None:
-        self._client, self._root = call.client, root
+        self._client = call.client
+        self._root = root
         self._over = threading.Event()
         self._failed: set[str] = set()
 

@@ -17,7 +17,8 @@ def show(call: Invocation) -> None:
     $ registry docs operations
     $ registry docs settings
     """
-    for_users, for_contributors = DIRECTORY.glob("*.md"), DIRECTORY.glob("contributors/*.md")
+    for_users = DIRECTORY.glob("*.md")
+    for_contributors = DIRECTORY.glob("contributors/*.md")
     documents = {path.stem: path for path in (*sorted(for_users), *sorted(for_contributors))}
     if not call.arguments:
         summaries = {name: _summary(path) for name, path in documents.items()}

@@ -167,7 +167,8 @@ def put(call: Invocation) -> None:
     if call["cas"] + call["acquire"] + call["release"] > 1:
         raise CommandError("Cannot specify more than one of -cas, -acquire and -release!")
     parameters = {"flags": call["flags"] or None, "reason": call["reason"] or None}
-    done, refused = "Data written to", f"Error! Did not write to {key}"
+    done = "Data written to"
+    refused = f"Error! Did not write to {key}"
     failure = "Error! Failed writing data"
     if call["cas"]:
         parameters["cas"] = call["modify-index"]
@@ -175,7 +176,8 @@ def put(call: Invocation) -> None:
     elif call["acquire"] or call["release"]:
         verb = "acquire" if call["acquire"] else "release"
         parameters[verb] = call["session"]
-        done, refused = f"Lock {verb}d on", f"Error! Did not {verb} lock"
+        done = f"Lock {verb}d on"
+        refused = f"Error! Did not {verb} lock"
     if key.startswith("/"):
         raise CommandError(f"{failure}: Invalid key. Key must not begin with a '/': {key}")
     with fails_as(failure):

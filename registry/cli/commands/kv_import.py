@@ -71,7 +71,8 @@ def import_(call: Invocation) -> None:
 
 def _validated(raw: dict[str, Any]) -> _Entry:
     """Convert and validate an entry. Raises `CommandError` if every agent would refuse it."""
-    key, value = _HALF_LETTER.sub("\ufffd", raw["key"]), raw["value"]
+    key = _HALF_LETTER.sub("\ufffd", raw["key"])
+    value = raw["value"]
     data, error = decode_base64(value.encode())
     if error:
         raise CommandError(f"Error base 64 decoding value for key {key}: {error}")
@@ -95,7 +96,9 @@ def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[byt
         # Send a key that is not UTF-8 in its own request: a URL can carry it, but JSON cannot.
         if batch and (is_full or _HALF_LETTER.search(batch[-1].key + entry.key)):
             yield batch, operations
-            batch, operations, size = [], [], 0
+            batch = []
+            operations = []
+            size = 0
         batch.append(entry)
         operations.append(operation)
         size += len(operation) + 2  # for a comma or the brackets
@@ -126,10 +129,12 @@ class _Import:
     """Sends the entries twice: as dry runs, and then to write them."""
 
     def __init__(self, call: Invocation, entries: Sequence[_Entry]) -> None:
-        self._client, self._entries = call.client, entries
+        self._client = call.client
+        self._entries = entries
         self._progress = _Progress(len(entries))
         self._planned: list[_Write] = []
-        self._written, self._last_key = 0, ""
+        self._written = 0
+        self._last_key = ""
         self._in_doubt: Sequence[_Entry] = ()  # entries that may or may not have been written
 
     def run(self) -> None:
@@ -184,12 +189,14 @@ class _Import:
             if not answer.json():
                 raise RemoteProtocolError("the agent did not confirm the write")
         # A dry run gets here only with a Consul agent, which ignores `dry-run` and really writes.
-        self._written, self._in_doubt = self._written + len(keys), ()
+        self._written = self._written + len(keys)
+        self._in_doubt = ()
         self._last_key = keys[-1]
         self._progress.wrote(keys)
 
     def _outcome(self) -> str:
-        text, total = "nothing was written", len(self._entries)
+        text = "nothing was written"
+        total = len(self._entries)
         if self._written:
             text = f"the first {self._written} of {total} keys were written, up to {self._last_key}"
         if doubt := self._in_doubt:
@@ -207,7 +214,8 @@ class _Progress:
     """Prints a line for each key. On a terminal, a progress line follows."""
 
     def __init__(self, total: int) -> None:
-        self._done, self._total = 0, total
+        self._done = 0
+        self._total = total
         self._is_shown = total >= _PROGRESS_KEYS_MIN and sys.stderr.isatty()
 
     def wrote(self, keys: Sequence[str]) -> None:

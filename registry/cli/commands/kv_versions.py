@@ -170,7 +170,8 @@ def rollback(call: Invocation) -> None:
         print(f"{step.verb} {printable(step.key)}{source}")
     for each in outcome.left:
         warn(f"Warning! Left {each.key} as it is: {each.reason}")
-    changed, left = len(outcome.operations), len(outcome.left)
+    changed = len(outcome.operations)
+    left = len(outcome.left)
     start = "Success! Rolled back" if outcome.done else "Would roll back"
     end = f", and left {_count(left, 'key')}" if left else ""
     print(f"{start} {_count(changed, 'key')}{end}" if changed or left else "Nothing differs")

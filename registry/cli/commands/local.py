@@ -12,7 +12,9 @@ from registry.cli.command import FORMAT, PROGRAM, Invocation, command
 from registry.cli.output import print_json
 
 GOSSIP_KEY_BYTES = 32
-PROTOCOL_DEFAULT, PROTOCOL_MIN, PROTOCOL_MAX = 2, 2, 3
+PROTOCOL_DEFAULT = 2
+PROTOCOL_MIN = 2
+PROTOCOL_MAX = 3
 
 
 def new_gossip_key() -> str:

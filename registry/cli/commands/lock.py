@@ -154,7 +154,8 @@ def _acquire_despite_outages(
 
     Returns the fencing number, or None after the deadline. Raises `RegistryError` for a refusal.
     """
-    failures, reported = 0, ""
+    failures = 0
+    reported = ""
     while True:
         try:
             if failures:
@@ -259,7 +260,8 @@ def _monitor(
 
     Up to -monitor-retry transient errors in a row are tolerated.
     """
-    failures, index = 0, 0
+    failures = 0
+    index = 0
     while not over.is_set():
         try:
             held, index = holder.still_held(index)

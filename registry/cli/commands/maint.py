@@ -29,7 +29,9 @@ def maint(call: Invocation) -> None:
     Without flags, lists the node and services in maintenance mode. `registry drain` lists
     all that is out of service in the datacenter.
     """
-    enable, disable, service = call["enable"], call["disable"], call["service"]
+    enable = call["enable"]
+    disable = call["disable"]
+    service = call["service"]
     if enable and disable:
         raise CommandError("Only one of -enable or -disable may be provided")
     if not enable and call["reason"]:

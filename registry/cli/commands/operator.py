@@ -133,7 +133,8 @@ def remove_peer(call: Invocation) -> None:
     """Removes a dead server from the Raft configuration. To remove a running server, use
     registry leave on it.
     """
-    server_id, address = call["id"], call["address"]
+    server_id = call["id"]
+    address = call["address"]
     if server_id and address:
         raise CommandError("Error removing peer: cannot give both an address and id")
     if not server_id and not address:

@@ -134,13 +134,15 @@ class Results:
     def __init__(self, call: Invocation, prefix: str) -> None:
         self.acked = self.exited = 0
         self.failed = False
-        self._call, self._prefix = call, prefix
+        self._call = call
+        self._prefix = prefix
         self._seen: set[str] = set()
 
     def follow(self) -> None:
         """Print results until none has come for `-wait` (doubled while nodes are working)."""
         path = key_path("/v1/kv", f"{self._prefix}/")
-        index, quiet_since = 0, time.monotonic()
+        index = 0
+        quiet_since = time.monotonic()
         while True:
             patience = self._call["wait"] / 1e9 * (2 if self.acked > self.exited else 1)
             left = quiet_since + patience - time.monotonic()

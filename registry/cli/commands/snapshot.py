@@ -94,7 +94,8 @@ def _name_parts(call: Invocation) -> list[str]:
     if not wanted <= {*_NAME_PARTS}:
         raise CommandError(f"Error! -append-filename takes only {', '.join(_NAME_PARTS)}")
     facts = call.agent_facts()
-    config, is_leader = facts["Config"], facts["Stats"]["consul"].get("leader") == "true"
+    config = facts["Config"]
+    is_leader = facts["Stats"]["consul"].get("leader") == "true"
     values = {
         "version": config["Version"],
         "dc": call["datacenter"] or config["Datacenter"],
@@ -152,7 +153,9 @@ def _warn_of_drains(before: list[DrainObject], after: list[DrainObject] | None) 
 @contextmanager
 def _progress(file: BinaryIO) -> Iterator[None]:
     """Print the progress of a long restore on standard error."""
-    size, began, over = os.fstat(file.fileno()).st_size, time.monotonic(), threading.Event()
+    size = os.fstat(file.fileno()).st_size
+    began = time.monotonic()
+    over = threading.Event()
 
     def follow() -> None:
         while not over.wait(PROGRESS_INTERVAL_S):
@@ -216,12 +219,14 @@ def _meta(text: str) -> dict[str, Any]:
 
 def _read(archive: tarfile.TarFile) -> tuple[dict[str, str], dict[str, str]]:
     """The text of the small files in the archive, and the hash of each file."""
-    texts, sums = {}, {}
+    texts = {}
+    sums = {}
     for entry in archive:
         content = archive.extractfile(entry) if entry.isreg() else None
         if content is None or (entry.name != "state.bin" and entry.size > PIECE_BYTES):
             raise Corrupt(f"unexpected file {quote(entry.name[:200])} in snapshot")
-        whole, text = hashlib.sha256(), b""
+        whole = hashlib.sha256()
+        text = b""
         while piece := content.read(PIECE_BYTES):
             whole.update(piece)
             if entry.name != "state.bin":

@@ -50,7 +50,8 @@ def inspect(call: Invocation) -> None:
     It names the secrets keys that a restore needs, by the start of their SHA-256.
     For a snapshot of Consul, it also shows what a restore takes, skips and refuses.
     """
-    path, is_json = call.only_argument("FILE"), call.wants_json
+    path = call.only_argument("FILE")
+    is_json = call.wants_json
     # As in Consul, -kvdepth and -kvfilter imply -kvdetails.
     has_keys = call["kvdetails"] or not call.flags.given.isdisjoint(("kvdepth", "kvfilter"))
     meta = _verified(path)
@@ -139,7 +140,8 @@ class _Usage:
     """Counts snapshot rows and their bytes, grouped by a name such as the row type."""
 
     def __init__(self) -> None:
-        self.counts, self.sizes = Counter[str](), Counter[str]()
+        self.counts = Counter[str]()
+        self.sizes = Counter[str]()
 
     def add(self, name: str, size_bytes: int) -> None:
         self.counts[name] += 1
@@ -151,7 +153,8 @@ class _Usage:
 
     def text(self, title: str) -> str:
         rows = [[row["Name"], str(row["Count"]), _size_text(row["Sum"])] for row in self.rows()]
-        rule, total = ["----"] * 3, ["Total", "", _size_text(self.sizes.total())]
+        rule = ["----"] * 3
+        total = ["Total", "", _size_text(self.sizes.total())]
         return table([[title, "Count", "Size"], rule, *rows, rule, total], gap=6)
 
 
@@ -159,7 +162,9 @@ def _measure(
     call: Invocation, rows: Iterator[SnapshotRow], *, has_keys: bool
 ) -> tuple[_Usage, _Usage, Content]:
     """Return the space used per row type and per KV prefix, and the needed encryption keys."""
-    types, keys, content = _Usage(), _Usage(), Content()
+    types = _Usage()
+    keys = _Usage()
+    content = Content()
     for row in rows:
         content.keys.add(row.table + row.key, row.value)
         types.add(row.type, row.size_bytes)

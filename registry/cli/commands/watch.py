@@ -198,7 +198,10 @@ def _data(kind: str, answer: Response) -> Any:
 
 
 def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> None:
-    index, failures, last, warned = 0, 0, None, ""
+    index = 0
+    failures = 0
+    last = None
+    warned = ""
     seen_events = SeenEvents()
     was_incomplete = False
     while True:
@@ -216,7 +219,8 @@ def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str,
             time.sleep(retry_pause_s(failures, random.Random(), is_outage=is_outage))
             index = 0  # the agent may have restarted with other indexes
             continue
-        failures, warned = 0, ""
+        failures = 0
+        warned = ""
         if answer.incomplete and not was_incomplete:
             _warn_of_permissions(call)
         was_incomplete = bool(answer.incomplete)

@@ -219,7 +219,8 @@ def _agent_config(
 def _certificate_files(
     kind: str, cluster: Cluster, secrets: Secrets, addresses: list[str]
 ) -> Files:
-    key, name = new_key(), f"{kind}.{cluster.datacenter}.{DOMAIN}"
+    key = new_key()
+    name = f"{kind}.{cluster.datacenter}.{DOMAIN}"
     certificate = new_certificate(
         secrets.authority,
         secrets.authority_key,

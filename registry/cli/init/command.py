@@ -146,7 +146,8 @@ def _create(
     print(f"The certificates expire on {end}; `{PROGRAM} rotate certificates` renews them.")
     if sum(each.is_server for each in hosts) < 3:
         print("With fewer than three servers, the cluster stops when one of them fails.")
-    start, tokens = _start_commands(directory, hosts), _tokens_command(directory)
+    start = _start_commands(directory, hosts)
+    tokens = _tokens_command(directory)
     source = f". {_quoted(directory.admin / 'env.sh')}"
     if hosts[0].is_local:
         _print_commands(hosts, [*start, tokens, source])
@@ -224,7 +225,8 @@ def _print_commands(hosts: Sequence[Host], lines: Sequence[str]) -> None:
 
 
 def _start_commands(directory: ClusterDirectory, hosts: Sequence[Host]) -> list[str]:
-    config, data = f"{_quoted(directory.hosts)}/$h", f"{_quoted(directory.data)}/$h"
+    config = f"{_quoted(directory.hosts)}/$h"
+    data = f"{_quoted(directory.data)}/$h"
     each = f"for h in {' '.join(host.name for host in hosts)}; do"
     if hosts[0].is_local:
         return [f"{each} {PROGRAM} agent -config-dir={config} >>{data}.log 2>&1 & done"]

@@ -67,7 +67,9 @@ SECRET_FILES = Secrets(
 class ClusterDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.admin, self.hosts, self.data = path / "admin", path / "hosts", path / "data"
+        self.admin = path / "admin"
+        self.hosts = path / "hosts"
+        self.data = path / "data"
         self._description = self.admin / "cluster.json"
         self._journal = self.admin / "unwritten-files.json"
         self._revocations = self.admin / "revocations.json"

@@ -42,7 +42,8 @@ def create_tokens(
     `revived` are created even if they were deleted. Raises the errors of `Client`.
     """
     record = set(find_policy(server, _RECORD).get("Rules", "").split()) - {"#"}
-    existing, revoked = tokens_by_secret(server), []
+    existing = tokens_by_secret(server)
+    revoked = []
     deleted = known.deleted - {digest(wanted[it]) for it in revived}
     present = {digest(token) for token in wanted.values() if token["SecretID"] in existing}
     missing = (record | deleted) - present

@@ -37,7 +37,8 @@ def read_blocked(reader: Reader, service: str = "") -> list[BlockedRecord]:
 
     Agents that could not be checked are noted in the reader.
     """
-    path, parameters = "/v1/internal/ui/blocked-records", {"service": service or None}
+    path = "/v1/internal/ui/blocked-records"
+    parameters = {"service": service or None}
     found = reader.part("records that are not synced", path, parameters, needs_leader=True)
     records = decode(found or [], list[BlockedRecord])
     if names := sorted(f"agent {each.node}" for each in records if each.cause == "unchecked"):

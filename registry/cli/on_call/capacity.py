@@ -112,7 +112,8 @@ def check_state(row: Any, histories: Histories) -> CheckState:
 
 
 def instance_state(entry: Any, histories: Histories) -> InstanceState:
-    node, service = entry["Node"], entry["Service"]
+    node = entry["Node"]
+    service = entry["Service"]
     address = service["Address"] or node["Address"]
     if port := service.get("Port"):
         address = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"

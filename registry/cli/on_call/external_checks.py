@@ -17,6 +17,7 @@ def cells(check: ExternalCheck) -> list[str]:
 
 
 def read_checks(reader: Reader, service: str) -> list[ExternalCheck]:
-    path, parameters = "/v1/internal/ui/external-checks", {"service": service}
+    path = "/v1/internal/ui/external-checks"
+    parameters = {"service": service}
     found = reader.part("external checks", path, parameters, needs_leader=True)
     return decode(found or [], list[ExternalCheck])

@@ -12,7 +12,8 @@ from registry.values.leases import lease_check_id
 
 def validate_not_leased(call: Invocation, service_id: str) -> None:
     """Raise `CommandError` with advice if this id belongs to a leased instance."""
-    wanted, found = {"filter": f"CheckID == {json.dumps(lease_check_id(service_id))}"}, None
+    wanted = {"filter": f"CheckID == {json.dumps(lease_check_id(service_id))}"}
+    found = None
     with suppress(RegistryError):
         found = call.client.get("/v1/health/state/any", wanted).json()
     if found:

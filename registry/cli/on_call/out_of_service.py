@@ -28,7 +28,8 @@ from registry.values.health.capacity import MAINTENANCE
 from registry.values.steering import Target, is_drain_id
 from registry.values.text.times import time_text
 
-DRAINS_PATH, WEIGHTS_PATH = "/v1/drains", "/v1/weights"
+DRAINS_PATH = "/v1/drains"
+WEIGHTS_PATH = "/v1/weights"
 TITLE = "Out of service"
 
 HINT_TIMEOUT_S = 10
@@ -110,7 +111,8 @@ def _zone(*rows: Any) -> str:
 
 def row(found: DrainObject | TargetWeightObject) -> tuple[str, list[str]]:
     """Return the style and table cells for a drain, a maintenance mode or a weight."""
-    author, reason = author_text(found.author), screen.excerpt(found.reason)
+    author = author_text(found.author)
+    reason = screen.excerpt(found.reason)
     expiry = found.expires_at if isinstance(found, DrainObject) else ""
     about = [
         _effect_text(found),
@@ -137,7 +139,8 @@ def summary(drain: DrainObject) -> str:
 
 def remedy(obstacle: ObstacleObject, datacenter: str = "") -> str:
     """Say what keeps an instance out of service, and name the command that ends it."""
-    target, reason = target_of(obstacle), screen.excerpt(obstacle.reason)
+    target = target_of(obstacle)
+    reason = screen.excerpt(obstacle.reason)
     effect = "in maintenance" if obstacle.kind == "maintenance" else "drained"
     state = f"{target} is {effect}" + (f' ("{reason}")' if reason else "")
     if obstacle.kind == "maintenance":

@@ -96,7 +96,8 @@ class Reader:
             reason = "there is no leader"
         except ApiError as error:
             if not (reason := refusal_text(error)):
-                reason, self.has_failed = f"the read failed: {error.text or error.status}", True
+                reason = f"the read failed: {error.text or error.status}"
+                self.has_failed = True
         self.unchecked.setdefault(reason, []).append(what)
         return None
 

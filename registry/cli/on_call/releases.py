@@ -89,9 +89,11 @@ def print_releases(applications: Sequence[Application]) -> None:
 
 def _row(release: ReleaseObject) -> tuple[str, list[str]]:
     # If the release does not list the application, it was served at once, without a rollout.
-    state, time = "applied", release.time
+    state = "applied"
+    time = release.time
     for each in release.applications:
-        state, time = state_text(each), each.time
+        state = state_text(each)
+        time = each.time
     made, changed = (screen.clock(datetime.fromisoformat(it)) for it in (release.time, time))
     outcome = state if made == changed else f"{state} ({changed})"
     return "", [str(release.number), made, outcome, screen.excerpt(release.message)]

@@ -37,7 +37,8 @@ def plain(text: str) -> str:
 
 def excerpt(output: str) -> str:
     """Shorten an output to one line. Keep its end, since the error often follows a long URL."""
-    text, half = " ".join(output.split()), OUTPUT_CHARACTERS_MAX // 2
+    text = " ".join(output.split())
+    half = OUTPUT_CHARACTERS_MAX // 2
     return text if len(text) <= OUTPUT_CHARACTERS_MAX else f"{text[: half - 1]}…{text[-half:]}"
 
 

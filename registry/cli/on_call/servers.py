@@ -20,7 +20,9 @@ from registry.values.catalog import CRITICAL, SERF_CHECK_ID
 from registry.values.health.capacity import Fact
 from registry.values.members import Member
 
-ALIVE, UNHEALTHY, UNKNOWN = "alive", "unhealthy", "unknown"
+ALIVE = "alive"
+UNHEALTHY = "unhealthy"
+UNKNOWN = "unknown"
 
 
 class ServerState(Fact, frozen=True):
@@ -78,9 +80,12 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
         member = by_id.get(peer.id) if peer.id else by_address.get(peer.address)
         if member is None:
             name = peer.node.replace("(unknown)", "")
-            address, status = peer.address, UNKNOWN if answer.incomplete else "missing"
+            address = peer.address
+            status = UNKNOWN if answer.incomplete else "missing"
         else:
-            name, address, status = member.name, _address(member), STATUS_NAMES[member.status]
+            name = member.name
+            address = _address(member)
+            status = STATUS_NAMES[member.status]
         if is_gossip_blocked and status in ("failed", "missing"):
             if address == reader.leader or peer.id in healthy:
                 status = ALIVE

@@ -133,7 +133,8 @@ def undrain(call: Invocation) -> int:
     target = _target(call)
     with _failing("Error ending the drain"):
         outcome = decode(_delete(call, DRAINS_PATH, target), UndrainOutcomeObject)
-    count, was_drained = outcome.instances, outcome.was_drained
+    count = outcome.instances
+    was_drained = outcome.was_drained
     if outcome.still_out:
         _warn_of_obstacles(call, target, outcome)
         return DEGRADED

@@ -131,7 +131,8 @@ def for_api(text: str, now: datetime) -> str:
         return f"{int(days[1]) * 24}h{days[2]}"
     with suppress(ValueError, OverflowError, OSError):
         if re.fullmatch(r"[0-9]{1,2}(:[0-9]{2}){1,2}", text):
-            today, of_day = now.astimezone().date(), re.sub(r"^(?=.:)", "0", text)
+            today = now.astimezone().date()
+            of_day = re.sub(r"^(?=.:)", "0", text)
             found = datetime.fromisoformat(f"{today} {of_day}")
             if found.astimezone() > now:  # shortly after midnight, 23:50 was yesterday
                 found -= timedelta(days=1)
@@ -183,7 +184,8 @@ def _follow(
             if not failures:
                 warn(f"Warning! Retrying until the timeline can be read: {error}")
             time.sleep(retry_pause_s(failures, random.Random()))
-            index, failures = 0, failures + 1
+            index = 0
+            failures = failures + 1
             continue
         age_s = stale_s(answer)
         if age_s is not None and (failures or not is_stale):
@@ -201,7 +203,8 @@ def _follow(
 
 def fold_new_checks(entries: list[TimelineEntryObject]) -> list[TimelineEntryObject]:
     """Merge a new check's "critical" and "passing" entries if they are only seconds apart."""
-    folded, new = dict(enumerate(entries)), dict[object, int]()
+    folded = dict(enumerate(entries))
+    new = dict[object, int]()
     for at, entry in enumerate(entries):
         check = entry.node, entry.check_id
         first = new.pop(check, None)
@@ -250,7 +253,8 @@ def describe(entry: TimelineEntryObject) -> str:
 
 
 def _describe_release(entry: TimelineEntryObject) -> str:
-    app, action = entry.key.removeprefix("config/").rstrip("/"), entry.action
+    app = entry.key.removeprefix("config/").rstrip("/")
+    action = entry.action
     text = f"{entry.name}{app and f' of {app}'} {_OF_RELEASES.get(action, f'was {action}')}"
     if author := author_text(entry.author):
         text += f", by {author}"
@@ -258,7 +262,8 @@ def _describe_release(entry: TimelineEntryObject) -> str:
 
 
 def _subject(entry: TimelineEntryObject) -> str:
-    service, instance = entry.service, entry.service_id
+    service = entry.service
+    instance = entry.service_id
     if service and instance and instance != service:
         service = f"{service} ({instance})"
     key = entry.key + ("*" if entry.prefix else "")

@@ -194,7 +194,8 @@ def _rows(
 
 
 def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
-    reasons, fails_open = [], entry.get("FailOpen")
+    reasons = []
+    fails_open = entry.get("FailOpen")
     statuses = {each.check_id: each.status for each in instance.checks}
     if MAINTENANCE in statuses.values():
         reasons.append(

@@ -63,7 +63,8 @@ def run(call: Invocation) -> None:
     """
     if len(call.arguments) != 2 or not call.arguments[1]:
         raise UsageError("Give the PREFIX of the keys, and a new DIRECTORY")
-    prefix, root = f"{call.arguments[0].strip('/')}/".lstrip("/"), Path(call.arguments[1])
+    prefix = f"{call.arguments[0].strip('/')}/".lstrip("/")
+    root = Path(call.arguments[1])
     keys = _read_keys(call, prefix)
     repository = _Repository()
     if call["files"] or not any("/" in key for key in keys):
@@ -197,11 +198,13 @@ def _nested(values: dict[str, str]) -> dict[str, Any]:
     """Nest keys at their slashes. If `db` has a value, `db/host` is written as `db.host`."""
     tree: dict[str, Any] = {}
     for key in sorted(values):  # a key comes before the keys below it
-        node, (name, *rest) = tree, key.split("/")
+        node = tree
+        (name, *rest) = key.split("/")
         for word in rest:
             if isinstance(node.get(name), str):
                 name = f"{name}.{word}"
             else:
-                node, name = node.setdefault(name, {}), word
+                node = node.setdefault(name, {})
+                name = word
         node[name] = _Value(values[key])
     return tree

@@ -186,7 +186,8 @@ def rollback(call: Invocation) -> int:
     advice = (
         "`registry release rollback APP` goes back by one release, and -to={number} to that one"
     )
-    app, number = application_argument(call, advice), call["to"] and release_number(call["to"])
+    app = application_argument(call, advice)
+    number = call["to"] and release_number(call["to"])
     body = {"Rollback": {"Application": app, "To": number or 0}, "Now": call["now"]}
     body["Message"] = call["m"] or screen.excerpt(f"Roll back {app}")
     found = decode(_send(call, "plan", body), ReleasePlanObject)
@@ -371,7 +372,8 @@ def _report(call: Invocation, answer: Decoded[ReleaseOutcomeObject], *, waits: b
 
 def _print_without_rollouts(outcome: ReleaseOutcomeObject, *, is_success: bool) -> None:
     """Print the parts of the outcome that have no rollout to follow."""
-    success, apps = "Success! " * is_success, outcome.applications
+    success = "Success! " * is_success
+    apps = outcome.applications
     if ended := [each.application for each in apps if each.action == "ends"]:
         screen.say(f"{success}The unfinished release was taken back from {names_text(ended)}")
     if outcome.number and all(each.release != outcome.number for each in apps):

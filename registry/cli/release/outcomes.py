@@ -85,7 +85,8 @@ def statuses_of(standings: Iterable[ReleaseStandingObject]) -> set[int]:
 
 def progress_text(rollout: RolloutObject) -> str:
     """One line about an unfinished rollout."""
-    app, number = rollout.application, rollout.release
+    app = rollout.application
+    number = rollout.release
     if rollout.state == "waiting":
         asker = f" (asked by {rollout.requested_by})" if rollout.requested_by else ""
         return f"{app} waits for `registry release approve {number}`{asker}"
@@ -114,7 +115,9 @@ class Follower:
 
     def __init__(self, call: Invocation, number: int, apps: Collection[str] = ()) -> None:
         """With `apps`, the release's other applications are ignored."""
-        self._call, self._number, self._apps = call, number, set(apps)
+        self._call = call
+        self._number = number
+        self._apps = set(apps)
         self._is_live = sys.stdout.isatty() and not call.wants_json
         self._shown = ""
 
@@ -161,10 +164,12 @@ class Follower:
         rollout, index = self._read_rollout(app, release=self._number)
         logged = None
         while is_awaited(rollout):
-            text, wait_s = progress_text(rollout), WAIT_S
+            text = progress_text(rollout)
+            wait_s = WAIT_S
             if self._is_live and rollout.until:
                 left = datetime.fromisoformat(rollout.until) - datetime.now(UTC)
-                text, wait_s = f"{text}, {screen.span(round(left.total_seconds()))} left", 1
+                text = f"{text}, {screen.span(round(left.total_seconds()))} left"
+                wait_s = 1
             # Without a terminal, print a line for each phase and not for each instance.
             news = rollout.state, rollout.steps, rollout.phase, rollout.paused, rollout.held
             has_begun = rollout.taken or rollout.held or state_of(rollout) != "running"

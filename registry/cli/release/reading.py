@@ -158,7 +158,8 @@ def export(call: Invocation) -> None:
     call.validate_argument_count(2)
     if len(call.arguments) < 2:
         raise CommandError("Missing NUMBER or DIRECTORY argument")
-    number, root = release_number(call.arguments[0]), call.arguments[1]
+    number = release_number(call.arguments[0])
+    root = call.arguments[1]
     found = _read(call, f"/v1/release/info/{number}", ReleaseContentObject).value
     files = {path: text.encode() for path, text in found.files.items()}
     files |= found.binary
@@ -268,7 +269,8 @@ def _print_application(call: Invocation, app: str) -> None:
     if call.wants_json:
         print_json(answer.json | {"Overrides": overrides.json})
         return
-    current, rollout = found.release, found.rollout
+    current = found.release
+    rollout = found.rollout
     if not (current or rollout or found.instances):
         text = f"There is no configuration for {screen.plain(app)}: see `registry release status`"
         raise CommandError(text)

@@ -41,7 +41,8 @@ class Agents:
     """Sends requests to a cluster, failing over between the addresses in `entries`."""
 
     def __init__(self, entries: Iterable[Settings], wait_s: float) -> None:
-        self._entries, self.wait_s = deque(entries), wait_s
+        self._entries = deque(entries)
+        self.wait_s = wait_s
 
     def ask(self, method: str, path: str, *, timeout: float = ANSWER_S, **more: Any) -> Any:
         """Return the JSON of a response. Call it within `until`, which handles the errors."""
@@ -72,7 +73,8 @@ class Agents:
 
     def until(self, goal: str, check: Callable[[], Behind]) -> None:
         """Repeat `check` until all agents have confirmed. Raises `CommandError` after `wait_s`."""
-        began_s, told = time.monotonic(), ""
+        began_s = time.monotonic()
+        told = ""
         while reason := self._reason(check):
             waited_s = time.monotonic() - began_s
             if waited_s >= self.wait_s:

@@ -132,7 +132,8 @@ def trusting_files(
 
 
 def _signed_files(rotation: Rotation) -> dict[Path, str]:
-    admin, new = rotation.directory.admin, rotation.progress
+    admin = rotation.directory.admin
+    new = rotation.progress
     # `init -add` and `tls cert create` sign with the first authority of the file.
     files = trusting_files(rotation, lambda trusted: by_fingerprint(new.authority) | trusted)
     files[admin / SECRET_FILES.authority_key] = new.key

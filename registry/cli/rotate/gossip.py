@@ -67,7 +67,8 @@ def rotate_gossip(call: Invocation) -> None:
 
 
 def _rotate(rotation: Rotation, given: str, *, others_are_gone: bool) -> None:
-    directory, agents = rotation.directory, rotation.agents
+    directory = rotation.directory
+    agents = rotation.agents
     running = rotation.by_fingerprints(lambda agent: None)
 
     def is_ready() -> Behind:

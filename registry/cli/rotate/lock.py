@@ -28,7 +28,8 @@ def cluster_lock(agents: Agents, directory: Path) -> Iterator[None]:
 
     Raises `CommandError` if another copy of the directory holds the lock.
     """
-    own, holder = f"{socket.gethostname()}:{directory.resolve()}", ""
+    own = f"{socket.gethostname()}:{directory.resolve()}"
+    holder = ""
 
     def acquire() -> Behind:
         nonlocal holder

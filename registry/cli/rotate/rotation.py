@@ -60,7 +60,8 @@ class Progress(msgspec.Struct, frozen=True):
 
 class Rotation:
     def __init__(self, directory: ClusterDirectory, kind: str, deploy: str, wait_s: float) -> None:
-        self.directory, self._deploy = directory, deploy
+        self.directory = directory
+        self._deploy = deploy
         self._file = directory.rotation_file(kind)
         self._servers = directory.cluster().servers
         self.agents = Agents(map(directory.client_settings, self._servers), wait_s)
@@ -134,7 +135,8 @@ class Rotation:
         served: set[str] = set()
 
         def deploy_and_check() -> Behind:
-            behind, hosts = check(), self.hosts()
+            behind = check()
+            hosts = self.hosts()
             if due := sorted((behind.keys() & hosts.keys()) - served):
                 self.validate_files()
                 self.deploy([hosts[name] for name in due])

@@ -20,7 +20,9 @@ from registry.values.encryption.certificate_names import client_name_error, dns_
 from registry.values.text.goflags import Flag, integer, switch
 
 AUTHORITY_NAME = "Registry Agent CA"
-AUTHORITY_DAYS, CERTIFICATE_DAYS, DAYS_MAX = 5 * 365, 365, 100 * 365
+AUTHORITY_DAYS = 5 * 365
+CERTIFICATE_DAYS = 365
+DAYS_MAX = 100 * 365
 
 _DOMAIN_FLAG = Flag("domain", "Domain of the cluster; default consul.", default="consul")
 _KINDS = ("server", "client", "cli")
@@ -44,7 +46,8 @@ def create_authority(call: Invocation) -> None:
     Give the certificate to every agent as ca_file. Keep the key away from the agents.
     """
     call.validate_argument_count(0)
-    domain, more = _domain(call), call["additional-name-constraint"] or []
+    domain = _domain(call)
+    more = call["additional-name-constraint"] or []
     if more and not call["name-constraint"]:
         raise CommandError("-additional-name-constraint requires -name-constraint")
     if len(call["common-name"].encode(errors="replace")) > COMMON_NAME_BYTES_MAX:
@@ -54,7 +57,8 @@ def create_authority(call: Invocation) -> None:
         raise CommandError(f"{existing} already exists.")
     key = new_key()
     domains = [domain, "localhost", *more] if call["name-constraint"] else []
-    name, cluster = call["common-name"], call["cluster-id"]
+    name = call["common-name"]
+    cluster = call["cluster-id"]
     if cluster and (error := dns_name_error(cluster)):
         raise CommandError(f"-cluster-id: {error}")
     certificate = new_authority(

@@ -12,7 +12,8 @@ from registry.values.acl import AclReplicationStatus, Token
 class AclBootstrapCall(LeaderCall[Token], frozen=True, array_like=True):
     """Creates the first management token. Raises `PermissionDenied` the second time."""
 
-    rpc_name, is_write = "ACL.BootstrapTokens", True
+    rpc_name = "ACL.BootstrapTokens"
+    is_write = True
     method = "acl-bootstrap"
     repeatable = False
     authorize = any_token
@@ -32,7 +33,8 @@ class AclReplicationCall(LeaderCall[AclReplicationStatus], frozen=True, array_li
 class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
     """Makes the leader verify a bearer token. The answer is a new ACL token."""
 
-    rpc_name, is_write = "ACL.Login", True
+    rpc_name = "ACL.Login"
+    is_write = True
     method = "login"
     repeatable = False
     takes_s = 10.0  # the time that a login type has to verify the token
@@ -68,7 +70,8 @@ class OidcAuthUrlCall(LeaderCall[str], frozen=True, array_like=True):
 class OidcCallbackCall(LeaderCall[Token], frozen=True, array_like=True):
     """Makes the leader redeem a code at the provider. The answer is a new ACL token."""
 
-    rpc_name, is_write = "ACL.OIDCCallback", True
+    rpc_name = "ACL.OIDCCallback"
+    is_write = True
     method = "oidc-callback"
     repeatable = False
     takes_s = 30.0  # includes redeeming the code and fetching UserInfo

@@ -31,7 +31,11 @@ from registry.values.text.quote import quote
 
 _Holder = TypeVar("_Holder", Token, AclRole)
 
-_TOKEN, _POLICY, _ROLE, _RULE, _METHOD = 17, 19, 23, 25, 27
+_TOKEN = 17
+_POLICY = 19
+_ROLE = 23
+_RULE = 25
+_METHOD = 27
 
 #: The first version of Consul that supports each bind type and each type of auth method. Templated
 #: policies count from 1.17.1, because 1.17.0 lacks two templates. `oidc` is not listed, because
@@ -193,7 +197,8 @@ class _Holders:
         The id is derived from the text, so that each datacenter exports the same id. Replication
         would delete a policy that the primary datacenter lacks.
         """
-        reader, index = self._exporter.reader, self._exporter.index
+        reader = self._exporter.reader
+        index = self._exporter.index
         # Find a free id. A policy from an earlier export may have been edited, so do not reuse it.
         for attempt in itertools.count():
             policy_id = str(uuid.uuid5(uuid.NAMESPACE_OID, repr((attempt, *text))))

@@ -74,7 +74,8 @@ def _token(importer: Importer, record: Any) -> None:
     description = fields.take("Description", str)
     with importer.record("tokens", accessor or description, fields, exact=True):
         fields.ignore("ExpirationTTL")  # Consul has already converted it to ExpirationTime
-        created, expires = fields.time("CreateTime"), fields.time("ExpirationTime")
+        created = fields.time("CreateTime")
+        expires = fields.time("ExpirationTime")
         token = fields.build(
             Token,
             accessor_id=accessor,
@@ -105,7 +106,8 @@ def _old_token(importer: Importer, record: Any) -> None:
     fields = Fields(record)
     name = fields.take("Name", str)
     with importer.record("tokens", name, fields, exact=True):
-        secret, kind = fields.take("ID", str), fields.take("Type", str)
+        secret = fields.take("ID", str)
+        kind = fields.take("Type", str)
         token = fields.build(Token, secret_id=secret, description=name, legacy_type=kind)
         _save_token(importer, token)
 

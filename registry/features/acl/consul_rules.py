@@ -29,7 +29,9 @@ _UNREADABLE: Final = 'operator = "unreadable"\n'
 
 def is_usual(text: str) -> bool:
     """Whether the text has only comments and rules in the form of Consul's manual."""
-    position, seen, pattern = 0, set(), re.compile(_USUAL_RULE)
+    position = 0
+    seen = set()
+    pattern = re.compile(_USUAL_RULE)
     while position < len(text):
         if (found := pattern.match(text, position)) is None or (found[1] and found[1] in seen):
             return False

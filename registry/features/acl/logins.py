@@ -71,7 +71,9 @@ class Logins:
         datacenter: str,
         secondary: SecondaryAcl | None,
     ) -> None:
-        self._state, self._datacenter, self._secondary = state, datacenter, secondary
+        self._state = state
+        self._datacenter = datacenter
+        self._secondary = secondary
         self._plugins = plugins
         self._verifying = Counter[str]()
 
@@ -116,7 +118,8 @@ class Logins:
     async def _new_token(
         self, method: AclAuthMethod, claims: LoginClaims, description: str
     ) -> Token:
-        state, scope = self._state, self._scope(method)
+        state = self._state
+        scope = self._scope(method)
         _, stored = ListBindingRules(auth_method=method.name).run(state.machine.reader)
         rules = await in_background(
             lambda throttle: matching_rules(
@@ -168,7 +171,8 @@ class Logins:
     async def _prepare_rule(self, command: SetBindingRule) -> Command:
         await self._state.admit(ReadOptions())
         method = _accepted(command.owner(self._state.machine.reader))
-        scope, names = self._scope(method), await self._value_names(method)
+        scope = self._scope(method)
+        names = await self._value_names(method)
         if error := await in_background(lambda throttle: rule_error(command.rule, scope, names)):
             raise Rejected(error)
         return command

@@ -42,7 +42,8 @@ class LoginCheck:
         self._passed_until_s = BoundedDict[AclAuthMethod, float](METHODS_MAX)
 
     async def run(self, agent: AgentFacade) -> list[Finding]:
-        acl, is_primary = agent.config.acl, agent.config.primary_datacenter == agent.datacenter
+        acl = agent.config.acl
+        is_primary = agent.config.primary_datacenter == agent.datacenter
         if not (acl.enabled and (is_primary or acl.enable_token_replication)):
             return []
         methods = (await agent.backend.read(ListAuthMethods(), ReadOptions())).value[:METHODS_MAX]

@@ -23,7 +23,9 @@ from registry.values.acl import AclReplicationStatus
 
 
 def extension(server: ServerParts) -> ServerExtension:
-    state, acl, secondary = server.state, server.settings.acl, server.secondary
+    state = server.state
+    acl = server.settings.acl
+    secondary = server.secondary
     calls: CallHandlers = {
         AclReplicationCall: partial(_replication_status, server),
         **UsageHandlers(server.consensus, server.members, server.peers, server.observer).handlers(),

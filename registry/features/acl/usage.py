@@ -108,7 +108,8 @@ class UsageHandlers(msgspec.Struct, frozen=True):
             token=call.token,
             here=self._own_usage,
         )
-        names, found = self.members.server_names(), []
+        names = self.members.server_names()
+        found = []
         for server_id, answer in answers.items():
             name = names.get(server_id, server_id)
             if isinstance(answer, RegistryError):

@@ -49,7 +49,8 @@ def shown_endpoint(path: str, match: Match | None) -> str:
     if match is None:
         parts = path.split("/", 3)
         return _UUID.sub(HIDDEN, "/".join([*parts[:3], HIDDEN] if len(parts) > 3 else parts))
-    pattern, argument = match.endpoint.pattern, match.argument
+    pattern = match.endpoint.pattern
+    argument = match.argument
     if pattern in _SECRET_ARGUMENTS or (
         pattern in _ACCESSOR_ARGUMENTS and not _UUID.fullmatch(argument.removesuffix("/clone"))
     ):
@@ -109,12 +110,14 @@ def _cleaned_text(text: str, token: str) -> str:
     shown = valid_text(redacted[:_TEXT_BYTES_MAX])
     is_cut = len(text) > QUOTED.maximum or len(redacted) > _TEXT_BYTES_MAX
     while (size := len(_encoded(shown)) - len('""')) > _TEXT_BYTES_MAX:
-        shown, is_cut = shown[: len(shown) * _TEXT_BYTES_MAX // size], True
+        shown = shown[: len(shown) * _TEXT_BYTES_MAX // size]
+        is_cut = True
     return f"{shown}…({len(text)} characters)" if is_cut else shown
 
 
 def _first_items(items: Iterable[T]) -> list[T]:
-    fitting, size = [], 0
+    fitting = []
+    size = 0
     for item in items:
         size += len(_encoded(item)) + len(",")
         if size > _LIST_BYTES_MAX:

@@ -68,7 +68,8 @@ class AuditLog:
             except OSError as error:
                 reason = f"cannot write {sink.path}: {error.strerror}"
                 raise ConfigError(reason, field=f"audit.sink[{name}].path") from error
-            metrics, refusals = self._agent.metrics, self._agent.refusals
+            metrics = self._agent.metrics
+            refusals = self._agent.refusals
             self._sinks += (AuditWriter(sink.name or name, sink, file, metrics, refusals),)
 
     async def close(self) -> None:

@@ -68,8 +68,11 @@ class AuditWriter:
     def __init__(
         self, name: str, sink: AuditSink, file: LogFile, metrics: Metrics, refusals: Refusals
     ) -> None:
-        self._name, self._sink, self._file = name, sink, file
-        self._metrics, self._refusals = metrics, refusals
+        self._name = name
+        self._sink = sink
+        self._file = file
+        self._metrics = metrics
+        self._refusals = refusals
         self._retry: asyncio.TimerHandle | None = None
         self.is_enforced = sink.delivery_guarantee == "enforced"
         self._batch_bytes_max = min(BATCH_BYTES_MAX, sink.rotate_bytes or BATCH_BYTES_MAX)

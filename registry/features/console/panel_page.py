@@ -188,7 +188,8 @@ def _cards(panels: Sequence[PanelObject]) -> str:
 
 
 def _card(panel: PanelObject) -> str:
-    title, path = escape(panel.title), escape(panel.path)
+    title = escape(panel.title)
+    path = escape(panel.path)
     height = min(max(panel.height_px, HEIGHT_PX_MIN), HEIGHT_PX_MAX)
     return (
         f'<section class="card"><header><h3>{title}</h3>'

@@ -88,7 +88,8 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel)
     query: dict[str, str] = {}
     for name, value in request.query.pairs():
         query.setdefault(name, value)
-    subject, theme = query.pop("subject", ""), query.get("theme", "")
+    subject = query.pop("subject", "")
+    theme = query.get("theme", "")
     if panel.page != "overview" and not subject:
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
     query.pop("token", None)

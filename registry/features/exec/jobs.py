@@ -181,14 +181,16 @@ class RemoteExec:
     async def _publish(self, session: str, own: str, output: Output, heartbeat_s: float) -> None:
         """Write the command's output to keys as it arrives, with empty pieces as heartbeats."""
         loop = asyncio.get_running_loop()
-        number, last = 0, loop.time()
+        number = 0
+        last = loop.time()
         while (piece := await output.piece()) is not None:
             if not piece and loop.time() < last + heartbeat_s:
                 continue
             if not await self._write(session, f"{own}/out/{number:05x}", piece):
                 logger.warning("remote exec: output is lost, the job is over: session=%s", session)
                 return
-            number, last = number + 1, loop.time()
+            number = number + 1
+            last = loop.time()
 
     async def _write(self, session: str, key: str, value: bytes) -> bool:
         """Write a key with the session's lock. Returns False if the session has ended."""

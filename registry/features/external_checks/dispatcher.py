@@ -76,7 +76,9 @@ class Dispatcher:
 
     def __init__(self, epoch: str) -> None:
         """`epoch` is a unique id. It keeps an earlier leader's cursors from matching ours."""
-        self._epoch, self._numbers, self._now = epoch, itertools.count(), 0
+        self._epoch = epoch
+        self._numbers = itertools.count()
+        self._now = 0
         self._waiting_since: dict[Key, int] = {}
         self._reap_at: dict[Key, int] = {}
         self.probers: dict[str, _Prober] = {}
@@ -112,7 +114,8 @@ class Dispatcher:
         prober.heard_at, prober.cursor = self._now, f"{self._epoch}/{next(self._numbers)}"
         for number, result in call.results:
             if run := prober.runs.get(number):
-                run.result, self.changed[run.key] = result, None
+                run.result = result
+                self.changed[run.key] = None
         numbers = list(itertools.islice(prober.unsent, BATCH_MAX))
         return Work(prober.cursor, prober is not known, {n: prober.unsent.pop(n) for n in numbers})
 
@@ -217,7 +220,8 @@ class Dispatcher:
     def describe(self, key: Key) -> ExternalCheck:
         entry = self.entries[key]
         probers = {prober.name: _outcome(run) for prober, run in entry.runs.items()}
-        check, problem = entry.check, entry.obstacle or self._problem(key, entry)
+        check = entry.check
+        problem = entry.obstacle or self._problem(key, entry)
         return ExternalCheck(check.node, check.check_id, check.service_name, problem, probers)
 
     def _problem(self, key: Key, entry: _Entry) -> str:

@@ -74,7 +74,8 @@ def completed(given: Check, stored: Check) -> Check:
     if given.modify_index != stored.modify_index:
         return given
     for name in CheckSpec.__struct_fields__:
-        new, old = getattr(given.definition, name), getattr(stored.definition, name)
+        new = getattr(given.definition, name)
+        old = getattr(stored.definition, name)
         if new != old and (new or (old and name in _COMMON_FIELDS)):
             return given
     if _has_expectation(stored.definition) and not _has_expectation(given.definition):

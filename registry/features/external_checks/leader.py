@@ -128,9 +128,11 @@ class _Leadership:
         self._defined: dict[str, dict[str, None]] = {}
         #: The checks that may have changed in the catalog, and must be read again.
         self._stale: dict[Key, None] = {}
-        self._must_scan, self._is_ready = True, False
+        self._must_scan = True
+        self._is_ready = False
         self._esm = esm.Assignments(self._reader)
-        self._has_work, self._has_probers = asyncio.Event(), asyncio.Event()
+        self._has_work = asyncio.Event()
+        self._has_probers = asyncio.Event()
 
     @property
     def _reader(self) -> Reader:
@@ -220,7 +222,8 @@ class _Leadership:
                 self._stale[fold(node.node), fold(_PING_ID)] = None
 
     async def _rows(self, table: Table[Row]) -> AsyncIterator[Row]:
-        start, stop = table.prefix, prefix_stop(table.prefix)
+        start = table.prefix
+        stop = prefix_stop(table.prefix)
         while rows := list(self._reader.scan(start, stop, limit=SCAN_STEP)):
             for _, raw in rows:
                 yield table.decode(raw)
@@ -229,8 +232,10 @@ class _Leadership:
 
     def _read(self, key: Key) -> None:
         """Read one check from the catalog, and add, update or remove it in the dispatcher."""
-        reader, (name, check_id) = self._reader, key
-        node, check = get_node(reader, name), get_check(reader, name, check_id)
+        reader = self._reader
+        (name, check_id) = key
+        node = get_node(reader, name)
+        check = get_check(reader, name, check_id)
         is_ping = check_id == fold(_PING_ID) and _has_flag(node, "external-probe")
         if node and is_ping:
             check = Check(node=node.node, check_id=_PING_ID)
@@ -258,7 +263,8 @@ class _Leadership:
     async def _decide(self, key: Key) -> None:
         if (result := self._dispatcher.decide(key)) is None:
             return
-        check, must_reap = self._dispatcher.entries[key].check, self._dispatcher.must_reap(key)
+        check = self._dispatcher.entries[key].check
+        must_reap = self._dispatcher.must_reap(key)
         try:
             if must_reap or _is_news(result, check):
                 await self._server.state.propose(_write_of(check, result, must_reap=must_reap))

@@ -56,7 +56,9 @@ async def run_prober(agent: AgentFacade) -> None:
 
 class _Prober:
     def __init__(self, agent: AgentFacade, dialer: Dialer, scheduler: CheckScheduler) -> None:
-        self._agent, self._dialer, self._scheduler = agent, dialer, scheduler
+        self._agent = agent
+        self._dialer = dialer
+        self._scheduler = scheduler
         self._starts = StartQueue(agent.local.clock, agent.local.rng)
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()
         self._cursor = ""
@@ -65,11 +67,13 @@ class _Prober:
         self._unsent: dict[int, Result] = {}
 
     async def run(self) -> None:
-        failures, logged = 0, ""
+        failures = 0
+        logged = ""
         while True:
             try:
                 pause_s = 0.0 if await self._beat() else HEARTBEAT_S
-                failures, logged = 0, ""
+                failures = 0
+                logged = ""
             except RegistryError as error:
                 # Drop the results, which may be failures caused by our own lost network.
                 self._reset()
@@ -140,7 +144,8 @@ class _Prober:
         self._report(number, failure_result(error))
 
     def _check_of(self, job: Job) -> LocalCheck:
-        local, definition = self._agent.local, agent_definition(job.check_id, job.definition)
+        local = self._agent.local
+        definition = agent_definition(job.check_id, job.definition)
         kind = HttpRunner if definition.http else TcpRunner if definition.tcp else GrpcRunner
         runner = kind(definition)
         runner.bind(

@@ -107,7 +107,8 @@ class _Import(ConsulImport):
     def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
         from registry.features.from_consul.client.directory import preview
 
-        findings, config = preview(loaded, plugins), loaded.config
+        findings = preview(loaded, plugins)
+        config = loaded.config
         if config.server and not config.dev_mode and awaits_move(config.data_dir):
             from registry.features.from_consul.server.move import preview_move
 

@@ -75,7 +75,8 @@ def lacks_mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> bool:
 
 
 def mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> LoginClaims:
-    values, lists = {}, {}
+    values = {}
+    lists = {}
     for source, name in settings.claim_mappings.items():
         if (found := _claim(claims, source)) is not None:
             values[name] = _text(found, source)

@@ -36,7 +36,9 @@ class RemoteKeySet:
     _field = "JWKSURL"
 
     def __init__(self, url: str, ca_cert: str, clock: Callable[[], float] = time.monotonic) -> None:
-        self._url, self._ca_cert, self._clock = url, ca_cert, clock
+        self._url = url
+        self._ca_cert = ca_cert
+        self._clock = clock
         self._keys: list[IssuerKey] = []
         self._fetched_s = self._tried_s = -math.inf
         self._fetching: asyncio.Future[None] | None = None

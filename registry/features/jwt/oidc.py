@@ -38,7 +38,8 @@ class OidcLogin:
     """Implements the login type `oidc`, in which the user signs in with a browser."""
 
     def __init__(self, jwt: JwtLogin, clock: Callable[[], float] = time.time) -> None:
-        self._jwt, self._clock = jwt, clock
+        self._jwt = jwt
+        self._clock = clock
         self._used = UsedStates()
 
     async def value_names(self, config: Mapping[str, Any]) -> list[str]:
@@ -143,6 +144,7 @@ async def _step(title: str, settings: OidcSettings, work: Callable[[], T]) -> T:
         async with asyncio.timeout(STEP_LIMIT_S):
             return await asyncio.wrap_future(_workers.submit(work))
     except (ValueError, TimeoutError) as error:
-        provider, reason = redact_url(settings.discovery_url), str(error) or "timed out"
+        provider = redact_url(settings.discovery_url)
+        reason = str(error) or "timed out"
         logger.warning("OIDC login failed while %s provider=%s error=%s", title, provider, reason)
         raise LoginRefused(f"error {title}; see the log of the leader") from None

@@ -164,7 +164,8 @@ def _own_cluster() -> dict[str, str]:
 
 async def _request(settings: _Settings, path: str, body: object = None) -> _ApiObject:
     httpx = await import_in_thread("httpx")
-    method, headers = "POST" if body else "GET", {"Authorization": f"Bearer {settings.token}"}
+    method = "POST" if body else "GET"
+    headers = {"Authorization": f"Bearer {settings.token}"}
     try:
         async with (
             httpx.AsyncClient(verify=settings.trust, trust_env=False, headers=headers) as client,

@@ -43,7 +43,8 @@ async def register_lease(request: ApiRequest) -> bool:
     after `RemoveAfter` (one minute).
     """
     request.declare(subjects.of_paths("/v1/catalog/register"))
-    given, agent = await read_body(request, _FIELDS, "Lease"), request.agent
+    given = await read_body(request, _FIELDS, "Lease")
+    agent = request.agent
     lease = Lease(
         service=given.get("service") or Service(),
         ttl_ms=_ms(given.get("ttl", 0)),

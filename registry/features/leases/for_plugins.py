@@ -59,7 +59,8 @@ class AgentLeases(msgspec.Struct, frozen=True):
         return await actor.run(lambda: self._relay().deregister(actor.target(), valid))
 
     async def _hold(self, command: RegisterLease | RenewLease) -> Lease | None:
-        actor, valid = self._actor, self._actor.prepared(command)
+        actor = self._actor
+        valid = self._actor.prepared(command)
         return await actor.run(lambda: self._relay().hold(actor.target(), valid))
 
     def _relay(self) -> LeaseRelay:

@@ -58,10 +58,14 @@ class LeaseKeeper:
     """Keeps the timers of all leases on the leader. `run` is its leader task."""
 
     def __init__(self, state: ReplicatedState, consensus: ClusterConsensus, clock: Clock) -> None:
-        self._state, self._machine, self._consensus = state, state.machine, consensus
-        self._clock, self._timers = clock, LeaseTimers(clock)
+        self._state = state
+        self._machine = state.machine
+        self._consensus = consensus
+        self._clock = clock
+        self._timers = LeaseTimers(clock)
         self._is_running = asyncio.Event()
-        self._since_s, self._first_index = 0.0, 0
+        self._since_s = 0.0
+        self._first_index = 0
         #: The leases whose expiry was proposed, and has no outcome yet.
         self._expiring: tuple[Key, ...] = ()
         self._machine.topics.listen(self._state_changed)
@@ -93,7 +97,8 @@ class LeaseKeeper:
         await self._state.admit(ReadOptions())
         if not await is_set_within(self._is_running, _START_S):
             raise NoLeader
-        reader, led_s = self._machine.reader, self._clock.monotonic() - self._since_s
+        reader = self._machine.reader
+        led_s = self._clock.monotonic() - self._since_s
         last_changes = {each.data_id: each.index for each in LAST_CHANGES.scan(reader)}
         return History(data_id_of(reader), led_s, self._first_index, last_changes)
 
@@ -146,7 +151,8 @@ class LeaseKeeper:
             self._timers.forget(key)
 
     async def _judge(self, due: list[Key]) -> None:
-        lapsed, removed = [], []
+        lapsed = []
+        removed = []
         for key in due:
             if self._timers.has_lapsed(key) or not is_in_catalog(self._machine.reader, key):
                 removed.append(key)

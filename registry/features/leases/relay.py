@@ -124,7 +124,8 @@ class LeaseRelay:
             except Rejected:
                 continue  # the servers may have lost the lease's token too; the next sync retries
             if isinstance(receipt, Receipt) and receipt.lease:
-                entry.data_id, entry.index = receipt.data_id, receipt.lease.modify_index
+                entry.data_id = receipt.data_id
+                entry.index = receipt.lease.modify_index
                 entry.confirmed_s = time.monotonic()
 
     def _own_entry(self, agent: AgentFacade, key: Key) -> _Entry | None:
@@ -141,7 +142,8 @@ class LeaseRelay:
 
     def _remember(self, key: Key, lease: Lease, token: str, data_id: str) -> None:
         self._forget(key)
-        now, encoded = time.monotonic(), msgspec.msgpack.encode(lease)
+        now = time.monotonic()
+        encoded = msgspec.msgpack.encode(lease)
         self._entries[key] = _Entry(
             encoded=encoded,
             token=token,

@@ -48,7 +48,8 @@ _PARTS: Parts = (
 @routes.get("/v1/connect/ca/roots", *_PARTS)
 async def roots(request: ApiRequest) -> ApiResponse:
     """Return the certificate authority that signs the certificates of `auto_encrypt`."""
-    query, created = GetAuthorityCertificate(), ""
+    query = GetAuthorityCertificate()
+    created = ""
     if (await ask(request, query, at_once=True)).value is None:
         auto = request.agent.config.auto_encrypt
         if not (auto.tls or auto.allow_tls):

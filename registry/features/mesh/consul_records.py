@@ -43,7 +43,8 @@ def _entry(importer: Importer, record: Any) -> None:
 
 def _write(exporter: Exporter) -> None:
     for entry in exporter.scan(ENTRIES):
-        kind, name = entry.kind, f"{entry.kind}/{entry.name}"
+        kind = entry.kind
+        name = f"{entry.kind}/{entry.name}"
         if kind.endswith("-gateway") and exporter.is_before(1, 8):
             exporter.skip("configuration entries", name, "this Consul has no such gateways")
             continue

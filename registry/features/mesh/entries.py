@@ -100,7 +100,8 @@ class SetConfigEntry(Command[bool], tag="config-set", frozen=True, kw_only=True)
     settings: dict[str, Any]
     cas_index: Unsigned | None = None
 
-    rpc_name, timer = "ConfigEntry.Apply", "config_entry.apply"
+    rpc_name = "ConfigEntry.Apply"
+    timer = "config_entry.apply"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         _validate_write(permissions, reader, self.kind, self.name)
@@ -180,7 +181,8 @@ class DeleteConfigEntry(Command[bool], tag="config-delete", frozen=True, kw_only
     name: str
     cas_index: Unsigned | None = None
 
-    rpc_name, timer = "ConfigEntry.Delete", "config_entry.delete"
+    rpc_name = "ConfigEntry.Delete"
+    timer = "config_entry.delete"
     has_size_limits = False
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

@@ -32,7 +32,8 @@ def _label(query_id: str, name: str) -> str:
 
 def _query(importer: Importer, record: Any) -> None:
     fields = Fields(record)
-    query_id, name = fields.take("ID", str), fields.take("Name", str)
+    query_id = fields.take("ID", str)
+    name = fields.take("Name", str)
     with importer.record("prepared queries", _label(query_id, name), fields, exact=True):
         dns = fields.inner("DNS")
         query = fields.build(PreparedQuery, id=query_id, name=name, dns_ttl=dns.take("TTL", str))
@@ -45,7 +46,9 @@ def _query(importer: Importer, record: Any) -> None:
 
 def _write(exporter: Exporter) -> None:
     for query in exporter.scan(QUERIES):
-        label, pattern, service = _label(query.id, query.name), query.template.regexp, query.service
+        label = _label(query.id, query.name)
+        pattern = query.template.regexp
+        service = query.service
         # Skip patterns that Consul's restore cannot compile. Go lacks `\C`, and older versions lack
         # `(?<name>`.
         if "\\C" in pattern or ("(?<" in pattern and exporter.is_before(1, 19)):

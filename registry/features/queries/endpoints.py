@@ -107,7 +107,8 @@ T = TypeVar("T")
 # Query ids are secret: an id lets anybody run the query, with the token that the query stores.
 routes = Routes(is_namespaced=True, has_secret_ids=True)
 
-_EXECUTE, _EXPLAIN = "/execute", "/explain"
+_EXECUTE = "/execute"
+_EXPLAIN = "/explain"
 
 
 def _parse_limit(text: str) -> int:

@@ -64,7 +64,8 @@ async def execute(
     read = reading.read_kept if is_cached else reading.read_shared
     first = shared_form(query) if is_cached else query
     meta, _ = await read(agent, first, options)
-    ran, found = QueryResult(meta, agent.datacenter), meta.value
+    ran = QueryResult(meta, agent.datacenter)
+    found = meta.value
     if not isinstance(found, Execution):
         return ran
     if not found.instances:
@@ -130,7 +131,9 @@ async def _failover(
 ) -> QueryResult[Execution]:
     definition = ran.meta.value.query
     there = RunQuery(query=definition, connect=query.connect)
-    failovers, has_failed, is_denied = 0, False, False
+    failovers = 0
+    has_failed = False
+    is_denied = False
     others = await _alternatives(agent, definition.service.failover, definition.name)
     for datacenter, backend in others.items():
         failovers += 1

@@ -85,7 +85,8 @@ class CreateQuery(Command[str], tag="query-create", frozen=True, kw_only=True):
 
     query: PreparedQuery
 
-    rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
+    rpc_name = "PreparedQuery.Apply"
+    timer = "prepared-query.apply"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_query_write(permissions, self.query)
@@ -104,7 +105,8 @@ class UpdateQuery(Command[str], tag="query-update", frozen=True, kw_only=True):
     query: PreparedQuery
 
     is_contested = True
-    rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
+    rpc_name = "PreparedQuery.Apply"
+    timer = "prepared-query.apply"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_query_write(permissions, self.query, _find_query(reader, self.query.id))
@@ -122,7 +124,8 @@ class DeleteQuery(Command[bool], tag="query-delete", frozen=True, kw_only=True):
     id: str
 
     is_contested = True
-    rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
+    rpc_name = "PreparedQuery.Apply"
+    timer = "prepared-query.apply"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_query_write(permissions, None, _find_query(reader, self.id))
@@ -355,7 +358,8 @@ class ExecuteQuery(
         query = resolve(reader, self.name, self.segment)
         if not isinstance(query, PreparedQuery):
             return 0, query
-        near, found = self._near(query), run_query(reader, query, connect=self.connect)
+        near = self._near(query)
+        found = run_query(reader, query, connect=self.connect)
         coordinates.sort_by_distance(reader, near, found.instances, lambda each: each.node.node)
         _put_first(near, found.instances)
         return 0, found
@@ -456,7 +460,8 @@ def _put_first(near: str, found: list[InstanceHealth]) -> None:
 
 def run_query(reader: Reader, query: PreparedQuery, *, connect: bool) -> Execution:
     """Find the healthy instances that match the conditions."""
-    wanted, connect = query.service, connect or query.service.connect
+    wanted = query.service
+    connect = connect or query.service.connect
     services = find_instances(reader, wanted.service, connect=connect)
     found = health_where(reader, wanted.service, services, partial(_fits, wanted), connect=connect)
     return _execution(query, [it for it in found if has_meta(it.node.meta, wanted.node_meta or {})])

@@ -50,7 +50,8 @@ class Matcher:
         return next((each.weight for each in found), None)
 
     def adjustment(self, service: Service) -> Adjustment | None:
-        drains, weight = self.drains(service), self.weight(service)
+        drains = self.drains(service)
+        weight = self.weight(service)
         if not drains:
             return None if weight is None else Adjustment(weight=weight)
         last = drains[-1]

@@ -197,7 +197,8 @@ def _make_room(tx: Transaction, target: Target) -> bool:
     """
     if not storage.is_group_full(tx, DRAINS, target):
         return True
-    matcher, instances = Matcher(tx), instances_of(tx, target.service)
+    matcher = Matcher(tx)
+    instances = instances_of(tx, target.service)
     used = {key_of(each) for instance in instances for each in matcher.targets(instance)}
     group = DRAINS.scan(tx, *storage.group_of(target))
     unused = (it for it in group if it.target.service_id and key_of(it.target) not in used)
@@ -320,7 +321,8 @@ class SetWeight(TargetCommand[WeightOutcome], tag="weight-set", frozen=True, kw_
     weight: int | None
 
     def apply(self, tx: Transaction) -> WeightOutcome | Refused:
-        target, weight = _as_stored(tx, self.target), self.weight
+        target = _as_stored(tx, self.target)
+        weight = self.weight
         if error := storage.request_error(target, self.reason):
             return _invalid("weight", error)
         old = get_weight(tx, target)
@@ -351,7 +353,8 @@ def after_command(tx: Transaction) -> None:
     if not max_index(tx, storage.INDEX):
         return
     if moved := list(_moved(tx)):
-        matcher, count = Matcher(tx), len(tx.catalog_changes)
+        matcher = Matcher(tx)
+        count = len(tx.catalog_changes)
         for each in moved:
             if service := get_service(tx, each.node, each.id):
                 adjust_service(tx, service, matcher.adjustment(service))

@@ -143,7 +143,8 @@ def _entry_object(entry: Entry) -> TimelineEntryObject:
 
 async def _objects(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
     """Convert a page to API objects, omitting entries about paths in `block_endpoints`."""
-    paths, entries = request.subjects, page.entries
+    paths = request.subjects
+    entries = page.entries
     objects = (
         _entry_object(each) for each in entries if not paths or paths.allows(_subjects(each))
     )
@@ -235,7 +236,9 @@ async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
 
     The checks of a service include those of its nodes. Blocking queries are not supported.
     """
-    service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""
+    service = _SERVICE.of(request)
+    node = _NODE.of(request)
+    state = _STATE.of(request) or ""
     request.declare(_catalog_subjects(service, node) or subjects.of_paths("/v1/health/state/any"))
     query = CheckRecords(now_ms=now_ms(), service=service, node=node, state=state)
     meta = await ask(request, query, at_once=True, takes_pages=True)

@@ -56,7 +56,8 @@ class AgentTimeline(msgspec.Struct, frozen=True):
         return TimelineEntries(tuple(map(self._entry, shown)), cursor)
 
     def _entry(self, entry: Entry) -> TimelineEntry:
-        key, reaches = entry.key.decode("utf-8", "surrogateescape"), self._actor.reaches
+        key = entry.key.decode("utf-8", "surrogateescape")
+        reaches = self._actor.reaches
         if entry.kind in KEY_KINDS:
             reaches("key", key)
         if entry.kind == "acl":

@@ -265,7 +265,8 @@ class CheckRecords(Listing[CheckRecord], tag="timeline-checks", frozen=True, kw_
         return CHECKS.scan(reader)
 
     def _record(self, reader: Reader, check: Check) -> CheckRecord:
-        history, now_ms = history_of(reader, check), self.now_ms
+        history = history_of(reader, check)
+        now_ms = self.now_ms
         return CheckRecord(
             node=check.node,
             check_id=check.check_id,

@@ -71,7 +71,9 @@ def after_command(tx: Transaction) -> None:
     """Record the changes of the current command."""
     if not (tx.key_changes or tx.catalog_changes or tx.events):
         return
-    writer, origin, sequence = Writer.of(tx), tx.origin or _NO_ORIGIN, 0
+    writer = Writer.of(tx)
+    origin = tx.origin or _NO_ORIGIN
+    sequence = 0
     if tx.catalog_changes:
         for entry in _catalog_entries(tx):
             group = f"{entry.kind}\0{entry.service or entry.node}".encode()
@@ -92,7 +94,8 @@ def after_command(tx: Transaction) -> None:
 
 
 def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
-    entry.index, entry.time_ms = tx.index, tx.now_ms
+    entry.index = tx.index
+    entry.time_ms = tx.now_ms
     entry.reason = (entry.reason or origin.reason)[:TEXT_MAX]
     entry.name = entry.name[:TEXT_MAX]
     entry.author = author_of(tx)
@@ -123,8 +126,10 @@ def _record_event(
 
 # Keys and locks
 
-_WRITTEN, _DELETED = ("key", "written"), ("key", "deleted")
-_ACQUIRED, _RELEASED = ("lock", "acquired"), ("lock", "released")
+_WRITTEN = ("key", "written")
+_DELETED = ("key", "deleted")
+_ACQUIRED = ("lock", "acquired")
+_RELEASED = ("lock", "released")
 
 
 def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[str, str], ...]:
@@ -144,7 +149,8 @@ def _record_key(
     tx: Transaction, writer: Writer, origin: WriteOrigin, entry: Entry, new: KvEntry | None
 ) -> None:
     if len(entry.key) > _KEY_MAX:
-        entry.key, entry.is_prefix = entry.key[:_KEY_MAX], True
+        entry.key = entry.key[:_KEY_MAX]
+        entry.is_prefix = True
     who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
     sources = _key_sources(who, entry.key)
     # The fast path for a busy key: count the write in the existing entry, without looking up its
@@ -159,7 +165,8 @@ def _record_key(
 
 def _key_sources(who: bytes, key: bytes) -> list[Source]:
     """Return the sources that count a write, narrowest first: its key, its folders, all keys."""
-    folder, tree = key[: key.rfind(b"/") + 1], key[: key.find(b"/") + 1]
+    folder = key[: key.rfind(b"/") + 1]
+    tree = key[: key.find(b"/") + 1]
     sources = [(who + b"k" + key, SUBJECT_LIMIT, None), (who + b"f" + folder, FOLDER_LIMIT, folder)]
     if subtree := key[: key.find(b"/", len(tree)) + 1]:
         sources.append((who + b"t" + subtree, _SUBTREE_LIMIT, subtree))

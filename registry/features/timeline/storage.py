@@ -205,7 +205,8 @@ def runs(
     yield iter(sorted(between, key=lambda entry: entry.position, reverse=reverse))
     for name, lane in _lanes(reader).by_name.items():
         prefix = _lane_prefix(name)
-        start, stop = max(lane.start, _pack_position(*after) + b"\0"), _pack_position(*before)
+        start = max(lane.start, _pack_position(*after) + b"\0")
+        stop = _pack_position(*before)
         if start < stop and (name == BUSY or has_kind(name.removesuffix(FREQUENT))):
             rows = reader.scan(prefix + start, prefix + stop, reverse=reverse)
             yield (_decode_entry(raw) for _, raw in rows)
@@ -242,8 +243,11 @@ class Writer:
             return False
         if _is_news(entry, change.action, tx.now_ms):
             tx.touch(TOPIC, kind_topic(entry.kind))
-        entry.index, entry.sequence, entry.time_ms = tx.index, change.sequence, tx.now_ms
-        entry.action, entry.reason = change.action, reason
+        entry.index = tx.index
+        entry.sequence = change.sequence
+        entry.time_ms = tx.now_ms
+        entry.action = change.action
+        entry.reason = reason
         entry.count += 1
         tx.put(_FOLDS + name, _encode(fold))
         return True
@@ -280,7 +284,8 @@ class Writer:
             tx.touch(TOPIC, kind_topic(entry.kind))
         entry.count, entry.first_ms = (last.count + 1, last.first_ms) if last else (1, tx.now_ms)
         if prefix is not None:
-            entry.key, entry.is_prefix = prefix, True
+            entry.key = prefix
+            entry.is_prefix = True
         tx.put(_FOLDS + name, _encode(fold))
 
     def _append(self, tx: Transaction, name: str, entry: Entry) -> None:
@@ -333,12 +338,15 @@ def _count(tx: Transaction, group: bytes, sources: Sequence[Source]) -> tuple[So
     key = b"%b%x" % (_RATES, checksum % _RATE_SLOTS)
     activity = _current_activity(tx.get(key), checksum, tx.now_ms)
     activity.count += 1
-    counts, busy, is_frequent = activity.by_source, None, activity.count > GROUP_RARE_MAX
+    counts = activity.by_source
+    busy = None
+    is_frequent = activity.count > GROUP_RARE_MAX
     for source in sources:
         name = zlib.crc32(source[0])
         count = counts[name] = counts.pop(name, 0) + 1
         if count > source[1]:
-            busy, is_frequent = source, True
+            busy = source
+            is_frequent = True
             break
         is_frequent |= count > SOURCE_RARE_MAX and source is sources[0]
     while len(counts) > _SOURCES_MAX:

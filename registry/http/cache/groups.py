@@ -64,7 +64,9 @@ class GroupWait:
     """
 
     def __init__(self, request: ApiRequest, options: ReadOptions, variant: Hashable) -> None:
-        self._request, self._options, self._variant = request, options, variant
+        self._request = request
+        self._options = options
+        self._variant = variant
         self._deadline_s = time.monotonic() + options.wait_ms / 1000
         self.is_over = not options.min_index
 
@@ -90,7 +92,8 @@ class GroupWait:
         return rendered
 
     def _name(self, query: Query, index: int) -> Hashable:
-        request, options = self._request, self._options
+        request = self._request
+        options = self._options
         pretty = PRETTY.of(request) if PRETTY.name in request.query.names else None
         gzip = accepts_gzip(request.headers.get("accept-encoding", ""))
         target = request.agent.datacenter, request.token, options.mode, options.max_stale_ms

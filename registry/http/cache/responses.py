@@ -140,7 +140,8 @@ class ResponseCache:
 
     async def _current(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Return the response to a read that does not block."""
-        validator, key = self._validator, read.key
+        validator = self._validator
+        key = read.key
         if validator is None or validator.last_contact_ms(options) is None:
             return await self._shared.together(key, lambda: _read_uncached(read, options))
         if (entry := self._table.by_key.get(key)) is None:
@@ -170,7 +171,8 @@ class ResponseCache:
 
     async def _read_and_store(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Run the query, and cache its response if possible."""
-        validator, agent = self._validator, read.request.agent
+        validator = self._validator
+        agent = read.request.agent
         if validator is None or (permissions := validator.permissions_of(agent.token)) is None:
             return await _read_uncached(read, options)
         self._misses += 1
@@ -189,7 +191,8 @@ class ResponseCache:
         except BaseException:
             self._table.drop(entry)
             raise
-        response, contact_ms = cached.response, result.last_contact_ms
+        response = cached.response
+        contact_ms = result.last_contact_ms
         source = FromState(
             validator, Demand.of(options), agent.token, permissions, index, response, contact_ms
         )
@@ -209,7 +212,8 @@ class ResponseCache:
                 self._watchers[name] = left
 
     async def _watch_in_group(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
-        index, wait = options.min_index, GroupWait(read.request, options, read.key)
+        index = options.min_index
+        wait = GroupWait(read.request, options, read.key)
         at_once = replace(options, min_index=0, wait_ms=0)
         current = await self._current(read, at_once)
         is_newer = current.index > index
@@ -233,6 +237,7 @@ async def _rendered(read: _Read[T], result: ReadResult[T]) -> CachedResponse:
     value: object = result.value
     is_empty = not value
     is_lock = type(value) is KvEntry and value.session
-    request, response = read.request, await read.render(result)
+    request = read.request
+    response = await read.render(result)
     await request.finish(request, response)
     return CachedResponse(response, request.pattern, result.index, is_empty, bool(is_lock))

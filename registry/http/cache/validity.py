@@ -39,7 +39,8 @@ class FromState(msgspec.Struct, gc=False):
 
         `has_quorum` says that a quorum has confirmed this leader since the request arrived.
         """
-        validator, index = self.validator, self.applied_index
+        validator = self.validator
+        index = self.applied_index
         proof = _STALE if self.demand.mode == "stale" else _WITH_LEASE
         contact_ms = validator.last_contact_ms(proof)
         if contact_ms is None or not (index is None or index == validator.machine.applied_index):

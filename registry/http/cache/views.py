@@ -39,7 +39,8 @@ class ViewResponder:
         As in Consul, the header says HIT unless the read created the view or waited for a change. A
         new view that starts with an old result also counts as a HIT, so that the client sees `Age`.
         """
-        agent, is_cached = request.agent, request.is_cached
+        agent = request.agent
+        is_cached = request.is_cached
         before = agent.views.peek(query, agent.token) if is_cached else None
         miss = partial(_as_miss, render) if is_cached else render
 

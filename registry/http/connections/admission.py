@@ -89,7 +89,10 @@ class Admission:
     def __init__(
         self, limit: ConnectionLimit, bursts: BurstQueue, lanes: Lanes, accepted: Accepted
     ) -> None:
-        self._limit, self._bursts, self._lanes, self._accepted = limit, bursts, lanes, accepted
+        self._limit = limit
+        self._bursts = bursts
+        self._lanes = lanes
+        self._accepted = accepted
         #: Whether the connection was accepted within the limit of its address, and may stay open.
         self.is_established = False
         self._has_spoken = self._is_counted = False
@@ -104,7 +107,8 @@ class Admission:
     def pace(self, step: Step, packet: bytes = b"") -> None:
         """Call `step` now, or later if many connections are busy. `packet` is its input, if any."""
         if not self._is_counted:
-            is_first, self._has_spoken = not self._has_spoken, True
+            is_first = not self._has_spoken
+            self._has_spoken = True
             if b"\r\n\r\n" in packet:
                 self._count()  # the head is complete, so the connection must not look idle
                 if is_first and _VITAL_REQUEST.match(packet):

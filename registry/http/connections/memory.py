@@ -43,7 +43,8 @@ class ConnectionMemory:
     """
 
     def __init__(self, shared: ClientMemory, caller: CallerPath) -> None:
-        self._shared, self._caller = shared, caller
+        self._shared = shared
+        self._caller = caller
         self.requests: Claim | None = None
         self._response: Claim | None = None
         #: `_body_id` and `_body_bytes` are the `id()` and size of the latest response body.
@@ -71,9 +72,11 @@ class ConnectionMemory:
 
     def hold_response(self, unsent_bytes: int, drop: Callable[[], None]) -> None:
         """Charge the response to the budget. Called periodically while the send buffer is full."""
-        readers, budget = self._shared.readers, self._shared.responses
+        readers = self._shared.readers
+        budget = self._shared.responses
         if self._response is None:
-            self._response, self._counted_id = Claim(budget, self._caller, drop), self._body_id
+            self._response = Claim(budget, self._caller, drop)
+            self._counted_id = self._body_id
             readers[self._counted_id] += 1
             return
         # Charge this client's share of the body, plus any unsent bytes beyond the body. Those

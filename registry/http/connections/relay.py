@@ -127,7 +127,8 @@ class PipelineRelay(msgspec.Struct, frozen=True):
     def _incoming(
         self, request: RelayedRequest, home: asyncio.AbstractEventLoop
     ) -> IncomingRequest:
-        path, body = request.path.encode(), request.body
+        path = request.path.encode()
+        body = request.body
         parts = None if isinstance(body, bytes) else aiter(body)
 
         async def receive() -> Message:

@@ -84,7 +84,8 @@ def _classify(
     body_bytes = len(packet) - end - 4
     if headers.get("content-length", "0") != str(body_bytes) or "transfer-encoding" in headers:
         return None
-    method, query = line[1], line[3].encode("latin-1")
+    method = line[1]
+    query = line[3].encode("latin-1")
     if (match := pipeline.router.route(method, line[2].encode("latin-1"))) is None:
         return None
     pattern = match.endpoint.pattern

@@ -44,5 +44,6 @@ class HttpsContext(ssl.SSLContext):
         self.current.sslobject_class = _AlertingConnection
         connection = self.current.wrap_bio(incoming, outgoing, *args, **options)
         assert isinstance(connection, _AlertingConnection)
-        connection.incoming, connection.outgoing = incoming, outgoing
+        connection.incoming = incoming
+        connection.outgoing = outgoing
         return connection

@@ -53,7 +53,8 @@ class AsgiCall:
     """Runs one request in an ASGI application. Its task stays in the set `tasks` until it ends."""
 
     def __init__(self, scope: Scope, tasks: set[asyncio.Task[None]]) -> None:
-        self._scope, self._tasks = scope, tasks
+        self._scope = scope
+        self._tasks = tasks
         self._task: asyncio.Task[None] | None = None
         #: The application's messages, then its error or None. The size of 1 gives backpressure.
         self._sent = asyncio.Queue[Message | Exception | None](maxsize=1)
@@ -171,9 +172,13 @@ class ApiRoute(routing.BaseRoute):
         *,
         token_sources: TokenSources = USUAL_SOURCES,
     ) -> None:
-        self._pipeline, self._route, self._serve = pipeline, route, serve
-        self._operations, self.pattern = operations, pattern_of(route)
-        self._methods, self._token_sources = methods, token_sources
+        self._pipeline = pipeline
+        self._route = route
+        self._serve = serve
+        self._operations = operations
+        self.pattern = pattern_of(route)
+        self._methods = methods
+        self._token_sources = token_sources
         self._tasks: set[asyncio.Task[None]] = set()
         # A key may contain line breaks. Without DOTALL, Starlette would not match such a key, or
         # would drop a trailing line break.

@@ -228,7 +228,8 @@ class RequestPipeline:
         """Drop the cached responses: they depend on settings, plugins and the default token."""
         if self._response_cache is not None:
             self._response_cache.close()
-        config, self._response_cache = self.agent.config, None
+        config = self.agent.config
+        self._response_cache = None
         # No cache if reads are rate limited, because cache hits would bypass the limit.
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
@@ -351,12 +352,16 @@ class RequestPipeline:
         # These statuses have no body. If a plugin sent one, clients would read it as the next
         # response.
         if response.status in (204, 304):
-            response.body, response.pieces, response.stream = b"", None, None
+            response.body = b""
+            response.pieces = None
+            response.stream = None
         response.head = encode_head(response)
         return response
 
     async def _serve(self, incoming: IncomingRequest) -> ApiResponse:
-        method, headers, match = incoming.method, incoming.headers, incoming.match
+        method = incoming.method
+        headers = incoming.headers
+        match = incoming.match
         path = decode_path(incoming.raw_path)
         if (refusal := self._path_error(incoming, path)) or match is None:
             return self._with_head(refusal or self._without_handler(incoming))
@@ -371,18 +376,21 @@ class RequestPipeline:
                 client = format_address(incoming.client)
                 logger.error("Failed to decode query: from=%s error=%s", client, error)
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
-        agent, endpoint = self.agent, match.endpoint
+        agent = self.agent
+        endpoint = match.endpoint
         if self._has_acl:
             token = _token_in(query, headers, endpoint.token_sources)
             agent = agent.acting_as(token or incoming.default_token(agent))
             if STALE.name in query.names and method == "GET":
                 agent = agent.for_stale_read()
         is_known_host = self._allowed_hosts.is_known(headers)
-        blocked, responder = self._blocked, self._responder
+        blocked = self._blocked
+        responder = self._responder
         if blocked and incoming.is_from_agent:
             # Agents are exempt from `block_endpoints`. Do not cache their responses, or blocked
             # clients would get them from the cache.
-            blocked, responder = set(), ViewResponder(None).respond
+            blocked = set()
+            responder = ViewResponder(None).respond
         has_subjects = blocked or incoming.declared is not None
         request = ApiRequest(
             agent,

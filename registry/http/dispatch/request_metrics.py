@@ -30,7 +30,8 @@ def request_timer(
 ) -> Callable[[float], None]:
     """Return a function that records a request's duration, in ms, in the metrics of this route."""
     method = method if method in _TIMED_METHODS else "OTHER"
-    metrics, parts = agent.metrics, pattern[1:].split("/")
+    metrics = agent.metrics
+    parts = pattern[1:].split("/")
     timer = metrics.timer("api.http", method=method, path="_".join(parts))
     if not agent.config.telemetry.disable_compat_1_9:
         # The legacy name, such as `http.GET.v1.kv._`, where `_` stands for the key.

@@ -64,10 +64,8 @@ _REPORT_SCHEMA = {
 )
 async def checks(request: ApiRequest) -> ApiResponse:
     """Return the checks of this agent by id."""
-    local, permissions = (
-        request.agent.local,
-        FilteringPermissions(await request.agent.permissions()),
-    )
+    local = request.agent.local
+    permissions = FilteringPermissions(await request.agent.permissions())
     found = (local.checks[key] for key in sorted(local.checks))
     readable = filter(LocalPermissions(local, permissions).shows, found)
     objects = [agent_check_object(check, local.node_name) for check in readable]
@@ -87,7 +85,8 @@ async def checks(request: ApiRequest) -> ApiResponse:
 async def register(request: ApiRequest) -> None:
     """Register a check with this agent."""
     definition = read_definition(request, await read_json(request), read_check, validate_check)
-    local, permissions = request.agent.local, await local_permissions(request)
+    local = request.agent.local
+    permissions = await local_permissions(request)
     authorize = partial(permissions.validate_new_check, definition)
     definition = replace(definition, token=sync_token(request))
     add = partial(local.add_check, definition, authorize, sync_origin(request))
@@ -104,7 +103,8 @@ async def register(request: ApiRequest) -> None:
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if no node has it."""
-    local, permissions = request.agent.local, await local_permissions(request)
+    local = request.agent.local
+    permissions = await local_permissions(request)
     await validate_right_agent(request, "check")
     authorize = partial(permissions.validate_check_change, request.argument)
     remove = partial(

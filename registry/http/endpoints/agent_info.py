@@ -294,7 +294,8 @@ async def join(request: ApiRequest) -> None:
 )
 async def force_leave(request: ApiRequest) -> None:
     """Mark a failed member as left."""
-    prune, wan = _PRUNE.of(request), _LEAVE_WAN.of(request)
+    prune = _PRUNE.of(request)
+    wan = _LEAVE_WAN.of(request)
     if wan and not request.agent.config.server:
         raise _NO_WAN.error()
     try:

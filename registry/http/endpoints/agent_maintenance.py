@@ -51,8 +51,11 @@ async def service_maintenance(request: ApiRequest) -> None:
 
 
 async def _switch(request: ApiRequest, service_id: str) -> None:
-    local, enable, token = request.agent.local, ENABLE.of(request), sync_token(request)
-    permissions, origin = await local_permissions(request), sync_origin(request)
+    local = request.agent.local
+    enable = ENABLE.of(request)
+    token = sync_token(request)
+    permissions = await local_permissions(request)
+    origin = sync_origin(request)
 
     def authorize() -> None:
         if service_id:

@@ -87,7 +87,8 @@ _REPLACE = QueryFlag(
     is_strict=True,
 )
 
-READ_EACH, WRITE_EACH = Requires("service", EACH, "read"), Requires("service", EACH, "write")
+READ_EACH = Requires("service", EACH, "read")
+WRITE_EACH = Requires("service", EACH, "write")
 
 UNKNOWN_SERVICE = ErrorResponse(500, "Unknown service …")
 NO_SCRIPTS = ErrorResponse(500, "Scripts are disabled on this agent…")
@@ -229,10 +230,8 @@ def sync_origin(request: ApiRequest) -> WriteOrigin | None:
 )
 async def services(request: ApiRequest) -> ApiResponse:
     """Return the services of this agent by id."""
-    permissions, found = (
-        FilteringPermissions(await request.agent.permissions()),
-        request.agent.local.services,
-    )
+    permissions = FilteringPermissions(await request.agent.permissions())
+    found = request.agent.local.services
     objects = [agent_service_object(found[key], request.agent.datacenter) for key in sorted(found)]
     objects = [shown for shown in objects if permissions.allows("service", shown.service, "read")]
     fits = await filter_of(request, NodeServiceObject)
@@ -252,7 +251,8 @@ async def services(request: ApiRequest) -> ApiResponse:
 )
 async def service(request: ApiRequest) -> ApiResponse:
     """Return a service of this agent."""
-    local, known_hash = request.agent.local, _HASH.of(request)
+    local = request.agent.local
+    known_hash = _HASH.of(request)
     deadline = time.monotonic() + blocking_ms(request, WAIT.of(request)) / 1000
     while True:
         permissions = await request.agent.permissions()
@@ -292,10 +292,8 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     service_id = request.argument
     if not service_id:
         raise _NO_ID.error()
-    local, permissions = (
-        request.agent.local,
-        FilteringPermissions(await request.agent.permissions()),
-    )
+    local = request.agent.local
+    permissions = FilteringPermissions(await request.agent.permissions())
     found = local.service(service_id)
     if found is None:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
@@ -322,10 +320,8 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
     name = request.argument
     if not name:
         raise _NO_NAME.error()
-    local, permissions = (
-        request.agent.local,
-        FilteringPermissions(await request.agent.permissions()),
-    )
+    local = request.agent.local
+    permissions = FilteringPermissions(await request.agent.permissions())
     # Check each instance's own name below, because ACL rules are case-sensitive.
     allowed = await request.agent.permissions()
     named = (each for each in local.services.values() if fold(each.definition.name) == fold(name))
@@ -385,7 +381,8 @@ def agent_check_object(check: LocalCheck, node: str) -> CheckObject:
 
 
 def _health_check(check: LocalCheck, node: str) -> CheckObject:
-    rendered, tags = agent_check_object(check, node), check.service_tags or None
+    rendered = agent_check_object(check, node)
+    tags = check.service_tags or None
     return msgspec.structs.replace(rendered, service_tags=tags, type="", definition=NO_DEFINITION)
 
 
@@ -442,7 +439,8 @@ async def register(request: ApiRequest) -> None:
 
 
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:
-    body, transforms = await read_json(request), request.agent.plugins.service_transforms()
+    body = await read_json(request)
+    transforms = request.agent.plugins.service_transforms()
     # Check the token before parsing a large registration. This is impossible if a plugin's
     # transform might rename the service.
     if not transforms and (name := _name_if_large(body)) is not None:
@@ -458,7 +456,8 @@ async def _read_definition(request: ApiRequest) -> ServiceDefinition:
 def _name_if_large(body: Any) -> str | None:
     """Return the service's name if the registration `body` has many checks, otherwise None."""
     members = {key.lower(): body[key] for key in body} if isinstance(body, dict) else {}
-    name, checks = members.get("name") or "", members.get("checks")
+    name = members.get("name") or ""
+    checks = members.get("checks")
     is_large = isinstance(checks, list) and len(checks) > _FEW_CHECKS
     return name if is_large and isinstance(name, str) else None
 
@@ -488,7 +487,8 @@ def read_definition(
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if no node has it."""
-    local, permissions = request.agent.local, await local_permissions(request)
+    local = request.agent.local
+    permissions = await local_permissions(request)
     await validate_right_agent(request, "service")
     authorize = partial(permissions.validate_service, request.argument, "write")
     remove = partial(

@@ -112,7 +112,8 @@ async def fire(request: ApiRequest) -> EventObject:
 )
 async def list_events(request: ApiRequest) -> ApiResponse:
     """List the latest events that this agent has received."""
-    name, events = _NAME.of(request), request.agent.events
+    name = _NAME.of(request)
+    events = request.agent.events
     deadline = time.monotonic() + request.options.wait_ms / 1000
     has_waited = False
     while True:

@@ -160,7 +160,8 @@ async def _preferred(
     its instances that are healthy. DNS uses the same query, so both share a view.
     """
     query = replace(asked, tags=None, passing_only=False)
-    client, fits = _client_locality(request), await valid_filter(request, InstanceObject)
+    client = _client_locality(request)
+    fits = await valid_filter(request, InstanceObject)
 
     def is_asked(row: InstanceHealth) -> bool:
         is_tagged = has_tags(row.service.tags, asked.tags)

@@ -127,7 +127,8 @@ async def _run_in_pools(request: ApiRequest, operation: KeyOperation, key: bytes
 
     If some nodes fail, raise `HttpError` 500 and list them for each pool. Retrying is safe.
     """
-    agent, relay_factor = request.agent, _RELAY_FACTOR.of(request) or 0
+    agent = request.agent
+    relay_factor = _RELAY_FACTOR.of(request) or 0
     if not 0 <= relay_factor <= RELAY_FACTOR_MAX:
         reason = f"Relay factor must be in range: [0, {RELAY_FACTOR_MAX}]"
         raise HttpError(400, f"Bad request: Invalid relay-factor: {reason}")

@@ -207,7 +207,8 @@ async def get(request: ApiRequest) -> ApiResponse:
         return await _list(request, entries, entry_object)
     if not key:
         raise _NO_KEY.error()
-    query, render = KvGet(key=key), partial(_entry, request, key)
+    query = KvGet(key=key)
+    render = partial(_entry, request, key)
     return await respond(request, query, render, indexes_errors=False)
 
 
@@ -275,7 +276,8 @@ async def put(request: ApiRequest) -> ApiResponse:
     if not (key := _KEY.bytes_of(request)):
         raise _NO_KEY.error()
     chosen = _choice(request, CAS, _ACQUIRE, _RELEASE)
-    flags, cas = _FLAGS.of(request) or 0, CAS.of(request)
+    flags = _FLAGS.of(request) or 0
+    cas = CAS.of(request)
     limit = request.agent.config.limits.kv_max_value_size
     body = await body_within(request, limit, _VALUE_LIMIT_HELP)
     if chosen is None:

@@ -88,7 +88,8 @@ async def _hidden(agent: AgentFacade) -> Hides:
 
 
 async def _prometheus_response(agent: AgentFacade) -> ApiResponse:
-    metrics, hides = agent.metrics, await _hidden(agent)
+    metrics = agent.metrics
+    hides = await _hidden(agent)
     process, _ = await asyncio.gather(asyncio.to_thread(_process_text), metrics.refresh())
     await _before_rendering()
     return ApiResponse(200, (render(metrics, hides) + process).encode(), CONTENT_TYPE)

@@ -40,8 +40,10 @@ class _Deregistered(BoundedDict[int, float]):
 
 async def validate_right_agent(request: ApiRequest, kind: Literal["service", "check"]) -> None:
     """Raise 404 if this agent lacks the id to deregister, but the token sees it on another node."""
-    agent, wanted = request.agent, request.argument
-    deregistered, key = agent.part(_Deregistered), hash((kind, fold(wanted)))
+    agent = request.agent
+    wanted = request.argument
+    deregistered = agent.part(_Deregistered)
+    key = hash((kind, fold(wanted)))
     find_here = agent.local.service if kind == "service" else agent.local.check
     if find_here(wanted):
         deregistered[key] = time.monotonic()

@@ -46,7 +46,8 @@ _UNKNOWN_THERE = ErrorResponse(
 )
 async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     """Tell whether the cluster keeps accepting writes if an agent stops now, and why."""
-    agent, node = request.agent, _NODE.of(request)
+    agent = request.agent
+    node = _NODE.of(request)
     validate_datacenter(request)
     members = agent.membership.members() if agent.is_home else []
     names = {node.lower(), *(each.name.lower() for each in members if _is_named(each, node))}

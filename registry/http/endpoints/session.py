@@ -165,7 +165,8 @@ def _lock_delay_ns(given: dict[str, Any]) -> int:
     """
     if "lock_delay_ns" not in given:
         return DEFAULT_LOCK_DELAY_NS
-    value, delay = given["lock_delay_ns"], 0
+    value = given["lock_delay_ns"]
+    delay = 0
     if isinstance(value, str):
         delay = parse_duration(value)
     elif isinstance(value, float) and not isfinite(value):

@@ -94,7 +94,8 @@ async def restore(request: ApiRequest) -> ApiResponse:
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
     convert = consul_import(request.agent.plugins).converter_of(request.agent)
-    archive, content = spool(), Content()
+    archive = spool()
+    content = Content()
     try:
         await _receive(request, archive)
         state = await file_in_background(

@@ -178,7 +178,8 @@ class _Follower:
         self, request: ApiRequest, topics: list[FollowedTopic | FollowedFeed], seen: Changed
     ) -> None:
         self._request = request
-        self._agent, self._shared = request.agent, request.shared
+        self._agent = request.agent
+        self._shared = request.shared
         self._options = msgspec.structs.replace(request.options, takes_pages=True)
         #: Streams share a read only if they have the same read options and token.
         self._scope = (self._options, request.token)
@@ -234,7 +235,8 @@ class _Follower:
                 if isinstance(error, PermissionDenied):
                     return
                 # Retry without blocking, so that a "ready" event tells the client of the recovery.
-                waits, pause_s = False, RETRY_S
+                waits = False
+                pause_s = RETRY_S
             found = None
             await asyncio.sleep(pause_s)
 

@@ -280,7 +280,8 @@ def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
         return replace(operation, node=replace(node, datacenter=datacenter))
     if not isinstance(operation, KvOperation):
         return operation
-    size, limit = len(operation.value), request.agent.config.limits.kv_max_value_size
+    size = len(operation.value)
+    limit = request.agent.config.limits.kv_max_value_size
     if size > limit:
         raise _LARGE_VALUE.error(operation.key, size, limit)
     if operation.verb == "get-or-empty":

@@ -29,7 +29,9 @@ def cache_headers(age_s: float | None) -> Headers:
 
 def parse_cache_control(header: str) -> AgeLimits:
     """Parse a `Cache-Control` header. Raise `HttpError` 400 if a number in it is invalid."""
-    max_age_s, must_revalidate, if_error_s = math.inf, False, 0
+    max_age_s = math.inf
+    must_revalidate = False
+    if_error_s = 0
     for directive in header.lower().split(","):
         name, _, value = directive.strip().partition("=")
         if name == "must-revalidate":

@@ -66,7 +66,8 @@ def parse_query(raw: bytes) -> Parameters:
 def _decode(raw: bytes) -> Parameters:
     if _BAD_ESCAPE.search(raw):
         raise ValueError("invalid URL escape in the query string")
-    pairs, unblocked = [], []
+    pairs = []
+    unblocked = []
     parts = raw.replace(b";", b"&").split(b"&", limits.PARAMETERS.maximum)
     limits.PARAMETERS.validate(len(parts))
     for part in parts:

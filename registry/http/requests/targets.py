@@ -81,7 +81,8 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
     The given request has the defaults: the agent's own datacenter and the default consistency mode.
     Raises `HttpError` if a parameter is invalid.
     """
-    agent, names = request.agent, request.query.names
+    agent = request.agent
+    names = request.query.names
     is_plain = _TARGET_NAMES.isdisjoint(names) and TARGET_HEADERS.isdisjoint(request.headers)
     if is_plain and not agent.config.discovery_max_stale_ns:
         if _MODE_NAMES.isdisjoint(names):
@@ -187,7 +188,8 @@ def parse_options(request: ApiRequest, declared: tuple[Parameter, ...] = READ) -
 def _consistency(request: ApiRequest) -> tuple[str, int]:
     """Return the consistency mode and the maximum age in ns (0: any age)."""
     max_stale_ns = MAX_STALE.of(request) or 0
-    stale, consistent = max_stale_ns > 0 or STALE.of(request), CONSISTENT.of(request)
+    stale = max_stale_ns > 0 or STALE.of(request)
+    consistent = CONSISTENT.of(request)
     if consistent and (stale or _is_cached(request)):
         raise CONFLICTING_MODES.error("stale" if stale else "cached")
     if header := CACHE_CONTROL.text_of(request):
@@ -235,7 +237,8 @@ async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[
     """Return `X-Registry-Warning` headers for checks that the request has just registered."""
     if not (defined := [each for each in checks if each.definition != NO_DEFINITION]):
         return []
-    agent, texts = request.agent, []
+    agent = request.agent
+    texts = []
     for extension in agent.plugins.from_features(agent_hook, agent.config):
         for warnings_of in extension.check_warnings:
             texts += await warnings_of(agent, defined)

@@ -107,7 +107,8 @@ async def format_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
 
         response.pieces = await in_background(final_pieces)
         if len(response.pieces) == 1:
-            response.body, response.pieces = response.pieces[0], None
+            response.body = response.pieces[0]
+            response.pieces = None
         response.headers += _GZIP_HEADERS if gzip else _PLAIN_HEADERS
     elif gzip and len(response.body) > LONG_BODY_BYTES:
         await asyncio.to_thread(_format_whole_body, response, pretty, gzip)
@@ -185,7 +186,8 @@ def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Ite
     yield _GZIP_HEAD
     checksum = size = 0
     for text, piece in parts:
-        checksum, size = zlib.crc32(text, checksum), size + len(text)
+        checksum = zlib.crc32(text, checksum)
+        size = size + len(text)
         if not isinstance(piece, SharedPiece):
             yield _deflated(throttle, text)
             continue
@@ -214,6 +216,7 @@ def batches(items: Iterator[bytes], batch_bytes: int) -> Iterator[list[bytes]]:
         size += len(item)
         if size >= batch_bytes:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield batch

@@ -84,7 +84,8 @@ def _cached_arrays(
 async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
     async for some in in_slices([each for each in rows if each.rendered_by is not show]):
         for each in some:
-            each.json, each.rendered_by = encode_json(show(each.row)), show
+            each.json = encode_json(show(each.row))
+            each.rendered_by = show
     # While this task was suspended, another request may have re-encoded a row with its own `show`.
     return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in rows]
 

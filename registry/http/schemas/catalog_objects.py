@@ -206,7 +206,8 @@ def ports_object(ports: Sequence[ServicePort] | None) -> list[PortObject] | Unse
 
 
 def service_node_object(found: ServiceInstance) -> ServiceNodeObject:
-    node, service = found.node, found.service
+    node = found.node
+    service = found.service
     weights = service.weights or Weights()
     return ServiceNodeObject(
         node.id,

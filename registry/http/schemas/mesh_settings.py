@@ -26,7 +26,9 @@ def _table(kind: str, **unset: Any) -> dict[str, Any]:
 #: For a field that is shown as null if it is not set.
 _NULL: Final = object()
 
-_PROXY, _EXPOSE, _PATH = _table("Proxy"), _table("Expose"), _table("ExposedPath")
+_PROXY = _table("Proxy")
+_EXPOSE = _table("Expose")
+_PATH = _table("ExposedPath")
 _PATH_OF_AGENT: Final = _table("ExposedPath", ParsedFromCheck=False)
 _UPSTREAM: Final = _table(
     "Upstream",

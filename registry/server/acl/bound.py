@@ -34,7 +34,9 @@ class BoundBackend:
     def __init__(
         self, backend: TokenBackend, token: str, admit: Callable[[object, str], None] | None = None
     ) -> None:
-        self._backend, self._token, self._admit = backend, token, admit
+        self._backend = backend
+        self._token = token
+        self._admit = admit
 
     def acting_as(self, token: str) -> BoundBackend:
         return BoundBackend(self._backend, token, self._admit)

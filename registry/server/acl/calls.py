@@ -55,7 +55,8 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
 
         Calls with `ignores_token` must work without a leader, so they may use this server's state.
         """
-        consensus, authorizer = self.consensus, self.authorizer
+        consensus = self.consensus
+        authorizer = self.authorizer
         if token or self.is_secondary:
             await authorizer.prepare(token, call.ignores_token)
         if authorizer.server_tokens.is_valid(token) or (

@@ -17,7 +17,8 @@ class AclModeCheck:
     """Which other servers have access control, as their gossip tags say."""
 
     def __init__(self, node: str, reader: Reader) -> None:
-        self._node, self._reader = node, reader
+        self._node = node
+        self._reader = reader
         #: The names of the servers with access control.
         self.enforcing: set[str] = set()
         self._open_ids: dict[str, str] = {}  # name -> id of the servers without access control

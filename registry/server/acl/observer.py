@@ -35,7 +35,8 @@ class PermissionsObserver:
     def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
         """With `observes`, denied access is logged but allowed. `count` increments a metric."""
         self.usage = UsageLog(now_ms)
-        self._observes, self._count = observes, count
+        self._observes = observes
+        self._count = count
         self._lock = threading.Lock()
         self._uncounted: Counter[tuple[str, str]] = Counter()
         self._log_limiter = LogLimiter(LINES_MAX, PERIOD_S)

@@ -56,7 +56,10 @@ class PrimaryGrants:
         ask: Callable[[str], Awaitable[Grant | None]],
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._settings, self._reader, self._ask, self._now_s = settings, machine.reader, ask, now_s
+        self._settings = settings
+        self._reader = machine.reader
+        self._ask = ask
+        self._now_s = now_s
         #: Secret -> the primary's answer, and the time until which it is fresh.
         self._cache = BoundedDict[str, tuple[Grant, float]](CACHED_MAX)
         #: Token secrets known to be in the local state. This saves two reads in each request.

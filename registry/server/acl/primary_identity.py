@@ -35,8 +35,10 @@ class PrimaryIdentity:
         propose: WriteCommand,
         data_dir: Path | None,
     ) -> None:
-        self._primary, self._read_primary = primary, read_primary
-        self._reader, self._propose = reader, propose
+        self._primary = primary
+        self._read_primary = read_primary
+        self._reader = reader
+        self._propose = propose
         self._accept_file = data_dir / ACCEPT_FILE if data_dir else None
 
     @property

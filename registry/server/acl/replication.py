@@ -68,7 +68,9 @@ class AclReplication:
         with_tokens: bool,
     ) -> None:
         self._identity = identity
-        self._read_primary, self._read_here, self._propose = read_primary, read_here, propose
+        self._read_primary = read_primary
+        self._read_here = read_here
+        self._propose = propose
         self._versions = ListAclVersions(with_tokens=with_tokens)
         self.status = AclReplicationStatus(
             enabled=True,
@@ -93,7 +95,8 @@ class AclReplication:
                 if is_current and (there.index == index or await self.copy(there.value)):
                     index = there.index
                     self._succeeded(index)
-                pause_s, retries = min(max(PAUSE_S_MIN, time.monotonic() - began), PAUSE_S_MAX), 0
+                pause_s = min(max(PAUSE_S_MIN, time.monotonic() - began), PAUSE_S_MAX)
+                retries = 0
             except RegistryError as error:
                 # Errors of the primary arrive here too. They must not end this server's tasks.
                 self._failed(error)
@@ -160,7 +163,8 @@ class AclReplication:
         )
 
     def _failed(self, error: RegistryError) -> None:
-        reason, is_stopped = str(error), isinstance(error, PrimaryChanged)
+        reason = str(error)
+        is_stopped = isinstance(error, PrimaryChanged)
         is_new = reason != self.status.last_error_message
         if is_new and is_stopped:
             logger.error("ACL replication is stopped, and deletes nothing: %s", reason)
@@ -193,5 +197,6 @@ def _differences(
 
 
 def _batches(kind: ReplicaKind, hashes: _Hashes) -> Iterator[tuple[str, ...]]:
-    ids, size = tuple(hashes[kind]), _BATCH_SIZES[kind]
+    ids = tuple(hashes[kind])
+    size = _BATCH_SIZES[kind]
     return (ids[start : start + size] for start in range(0, len(ids), size))

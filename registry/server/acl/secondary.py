@@ -45,7 +45,9 @@ class SecondaryAcl:
         relay: Callable[[RelayCall], Awaitable[bytes]],
         replication_token: Callable[[], str],
     ) -> None:
-        self._settings, self._machine, self._send = settings, machine, relay
+        self._settings = settings
+        self._machine = machine
+        self._send = relay
         self.needs_preparation = True
         self.recheck_s = max(settings.ttl_s, _RECHECK_S_MIN)
         self.primary = RemoteBackend(settings.primary, self._relay)

@@ -39,7 +39,9 @@ class ServerTokens:
 
     def __init__(self, server_id: str, consensus: ClusterConsensus, peers: Peers) -> None:
         self.own = f"{_PREFIX}{server_id}:{secrets.token_hex(32)}"
-        self._server_id, self._consensus, self._peers = server_id, consensus, peers
+        self._server_id = server_id
+        self._consensus = consensus
+        self._peers = peers
         self._own_digest = _digest(self.own)
         self._digests: dict[str, bytes] = {}  # by server id
         self._asking = SingleFlight()

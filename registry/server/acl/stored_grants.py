@@ -36,7 +36,9 @@ class StoredGrants:
         propose: WriteCommand,
         settings: AclSettings,
     ) -> None:
-        self._machine, self._consensus, self._propose = machine, consensus, propose
+        self._machine = machine
+        self._consensus = consensus
+        self._propose = propose
         self._setup = SetUpAcl(master_secret=settings.master_secret)
         self.needs_preparation = True
         machine.topics.listen(self._note_restore)

@@ -114,7 +114,8 @@ class AgentSyncs:
         self._connected: dict[str, object] = {}
         self._tokens: dict[str, dict[TokenKind, str]] = {}
         self._refusals: dict[str, str] = {}
-        self._term, self._term_began_s = -1, 0.0
+        self._term = -1
+        self._term_began_s = 0.0
         #: By node, the id of the last epoch in which its agent has synced.
         self._synced_in: dict[str, str] = {}
         #: The monotonic time at which an agent last left the list of `unsynced_agents` by syncing.
@@ -152,7 +153,8 @@ class AgentSyncs:
         await self._former_indexes.note(call.former_index)
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced) and self._synced_in.get(name) != epoch.id:
-            self._synced_in[name], self.last_arrival_s = epoch.id, time.monotonic()
+            self._synced_in[name] = epoch.id
+            self.last_arrival_s = time.monotonic()
             self.changed.set()
         if epoch == call.synced:
             try:
@@ -169,7 +171,8 @@ class AgentSyncs:
         return self._epoch(name)
 
     async def own_records(self, call: OwnRecordsCall) -> OwnRecords:
-        member, reader = await self._proven(call.proof), self.state.machine.reader
+        member = await self._proven(call.proof)
+        reader = self.state.machine.reader
         if not _owns_node(reader, member):
             return OwnRecords()
         checks = {
@@ -202,7 +205,8 @@ class AgentSyncs:
 
     def tokens_by_node(self) -> dict[str, dict[TokenKind, str]]:
         """The tokens in the last report of each live agent."""
-        reported, alive = self._tokens.items(), MemberStatus.ALIVE
+        reported = self._tokens.items()
+        alive = MemberStatus.ALIVE
         return {name: tokens for name, tokens in reported if self._members[name].status is alive}
 
     async def agent_tokens(self, call: AgentTokensCall) -> TokensInUse:
@@ -265,7 +269,8 @@ class AgentSyncs:
     def _note_term(self) -> None:
         """Restart the silence timers in a new term: earlier reports went to another leader."""
         if self._term != self.consensus.term:
-            self._term, self._term_began_s = self.consensus.term, time.monotonic()
+            self._term = self.consensus.term
+            self._term_began_s = time.monotonic()
             self._connected.clear()
 
     async def _proven(self, proof: AgentProof) -> Member:

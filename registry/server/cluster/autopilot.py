@@ -109,7 +109,8 @@ def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
     With a log engine, the server must also be able to use the engine, or it could not take over as
     leader.
     """
-    member, settings = inputs.member(server_id), inputs.settings
+    member = inputs.member(server_id)
+    settings = inputs.settings
     if member is None or member.status is not MemberStatus.ALIVE:
         return "gossip does not list it as alive"
     if problem := inputs.condition(server_id).problem:
@@ -140,7 +141,8 @@ def min_quorum(chosen: int, configuration: Configuration, members: Iterable[Serv
     """Return how many voters must remain after a dead voter is removed (R-63)."""
     if chosen:
         return max(0, chosen)
-    voters, expected = len(voter_ids(configuration)), expected_servers(configuration, members)
+    voters = len(voter_ids(configuration))
+    expected = expected_servers(configuration, members)
     if voters < expected:
         # An operator has shrunk the cluster. Round down to an odd number, which tolerates as many
         # failures, so that a dead server can still be removed once its replacement votes.
@@ -175,7 +177,8 @@ def promotions(inputs: AutopilotInput, since: Mapping[str, HealthChange]) -> dic
     wait_s = 0 if lacks_voter(inputs) else inputs.settings.server_stabilization_time_ns / SECOND
     due: dict[str, float] = {}
     for server in inputs.configuration.servers:
-        member, known = inputs.member(server.id), since.get(server.id)
+        member = inputs.member(server.id)
+        known = since.get(server.id)
         if server.role is not VotingRole.LEARNER or member is None or member.non_voter:
             continue
         follower = inputs.followers.get(server.id)
@@ -375,7 +378,8 @@ class Autopilot:
             is_lasting = self.monotonic() - self._since[server.id].at_s >= ACT_INTERVAL_S
             if server.role is not VotingRole.LEARNER or not is_lasting:
                 continue
-            member, reason = inputs.member(server.id), health_error(inputs, server.id)
+            member = inputs.member(server.id)
+            reason = health_error(inputs, server.id)
             if member is not None and member.non_voter:
                 reason = "it was started as a non-voter"
             if reason and reason != before.get(server.id):
@@ -384,7 +388,8 @@ class Autopilot:
             self._explained[server.id] = reason or ""
 
     def _server_health(self, inputs: AutopilotInput, server: Peer) -> ServerHealth:
-        member, since = inputs.member(server.id), self._since[server.id]
+        member = inputs.member(server.id)
+        since = self._since[server.id]
         is_leader = server.id == inputs.leader_id
         follower = inputs.followers.get(server.id, FollowerView(0, 0, -1, False))
         return ServerHealth(
@@ -430,7 +435,8 @@ class Autopilot:
 
     def _due(self) -> list[str]:
         """The ids of the learners whose promotion is due."""
-        now, due = self.monotonic(), promotions(self.inputs(), self._since)
+        now = self.monotonic()
+        due = promotions(self.inputs(), self._since)
         return [server_id for server_id, at in due.items() if at <= now]
 
     async def _remove(self, removal: Removal) -> None:

@@ -26,7 +26,9 @@ class Departure:
     """
 
     def __init__(self, consensus: ClusterConsensus, peers: Peers, hold_timeout_s: float) -> None:
-        self._consensus, self._peers, self._hold_timeout_s = consensus, peers, hold_timeout_s
+        self._consensus = consensus
+        self._peers = peers
+        self._hold_timeout_s = hold_timeout_s
         #: Whether this server is asking the leader to remove its id.
         self._is_leaving = False
 

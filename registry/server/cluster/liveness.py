@@ -82,7 +82,8 @@ class _Absence:
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
             logger.warning("member answers, but not over gossip: member=%s", self.member.name)
         # Never shorten a restart's grace: the answer may come from a process that is just stopping.
-        self.until_s, self.reason = max(self.until_s, now + ANSWER_LASTS_S), "no-gossip"
+        self.until_s = max(self.until_s, now + ANSWER_LASTS_S)
+        self.reason = "no-gossip"
 
 
 @dataclass(eq=False)
@@ -107,7 +108,8 @@ class Liveness:
     # What gossip, agents and operators say
 
     def member_changed(self, member: Member) -> None:
-        known, now = self._absent.get(member.name), self.monotonic()
+        known = self._absent.get(member.name)
+        now = self.monotonic()
         if known and known.member == member:
             return
         if member.status is MemberStatus.ALIVE:
@@ -124,7 +126,8 @@ class Liveness:
         if known is None:
             known = self._absent[member.name] = _Absence(member)
             if grace_s:
-                known.until_s, known.reason = now + grace_s, "restarting"
+                known.until_s = now + grace_s
+                known.reason = "restarting"
         known.member = member
         self._review_again(known)
 
@@ -153,7 +156,9 @@ class Liveness:
     def end_grace(self, name: str) -> None:
         """End an agent's restart grace, because an operator has forced it to leave."""
         if (known := self._absent.get(name)) and known.reason == "restarting":
-            known.until_s, known.reason, known.verdict = -math.inf, "unknown", MemberStatus.LEFT
+            known.until_s = -math.inf
+            known.reason = "unknown"
+            known.verdict = MemberStatus.LEFT
             self.verdicts.publish(known.member)
 
     def agent_connected(self, agent: tuple[str, str]) -> None:
@@ -220,7 +225,8 @@ class Liveness:
 
     async def review(self) -> None:
         """Ping the absent nodes. Declare each alive if it answers, or gone if its time is up."""
-        spared, began_s = self._spared(), self.monotonic()
+        spared = self._spared()
+        began_s = self.monotonic()
         answering = await self.ping([each.member for each in spared if each.needs_ping(began_s)])
         # Declare no node failed while the fault may be ours: a leader on a log engine may be cut
         # off, and a single server leads before its gossip has started.

@@ -262,7 +262,8 @@ def raft_change(
         return None
     present = [each for each in servers_of(members, facts.datacenter) if not each.status.is_gone]
     others = [other for other in present if other.name != server.name]
-    has_own_id, has_own_name = server.id == facts.node_id, _is_self(server.name, facts)
+    has_own_id = server.id == facts.node_id
+    has_own_name = _is_self(server.name, facts)
     if server.status is MemberStatus.ALIVE:
         # Ignore another member that claims our id, even if gossip does not list us as alive yet.
         return None if has_own_id and not has_own_name else _joining(server, others, configuration)
@@ -283,7 +284,8 @@ def _joining(
     A server keeps its vote wherever it comes back: it is known by its id, which is stored with its
     data. A server that lost its data comes back with a new id, as a new learner (R-10).
     """
-    based_on, address = configuration.index, server.rpc_address
+    based_on = configuration.index
+    address = server.rpc_address
     if any(other.id == server.id and other.status is MemberStatus.ALIVE for other in others):
         return None  # two live servers have this id; `AddressBook` logs the conflict
     entry = find_server(configuration, server.id)
@@ -344,7 +346,8 @@ def batches(members: Iterable[Member]) -> Iterator[list[Member]]:
         fits = is_client(member.tags) and len(batch) < _MEMBERS_AT_ONCE and not keys & taken
         if batch and not (fits and is_client(batch[0].tags)):
             yield batch
-            batch, taken = [], set()
+            batch = []
+            taken = set()
         batch.append(member)
         taken |= keys
     if batch:
@@ -479,7 +482,8 @@ class Reconciler:
         this cluster joins it, however long that takes. So orphans are kept until the first client
         appears. The foreign servers' nodes are then removed at once.
         """
-        members, foreign = self.pool.members(), self.foreign_servers
+        members = self.pool.members()
+        foreign = self.foreign_servers
 
         def read(reader: Reader) -> tuple[list[Node], list[Node], list[Node]]:
             unknown = orphans(reader, members)
@@ -535,13 +539,15 @@ class Reconciler:
         """On a log engine, return extra session time for nodes that gossip does not list yet."""
         if not self.consensus.configuration.segment.name:
             return {}
-        known, reader = {fold(member.name) for member in self.pool.members()}, self.machine.reader
+        known = {fold(member.name) for member in self.pool.members()}
+        reader = self.machine.reader
         return {node: FIND_SERVERS_S for node in nodes if _is_orphan(reader, node, known)}
 
     async def absent_nodes(self, call: AbsentNodesCall) -> list[AbsentNode]:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
-        reader, spared = self.machine.reader, self.liveness.spared()
+        reader = self.machine.reader
+        spared = self.liveness.spared()
         checks = ((each, get_check(reader, each.node, SERF_CHECK_ID)) for each in spared)
         return [each for each, check in checks if check and check.status == PASSING]
 
@@ -589,7 +595,8 @@ class Reconciler:
 
     async def _revive(self, member: Member) -> None:
         """Mark a node that answers pings as alive, without using its outdated gossip data."""
-        reader, check = self.machine.reader, _serf_check(PASSING, ALIVE_OUTPUT)
+        reader = self.machine.reader
+        check = _serf_check(PASSING, ALIVE_OUTPUT)
         if command := _set_check(get_node(reader, member.name), check, reader):
             await self._write(member, command)
 

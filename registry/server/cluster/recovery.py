@@ -46,7 +46,9 @@ from registry.storage.store import Store
 
 logger = logging.getLogger("registry.server.recovery")
 
-PEERS_FILE, INFO_FILE, SNAPSHOTS = "peers.json", "peers.info", "snapshots"
+PEERS_FILE = "peers.json"
+INFO_FILE = "peers.info"
+SNAPSHOTS = "snapshots"
 
 #: How many bytes of entries are applied at a time.
 _APPLY_BYTES = 8 << 20
@@ -92,7 +94,8 @@ def recover_from_file(directory: Path, store: Store, machine: Machine, server_id
     (R-59). Raises `ConfigError`, without any change, if the file is wrong or there is nothing to
     recover.
     """
-    peers, info = directory / PEERS_FILE, directory / INFO_FILE
+    peers = directory / PEERS_FILE
+    info = directory / INFO_FILE
     try:
         make_private_directory(directory)
         if not info.exists():
@@ -106,7 +109,8 @@ def recover_from_file(directory: Path, store: Store, machine: Machine, server_id
             return False
         if not peers.exists():
             return False
-        raw, modified_ns = peers.read_bytes(), peers.stat().st_mtime_ns
+        raw = peers.read_bytes()
+        modified_ns = peers.stat().st_mtime_ns
     except OSError as error:
         raise StorageError(f"cannot use the directory {directory}: {error}") from error
     # Identifies this file, so that the recovery is not repeated if a crash prevents its deletion.

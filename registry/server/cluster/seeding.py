@@ -53,7 +53,8 @@ def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: 
     """Prepare the store of the server that starts with data: restore `dump` into it, and record
     `servers` as the cluster. Raises `StorageError`."""
     machine = StateMachine(store, report=log_failure)
-    digest, rows = b"", RowReader(SCHEMA.modules)
+    digest = b""
+    rows = RowReader(SCHEMA.modules)
 
     def apply(command: Command) -> None:
         data = encode_command(command.stamped(now_ms()))

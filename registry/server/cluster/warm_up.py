@@ -53,7 +53,8 @@ async def warm_up(state: ReplicatedState, gossip: Gossip, syncs: AgentSyncs) -> 
 async def _wait_for_agents(
     state: ReplicatedState, gossip: Gossip, syncs: AgentSyncs, loss: DataLoss
 ) -> None:
-    began_s, lull_s = time.monotonic(), 0.0
+    began_s = time.monotonic()
+    lull_s = 0.0
     if loss.cause != "restore" or any(map(_is_agent_of_consul, gossip.members())):
         gossip.announce_leader()  # agents of Consul sync at this event
         await asyncio.sleep(ARRIVAL_S)

@@ -173,7 +173,8 @@ class Comparer:
 
     async def _compare(self, run: _Run) -> None:
         await self.consensus.mark(MARK + run.id.encode())
-        index, at_ms = self.local.index_of(run.id), now_ms()
+        index = self.local.index_of(run.id)
+        at_ms = now_ms()
         servers = self._server_ids()
         answers = await asyncio.gather(*(self._fetch(each, run) for each in servers))
         await self._exchange()  # first learn the results of earlier leaders' comparisons
@@ -183,11 +184,13 @@ class Comparer:
 
     async def _fetch(self, server_id: str, run: _Run) -> Digests | str:
         """Return a server's digests, or why it has given none."""
-        rows, since_s = None, time.monotonic()
+        rows = None
+        since_s = time.monotonic()
         try:
             while (answer := await self._ask_digest(server_id, run.id)).tables is None:
                 if answer.rows != rows:
-                    rows, since_s = answer.rows, time.monotonic()
+                    rows = answer.rows
+                    since_s = time.monotonic()
                     run.rows[server_id] = rows or 0
                 elif rows is None and time.monotonic() - since_s > LAG_MAX_S:
                     return "is too far behind the leader"
@@ -234,7 +237,8 @@ class Comparer:
         if self._known == before:
             return
         for server_id, finding in self._known.servers.items():
-            name, former = self.consensus.name_of(server_id), before.servers.get(server_id)
+            name = self.consensus.name_of(server_id)
+            former = before.servers.get(server_id)
             if finding.tables and finding != former:
                 logger.error(
                     'the state of a server differs from %s; see "Servers that differ" in '

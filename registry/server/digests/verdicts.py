@@ -118,7 +118,8 @@ def verdicts(known: Findings, names: Mapping[str, str]) -> list[ServerVerdict]:
         return [ServerVerdict(*each, "not-compared", ALONE, nothing) for each in names.items()]
     found = []
     for server, name in sorted(names.items(), key=lambda each: each[1]):
-        finding, reason = known.servers.get(server, nothing), known.reasons.get(server, "")
+        finding = known.servers.get(server, nothing)
+        reason = known.reasons.get(server, "")
         if finding.tables:
             found.append(ServerVerdict(server, name, "different", reason, finding))
         elif finding is not nothing and finding.comparison == known.last:

@@ -26,7 +26,8 @@ class AddressBook:
 
     def __init__(self, datacenter: str, stored_name: Callable[[str], str] = str) -> None:
         """`stored_name` is the fallback of `name_of` for a server that gossip has not listed."""
-        self._datacenter, self._stored_name = datacenter, stored_name
+        self._datacenter = datacenter
+        self._stored_name = stored_name
         # Server id -> node name. Kept after the server leaves gossip, while Raft still lists it.
         self._names: dict[str, str] = {}
         self._members: dict[str, ServerMember] = {}  # by name; without members that have left
@@ -112,7 +113,8 @@ class AddressBook:
         All servers must choose the same one: the member at the address in the Raft configuration,
         else the one that was chosen before.
         """
-        configured, known = self._configured.get(server_id), self._holders.get(server_id)
+        configured = self._configured.get(server_id)
+        known = self._holders.get(server_id)
         known_name = None if known is None else known.name
         return min(claimants, key=lambda m: (m.rpc_address != configured, m.name != known_name))
 

@@ -73,7 +73,8 @@ def classify(method: str, body: bytes) -> tuple[Urgency, str]:
     try:
         if method == RelayCall.method:
             relay = RelayCall.from_body(body)
-            method, body = relay.relayed, relay.content
+            method = relay.relayed
+            body = relay.content
         if method == WITH_TOKEN:
             envelope = decode(body, TokenEnvelope)
             method, body = envelope.method, envelope.body

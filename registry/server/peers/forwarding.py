@@ -142,7 +142,8 @@ class Forwarding:
             if self.consensus.is_refusing:
                 raise NotServing
             began = loop.time()
-            leader, changed = self.consensus.leader_id, self._changed
+            leader = self.consensus.leader_id
+            changed = self._changed
             try:
                 if self.consensus.is_leader:
                     return await answer()

@@ -64,7 +64,8 @@ class Members:
         #: Like `changes`, but only for members that are servers, or were until this change.
         self.server_changes = Publisher[Member]()
         self._server_names: set[str] = set()
-        self._datacenter, self._own = datacenter, {own_id: own_name}
+        self._datacenter = datacenter
+        self._own = {own_id: own_name}
         self._servers: list[ServerMember] | None = None
 
     def member_changed(self, member: Member) -> None:

@@ -19,7 +19,8 @@ class Peers:
     """Finds other servers by id, and asks them."""
 
     def __init__(self, own_id: str, addresses: AddressBook, pool: Pool) -> None:
-        self._own_id, self._pool = own_id, pool
+        self._own_id = own_id
+        self._pool = pool
         #: The current address of a server; the Raft configuration may not have it yet.
         self.address_of = addresses.address_of
         self.addresses_of = addresses.addresses_of

@@ -55,7 +55,8 @@ class ResultCursors:
         if caller not in self._cursors:
             self._cursors[caller] = {}
             caller.on_end.append(lambda: self._forget(caller))
-        handle, pieces = new_handle(), pages.pieces
+        handle = new_handle()
+        pieces = pages.pieces
         content_id = id(pieces[0]) if pieces else 0
         memory = Claim(self._memory, current_caller.get(), partial(self._drop, caller, handle))
         self._cursors[caller][handle] = _Cursor(

@@ -52,7 +52,9 @@ class CacheValidator:
         authorizer: Authorizer | None,
         count: Callable[[int], None],
     ) -> None:
-        self.machine, self.reads, self.count = machine, reads, count
+        self.machine = machine
+        self.reads = reads
+        self.count = count
         self._authorizer = authorizer
 
     def last_contact_ms(self, options: ReadOptions) -> int | None:

@@ -94,7 +94,8 @@ def _field_of(hint: Any) -> FilterField | None:
     """Return the type of a field with this annotation, or None if it is untyped."""
     if hint in (str, int, bool, Any):
         return None if hint is Any else hint
-    origin, parts = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    parts = get_args(hint)
     if origin is Annotated:
         return _settings_of(parts[1])
     if origin is dict:
@@ -153,7 +154,8 @@ def _parsed(expression: str) -> Tree[Any]:
 
 def _syntax_error(error: Any) -> str:
     """Return line, column and offset of a syntax error."""
-    line, column = getattr(error, "line", -1), getattr(error, "column", -1)
+    line = getattr(error, "line", -1)
+    column = getattr(error, "column", -1)
     position = getattr(error, "pos_in_stream", None)
     if position is None or line is None or line < 0:
         return "unexpected end of the expression"
@@ -266,7 +268,8 @@ def _compile_match(tree: Any, selectors: Selectors, work: _Compilation) -> Predi
     selector, token, *value = children
     # Treat "x contains v" as "v in x", which is also how error messages name it.
     operator = token.type.replace("CONTAINS", "IN")
-    form, negated = operator.replace("NOT_", ""), "NOT_" in operator
+    form = operator.replace("NOT_", "")
+    negated = "NOT_" in operator
     path, field = _resolve(tuple(map(_text, selector.children)), selectors)
     if form not in _FORMS.get(field if isinstance(field, type) else type(field), ()):
         shown = operator.replace("_", " ").title()

@@ -27,7 +27,8 @@ class FolderListings(QueryCache):
     kind = KvKeys
 
     def __init__(self, machine: StateMachine) -> None:
-        self._machine, self._reader = machine, FirstSlice(machine.reader)
+        self._machine = machine
+        self._reader = FirstSlice(machine.reader)
 
     def covers(self, query: KvKeys, permissions: Permissions) -> bool:
         return bool(query.separator and query.prefix)
@@ -48,7 +49,8 @@ class FolderListings(QueryCache):
     def _highest_index(self, prefix: bytes) -> int | None:
         """The index of the last change below the prefix, or None. Raises `TakesLong`."""
         self._reader.begin()
-        recent, highest = self._machine.recent, 0
+        recent = self._machine.recent
+        highest = 0
         for key, batch_index in self._reader.through(recent.latest_keys()):
             if highest >= batch_index:
                 break

@@ -142,7 +142,9 @@ class _CachedList:
     def _note_changes(self, machine: StateMachine) -> None:
         """Add the keys or nodes written since the last read to `changed`. If they are unknown or
         too many, empty the list, so that it is read from scratch."""
-        recent, part, index = machine.recent, self.part, self.as_of
+        recent = machine.recent
+        part = self.part
+        index = self.as_of
         self.as_of = machine.index
         if part.kind == "service":
             if recent.after(index, part) == ():
@@ -171,7 +173,8 @@ class _CachedList:
         """Replace the rows of one key or node. Unchanged rows keep their cached JSON."""
         low = bisect_left(self.rows, name, key=_name_of)
         high = bisect_right(self.rows, name, low, key=_name_of)
-        old, new = self.rows[low:high], []
+        old = self.rows[low:high]
+        new = []
         known = {_encode(each.row): each for each in old}
         for _, row in found:
             raw = _encode(row)
@@ -187,7 +190,8 @@ class ListCache(QueryCache):
 
     def __init__(self, machine: StateMachine, reader: FirstSlice) -> None:
         """The caller must call `reader.begin` before each `find`."""
-        self._machine, self._reader = machine, reader
+        self._machine = machine
+        self._reader = reader
         self._generation = machine.generation
         self._lists = BoundedDict[tuple[type, Followed], _CachedList](BYTES_MAX)
 
@@ -207,7 +211,8 @@ class ListCache(QueryCache):
         self, query: _CachedQuery, permissions: Permissions
     ) -> tuple[int, SharedRows] | None:
         """Answer from the cached list, or return None. Raises `TakesLong`, and never suspends."""
-        part, reader = _PARTS[type(query)](query), self._reader
+        part = _PARTS[type(query)](query)
+        reader = self._reader
         if part is None or (cached := self._current(query, part, reader)) is None:
             return None
         rows = [each.row for each in cached]

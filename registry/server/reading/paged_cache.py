@@ -123,11 +123,14 @@ class PagedCache(QueryCache):
 
     async def find(self, query: Any, permissions: Permissions) -> tuple[int, Any]:
         """Like `Query.run_as`, on the state at the moment of this call."""
-        machine, key = self._machine, self.list_name(query)
+        machine = self._machine
+        key = self.list_name(query)
         if self._generation != machine.generation:
             self._generation = machine.generation
             self._lists.clear()
-        generation, index, known = machine.generation, machine.index, self._lists.get(key)
+        generation = machine.generation
+        index = machine.index
+        known = self._lists.get(key)
         changed = None if known is None else self._changed_names(known)
 
         def read(reader: LongReader) -> tuple[_Version, tuple[int, Any]]:
@@ -195,10 +198,13 @@ def _paged(rows: Iterable[NamedRow]) -> Iterator[CachedPage]:
         page.append(row)
         size += len(row[1])
         if not full_count and size >= PAGE_BYTES:
-            full_count, full_size = len(page), size
+            full_count = len(page)
+            full_size = size
         if full_count and size - full_size >= PAGE_BYTES // 2:
             yield _cached_page(page[:full_count])
-            page, size, full_count = page[full_count:], size - full_size, 0
+            page = page[full_count:]
+            size = size - full_size
+            full_count = 0
     if page:
         yield _cached_page(page)
 

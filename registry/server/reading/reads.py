@@ -117,8 +117,10 @@ class Reads:
         """
         self._access = access
         self._acl_mode_check = acl_mode_check if access is None else None
-        self._machine, self._freeze_at_start = machine, machine.freeze
-        self._reader, self._first_slice = machine.reader, FirstSlice(machine.reader)
+        self._machine = machine
+        self._freeze_at_start = machine.freeze
+        self._reader = machine.reader
+        self._first_slice = FirstSlice(machine.reader)
         lists = ListCache(machine, self._first_slice)
         catalog = NodeList(machine), CheckLists(machine), ServiceList(machine)
         own_caches = lists, FolderListings(machine), *catalog
@@ -130,7 +132,8 @@ class Reads:
         self.failures = Publisher[Exception]()
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
-        self._has_own_checks, self._cold = has_own_checks, cold
+        self._has_own_checks = has_own_checks
+        self._cold = cold
 
     def read(
         self, query: Query[T], options: ReadOptions, token: str = ""
@@ -156,8 +159,10 @@ class Reads:
         """Run the query after each change of its topics, until there is a result to return."""
         await self._validate_waiting(query, options, token)
         now_s = asyncio.get_running_loop().time
-        deadline, lag_ends = now_s() + options.wait_ms / 1000, now_s() + LAG_S
-        generation, has_slept = self._machine.generation, False
+        deadline = now_s() + options.wait_ms / 1000
+        lag_ends = now_s() + LAG_S
+        generation = self._machine.generation
+        has_slept = False
         # Also wake when leadership changes, because a deposed leader that is cut off sees no more
         # writes that could wake the read.
         role = (LEADERSHIP,) if _needs_leader(options) or self._is_ahead(options) else ()

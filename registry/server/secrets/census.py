@@ -123,13 +123,15 @@ class StateCensus:
         reader = self._machine.reader
         version = self._machine.generation, max_index(reader, SECRETS_INDEX)
         if recount or version != self._last_version or not self._last.are_all_needed(reader):
-            census, snapshot = KeyCensus(), self._machine.snapshot()
+            census = KeyCensus()
+            snapshot = self._machine.snapshot()
 
             def scan(throttle: Throttle) -> None:
                 with closing(snapshot):
                     census.scan(snapshot, throttle)
 
             await in_background(scan, is_urgent=True)  # urgent: a server's promotion may wait
-            self._last, self._last_version = census, version
+            self._last = census
+            self._last_version = version
             self._rests_until_s = time.monotonic() + census.rows_read // ROWS_PER_REST_S
         return self._last.needed

@@ -41,7 +41,8 @@ class Encryptor:
 
     def __init__(self, services: Iterable[KeyService], service: str, key_file: str) -> None:
         self._services = {each.name: each for each in services}
-        self._service, self._key_file = service, key_file
+        self._service = service
+        self._key_file = key_file
         self._current: tuple[bytes, AESGCM] | None = None
         self._uses = 0
         self._wrapping = asyncio.Lock()
@@ -76,7 +77,8 @@ class Encryptor:
     async def try_keys(self, needed: Sequence[NeededKey]) -> ServerKeys:
         """Test which of the `needed` keys this server can use. This bypasses the cache of data
         keys, which could hide a missing key until the next restart."""
-        loaded, missing = await self._loaded(), {}
+        loaded = await self._loaded()
+        missing = {}
         for key in needed:
             try:
                 for wrapped in key.samples:
@@ -99,13 +101,15 @@ class Encryptor:
     async def _data_key(self) -> tuple[bytes, AESGCM]:
         async with self._wrapping:
             if self._current is None or self._uses >= USES_MAX:
-                service, data_key = self._named(self._service), AESGCM.generate_key(256)
+                service = self._named(self._service)
+                data_key = AESGCM.generate_key(256)
                 wrapped = await service.wrap(data_key, self._key_file)
                 # Test the round trip, or a faulty key service could store secrets that can never be
                 # read.
                 if await service.unwrap(wrapped, self._key_file) != data_key:
                     raise SecretUnavailable(f'the key service "{service.name}" returns wrong keys')
-                self._current, self._uses = (wrapped, AESGCM(data_key)), 0
+                self._current = (wrapped, AESGCM(data_key))
+                self._uses = 0
             self._uses += 1
             return self._current
 

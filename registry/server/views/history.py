@@ -75,7 +75,8 @@ def pieces(view: int, steps: Iterable[Sequence[Edit]]) -> Iterator[Piece]:
         for edit in step:
             if size >= PIECE_BYTES:
                 yield Piece(view, edits, is_last=False)
-                edits, size = [], 0
+                edits = []
+                size = 0
             edits.append(edit)
             size += _EDIT_BYTES + (len(edit) if type(edit) is bytes else 0)
         yield Piece(view, edits, is_last=True)

@@ -135,7 +135,9 @@ class SharedResults:
     def __init__(
         self, machine: StateMachine, reads: Reads, memory: Budget, recorder: Recorder
     ) -> None:
-        self._machine, self._reads, self._memory = machine, reads, memory
+        self._machine = machine
+        self._reads = reads
+        self._memory = memory
         self._recorder = recorder
         self._results: dict[bytes, SharedResult] = {}
         self._by_topic = TopicIndex(self._touch)
@@ -157,7 +159,8 @@ class SharedResults:
         self, follower: Follower, query: Query, resolved: ResolvedToken | None, token: str
     ) -> Audience:
         """Subscribe `follower` to the query, and return the `Audience` for its token's rules."""
-        name, caller = encode_query(query), current_caller.get()
+        name = encode_query(query)
+        caller = current_caller.get()
         if (result := self._results.get(name)) is None:
             result = self._results[name] = SharedResult(name, query)
             result.memory = self._claim(caller, result.audiences.values())
@@ -212,7 +215,8 @@ class SharedResults:
 
     async def _refresh(self, result: SharedResult) -> None:
         now_s = asyncio.get_running_loop().time
-        began_s, has_changed = now_s(), result.touches > result.touches_read
+        began_s = now_s()
+        has_changed = result.touches > result.touches_read
         result.is_awaited.clear()
         try:
             if has_changed:
@@ -239,7 +243,8 @@ class SharedResults:
         topics = view_topics(result.query, self._machine.reader, result.further_topics)
         self._by_topic.remove(result, result.topics)
         self._by_topic.add(result, topics)
-        result.topics, result.further_topics = topics, {}
+        result.topics = topics
+        result.further_topics = {}
         result.touches_read, result.as_of = result.touches, self._machine.index
         result.due = dict.fromkeys(result.audiences.values())
 
@@ -262,7 +267,8 @@ class SharedResults:
                 _fail([audience], error)
 
     async def _update(self, audience: Audience, diffs: _Diffs) -> None:
-        result, history = audience.result, audience.history
+        result = audience.result
+        history = audience.history
         self._validate_captured(audience)
         content = await self._read(audience)
         self._validate_captured(audience)
@@ -281,7 +287,8 @@ class SharedResults:
 
     def _validate_captured(self, audience: Audience) -> None:
         """End the views if a prepared query now has another token. Agents then open them again."""
-        query, captured = audience.result.query, audience.captured
+        query = audience.result.query
+        captured = audience.captured
         if captured and captured != query.captured_token(self._machine.reader):
             raise PermissionDenied
 
@@ -297,7 +304,8 @@ class SharedResults:
 
     def _advance(self, audience: Audience, content: Content, edits: list[Edit]) -> None:
         """Give the audience a new result. Audiences with equal results share the rows."""
-        variants, version = audience.result.variants, content.version
+        variants = audience.result.variants
+        version = content.version
         _leave_variant(audience)
         if (variant := variants.get(version.digest)) is None:
             variant = variants[version.digest] = _Variant(content)
@@ -320,7 +328,8 @@ async def _edits(old: Content, new: Content, diffs: _Diffs) -> list[Edit]:
 
 def _leave_variant(audience: Audience) -> None:
     if audience.history is not None:
-        variants, digest = audience.result.variants, audience.history.content.version.digest
+        variants = audience.result.variants
+        digest = audience.history.content.version.digest
         del variants[digest].audiences[audience]
         if not variants[digest].audiences:
             variants.pop(digest).memory.release()

@@ -89,7 +89,8 @@ def row_decoder(kind: type[Query]) -> Callable[[bytes], Any]:
 @functools.cache
 def _shape(kind: type[Query]) -> tuple[object, Callable[[bytes], Any]]:
     row = result_type(kind)
-    container, arguments = typing.get_origin(row), typing.get_args(row)
+    container = typing.get_origin(row)
+    arguments = typing.get_args(row)
     if container is list:
         row = arguments[0]
     elif container is dict:
@@ -115,7 +116,8 @@ async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> C
 
 def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content | None:
     """Encode the rows, or return None if they exceed `bytes_max`."""
-    encoded, size = [], 0
+    encoded = []
+    size = 0
     digest = hashlib.sha256(_encode((result.index, result.filtered)))
     for row in rows:
         encoded.append(raw := _encode(row))
@@ -159,7 +161,8 @@ def edits(old: Iterable[bytes], new: Iterable[bytes]) -> Iterator[Edit]:
 
 async def edits_between(old: Content, new: Content) -> list[Edit]:
     """Return all `edits`. For long results they are computed in the background."""
-    rows, size = max(len(old.rows), len(new.rows)), max(old.version.size, new.version.size)
+    rows = max(len(old.rows), len(new.rows))
+    size = max(old.version.size, new.version.size)
     if rows <= ROWS_ON_LOOP_MAX and size <= BYTES_ON_LOOP_MAX:
         return list(edits(old.rows, new.rows))
     return await in_background(

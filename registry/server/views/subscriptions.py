@@ -93,8 +93,11 @@ class _FollowedView:
     """One view of one agent. Implements `Follower`."""
 
     def __init__(self, subscription: _Subscription, follow: Follow, query: Query) -> None:
-        self.subscription, self.query = subscription, query
-        self.id, self.token, self.caller = follow.view, follow.token, current_caller.get()
+        self.subscription = subscription
+        self.query = query
+        self.id = follow.view
+        self.token = follow.token
+        self.caller = current_caller.get()
         #: The digest and log index of the agent's result, once it has the updates sent so far.
         self.digest, self.position = follow.digest, follow.position
         self.is_of_former_cluster = follow.is_of_former_cluster
@@ -122,7 +125,8 @@ class _Subscription:
     """The views of one connection."""
 
     def __init__(self, hub: Subscriptions, node: str) -> None:
-        self._hub, self._node = hub, node
+        self._hub = hub
+        self._node = node
         self.views: dict[int, _FollowedView] = {}
         self.wake = asyncio.Event()
         self.is_closed = False
@@ -211,7 +215,8 @@ class _Subscription:
             status = has_leader, bool(self._behind)
             if updates or status != self._status or now_s() >= ends_s:
                 self._status = status
-                acl_index, health = self._hub.acl_index(), self._hub.health_of(self._node)
+                acl_index = self._hub.acl_index()
+                health = self._hub.health_of(self._node)
                 return Updates(
                     updates, has_leader, last_contact_ms, bool(self._behind), acl_index, health
                 )
@@ -270,10 +275,12 @@ class _Subscription:
             return iter([Ended(view.id, fault_of(error), _terms_of(resolved))])
         if result.history is None or not result.reaches(view.position):
             return iter(())  # the running read will mark the view as due again
-        version, steps = result.history.content.version, result.history.steps_from(view.digest)
+        version = result.history.content.version
+        steps = result.history.steps_from(view.digest)
         if view.is_confirmed and not steps:
             return iter(())
-        view.digest, view.is_confirmed = version.digest, True
+        view.digest = version.digest
+        view.is_confirmed = True
         view.position = max(view.position, result.as_of)
         return chain(pieces(view.id, steps), [Current(view.id, version, view.position, view.terms)])
 
@@ -294,7 +301,9 @@ class _Subscription:
             result = hub.results.join(view, view.query, resolved, view.token)
             if result is not view.result:
                 self.leave_result(view)
-            view.result, view.resolved, view.is_confirmed = result, resolved, False
+            view.result = result
+            view.resolved = resolved
+            view.is_confirmed = False
             view.own, view.terms = own, _terms_of(own)
             # Require our current log index of any server that the agent switches to, so that it
             # cannot serve this view with older permissions.
@@ -315,8 +324,11 @@ class Subscriptions:
         recorder: Recorder,
     ) -> None:
         """`access` is None while access control is off. `admit` applies the rate limits."""
-        self.machine, self.access = machine, access
-        self._consensus, self._reads, self._admit = consensus, reads, admit
+        self.machine = machine
+        self.access = access
+        self._consensus = consensus
+        self._reads = reads
+        self._admit = admit
         self.memory = Budget(BYTES_MAX, "views of agents")
         self.results = SharedResults(machine, reads, self.memory, recorder)
         self.waking = Backlog[_Subscription](lambda each: each.wake.set(), _WOKEN_PER_ITERATION)

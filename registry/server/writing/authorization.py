@@ -39,7 +39,8 @@ class Authorization(msgspec.Struct, frozen=True):
         if not self.consensus.try_lease_read():
             await self.state.admit(ReadOptions())  # a new leader may not have applied a revocation
             await continue_in_turn(write.command)
-        command, authorizer = write.command, self.authorizer
+        command = write.command
+        authorizer = self.authorizer
         if self.primary is not None and self.primary.is_for_primary(command):
             return await self.primary.write_in_primary(command, write.token)
         if authorizer.needs_preparation(write.token):
@@ -49,7 +50,8 @@ class Authorization(msgspec.Struct, frozen=True):
 
     def _authorized(self, write: Write) -> Write:
         resolved = self.authorizer.resolved(write.token, write.command.ignores_token)
-        permissions, command = resolved.permissions, _with_origin(write.command, resolved)
+        permissions = resolved.permissions
+        command = _with_origin(write.command, resolved)
         checked = CheckedPermissions(permissions) if command.is_contested else None
         command.authorize(checked or permissions, self.state.machine.reader)
         # Pass on the checked permissions, so that `apply` can refuse the command if it needs others
@@ -63,7 +65,8 @@ class Authorization(msgspec.Struct, frozen=True):
 
 def _with_origin(command: Command, resolved: ResolvedToken) -> Command:
     """Set the command's accessor from its token, so that a caller cannot forge the author."""
-    sent, accessor = command.origin, resolved.permissions.accessor
+    sent = command.origin
+    accessor = resolved.permissions.accessor
     return replace(command, origin=replace(sent, accessor=accessor) if sent else resolved.origin)
 
 

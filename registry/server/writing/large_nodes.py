@@ -91,6 +91,7 @@ def _groups(
             weight += len(held_keys(reader, part.id, most)) // _LOCKS_EACH
         if weight >= GROUP_MAX:
             yield group
-            group, weight = [], 0
+            group = []
+            weight = 0
     if group:
         yield group

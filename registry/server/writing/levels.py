@@ -23,7 +23,10 @@ class FeatureLevels:
     def __init__(
         self, consensus: ClusterConsensus, reader: Reader, members: Members, own: LocalServerFacts
     ) -> None:
-        self._consensus, self._reader, self._members, self._own = consensus, reader, members, own
+        self._consensus = consensus
+        self._reader = reader
+        self._members = members
+        self._own = own
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is cached until a server changes.
         self._level_found: tuple[int, Configuration] | None = None
@@ -56,7 +59,8 @@ class FeatureLevels:
             return
         needs = level, self._consensus.configuration
         if needs != self._level_found:
-            servers, members = needs[1].servers, self._members.servers()
+            servers = needs[1].servers
+            members = self._members.servers()
             if state_level(self._reader) >= level:
                 # Skip servers that gossip has forgotten. They were checked when the state was
                 # raised to this level.

@@ -26,7 +26,8 @@ async def wait_for_node(
     machine: StateMachine, pool: MemberPool, write: Write, proceed: Proceed
 ) -> Any:
     assert isinstance(write.command, SessionCreate)
-    node, ends_s = write.command.node, time.monotonic() + WAIT_S
+    node = write.command.node
+    ends_s = time.monotonic() + WAIT_S
     while get_check(machine.reader, node, SERF_CHECK_ID) is None and _is_alive(pool, node):
         with machine.topics.waiting((node_checks_topic(node),)) as changed:
             if not await is_set_within(changed.event, ends_s - time.monotonic()):

@@ -51,7 +51,9 @@ class Proposer:
     def __init__(
         self, consensus: Consensus, machine: StateMachine, levels: FeatureLevels, recorder: Recorder
     ) -> None:
-        self._consensus, self._machine, self._levels = consensus, machine, levels
+        self._consensus = consensus
+        self._machine = machine
+        self._levels = levels
         #: Clients may fill three quarters of the proposal queue. The rest is for the leader's own
         #: commands.
         self._budget = CallBudget(scale=3, is_patient=True)

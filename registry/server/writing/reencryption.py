@@ -53,11 +53,13 @@ def _next_secrets(reader: Reader, start: bytes) -> tuple[list[tuple[bytes, bytes
     found: list[tuple[bytes, bytes, bytes]] = []
     rows = size = 0
     for table in SECRET_TABLES:
-        first, stop = max(start, table.prefix), prefix_stop(table.prefix) or b""
+        first = max(start, table.prefix)
+        stop = prefix_stop(table.prefix) or b""
         for row, raw in reader.scan(first, stop, limit=ROWS_MAX + 1) if first < stop else ():
             if rows == ROWS_MAX or size >= _BYTES_MAX:
                 return found, row
-            rows, size = rows + 1, size + len(raw)
+            rows = rows + 1
+            size = size + len(raw)
             if sealed := table.sealed(raw):
                 found.append((row, table.key(row, raw), sealed))
     return found, b""

@@ -69,7 +69,9 @@ class WriteSteps:
     """Runs each write through the steps that cover its command, and then through `last`."""
 
     def __init__(self, consensus: Consensus, steps: Sequence[WriteStep], last: Proceed) -> None:
-        self._consensus, self._steps, self._last = consensus, steps, last
+        self._consensus = consensus
+        self._steps = steps
+        self._last = last
         self._chains: dict[type[Command], Proceed] = {}
 
     def write(self, command: Command[T], token: str) -> Awaitable[T | Refused]:

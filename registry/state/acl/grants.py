@@ -154,9 +154,11 @@ class OutdatedGrants(AclQuery[list[int]], tag="acl-outdated", frozen=True):
 
 def _proofs_now(reader: Reader, accessor: str) -> list[bytes]:
     if accessor == ANONYMOUS_ACCESSOR:
-        secrets, grant = ["", ANONYMOUS_SECRET], grant_of(reader, "")
+        secrets = ["", ANONYMOUS_SECRET]
+        grant = grant_of(reader, "")
     elif (token := find_token(reader, accessor)) is not None:
-        secrets, grant = [token.secret_id], grant_of_token(reader, token)
+        secrets = [token.secret_id]
+        grant = grant_of_token(reader, token)
     else:
         return []
     return [proof_of(token_digest(each), grant) for each in secrets] if grant else []

@@ -89,7 +89,8 @@ class GetReplicas(AclQuery[Replicas], tag="acl-replicas", frozen=True, kw_only=T
         permissions.validate("acl", "", "write" if self.kind == "token" else "read")
 
     def run(self, reader: Reader) -> tuple[int, Replicas]:
-        index, ids = acl_index(reader), dict.fromkeys(self.ids)
+        index = acl_index(reader)
+        ids = dict.fromkeys(self.ids)
         if self.kind == "policy":
             policies = (POLICIES.get(reader, each) for each in ids)
             return index, Replicas(policies=tuple(filter(None, policies)))

@@ -77,7 +77,8 @@ class TokenMaker(AclCommand[T_co], frozen=True, kw_only=True):
     new_secret: str = ""
 
     def stamped(self, now_ms: int) -> Self:
-        accessor, secret = str(uuid.uuid4()), str(uuid.uuid4())
+        accessor = str(uuid.uuid4())
+        secret = str(uuid.uuid4())
         return replace(self, now_ms=now_ms, new_accessor=accessor, new_secret=secret)
 
     def completed(self, token: Token) -> Token:
@@ -211,7 +212,8 @@ _SECRETS: Final = Table("acl-secrets", _Pointer)
 _EXPIRY: Final = Table("acl-expiry", _Pointer)
 LOGINS: Final = Table("acl-logins", _Pointer)
 # A restore finds tables by scanning module variables, so each table needs a variable.
-_POLICY_NAMES, _ROLE_NAMES = POLICIES.names, ROLES.names
+_POLICY_NAMES = POLICIES.names
+_ROLE_NAMES = ROLES.names
 
 
 def acl_index(reader: Reader) -> int:

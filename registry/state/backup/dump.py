@@ -80,7 +80,8 @@ def _payloads(reader: Reader) -> Iterator[bytes]:
         size += len(key) + len(value)
         if size >= _FRAME_BYTES:
             yield _encode_pairs(pairs)
-            pairs, size = [], 0
+            pairs = []
+            size = 0
     if pairs:
         yield _encode_pairs(pairs)
 
@@ -118,7 +119,8 @@ def _pairs(frame: bytes) -> Iterator[Pair]:
 
 def _frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield whole frames with their headers. The chunks may be split anywhere."""
-    source, rest = iter(chunks), bytearray()
+    source = iter(chunks)
+    rest = bytearray()
 
     def has(size: int) -> bool:
         while len(rest) < size and (chunk := next(source, None)) is not None:

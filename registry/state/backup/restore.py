@@ -64,7 +64,8 @@ TOPIC: Final[Topic] = table_topic("restore")
 
 # The key range of the restore's own bookkeeping. These rows survive the switch, and a backup's rows
 # in this range are ignored.
-_RESTORE_ROWS, _RESTORE_ROWS_STOP = STATE + b"restore", STATE + b"restorf"
+_RESTORE_ROWS = STATE + b"restore"
+_RESTORE_ROWS_STOP = STATE + b"restorf"
 _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")

@@ -28,7 +28,8 @@ class BadRow(Rejected):
     """A row is invalid, or its table is unknown."""
 
     def __init__(self, table: str, key: bytes, reason: str) -> None:
-        self.table, self.key = table, key
+        self.table = table
+        self.key = key
         name = key.replace(b"\x00\x00", b"/").rstrip(b"/").decode("utf-8", "backslashreplace")
         super().__init__(f'table "{table}", row "{name[:_SHOWN_MAX]}": {reason}')
 

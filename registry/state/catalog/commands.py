@@ -133,7 +133,8 @@ class Register(Command[bool], tag="catalog-register", frozen=True, kw_only=True)
     checks: tuple[Check, ...] = ()
 
     is_contested = True
-    rpc_name, timer = "Catalog.Register", "catalog.register"
+    rpc_name = "Catalog.Register"
+    timer = "catalog.register"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if refused := node_refusal(self.node, self.id):  # as in Consul, validate before ACLs
@@ -159,9 +160,12 @@ class Register(Command[bool], tag="catalog-register", frozen=True, kw_only=True)
         existing = get_node(reader, self.node)
         if existing is not None and self.skip_node_update:
             return None
-        tagged_addresses, meta, locality = self.tagged_addresses, self.node_meta, self.locality
+        tagged_addresses = self.tagged_addresses
+        meta = self.node_meta
+        locality = self.locality
         if existing is not None and self.keep_node_details:
-            tagged_addresses, meta = existing.tagged_addresses, existing.meta
+            tagged_addresses = existing.tagged_addresses
+            meta = existing.meta
             locality = existing.locality
         node = Node(
             node=self.node,
@@ -220,7 +224,8 @@ class FailCheck(Command[None], tag="catalog-fail-check", frozen=True, kw_only=Tr
         validate_node_write(permissions, reader, self.node)
 
     def apply(self, tx: Transaction) -> Refused | None:
-        sent, known = self.check, get_check(tx, self.node, self.check.check_id)
+        sent = self.check
+        known = get_check(tx, self.node, self.check.check_id)
         is_gossip = fold(sent.check_id) == fold(SERF_CHECK_ID)
         if is_gossip or fold(sent.service_id) == SERVERS_SERVICE_ID:
             return None
@@ -248,7 +253,8 @@ class Deregister(Command[bool], tag="catalog-deregister", frozen=True, kw_only=T
     check_id: str = ""
 
     is_contested = True
-    rpc_name, timer = "Catalog.Deregister", "catalog.deregister"
+    rpc_name = "Catalog.Deregister"
+    timer = "catalog.deregister"
     has_size_limits = False
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
@@ -501,7 +507,8 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
 
 
 def _store_drain(tx: Transaction, service: Service) -> None:
-    wanted, stored = drain_check(service), get_check(tx, service.node, DRAIN_PREFIX + service.id)
+    wanted = drain_check(service)
+    stored = get_check(tx, service.node, DRAIN_PREFIX + service.id)
     if wanted and not _is_same(wanted, stored):
         _store_check(tx, tx.with_indexes(wanted, stored), stored)
     elif stored and not wanted:
@@ -549,7 +556,8 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
 def _unlink_instance(tx: Transaction, service: Service) -> None:
     """Remove an instance from its service. With the last instance, drop the service's index."""
     name = fold(service.name)
-    start, row = INSTANCES.key(name), INSTANCES.key(name, fold(service.node), fold(service.id))
+    start = INSTANCES.key(name)
+    row = INSTANCES.key(name, fold(service.node), fold(service.id))
     tx.delete(row)
     tx.touch(removal_topic("service", service.name))
     # Look for another instance, first after the deleted row. A node's instances are deleted in key

@@ -62,7 +62,9 @@ def mark_failing_open(reader: Reader, rows: list[InstanceHealth]) -> list[Instan
 
 def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[int]:
     """Return the positions of the non-passing instances to keep, if fewer than `percent` pass."""
-    passing, warning, failed_ms = 0, set[int](), dict[int, int]()
+    passing = 0
+    warning = set[int]()
+    failed_ms = dict[int, int]()
     for at, row in enumerate(rows):
         if not _is_counted(row):
             continue

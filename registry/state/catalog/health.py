@@ -242,10 +242,12 @@ class ServiceHealth(
         """Yield (lower-case node name, instance) for the nodes from `start` up to `stop`."""
         # Walk instances and checks side by side: a check's key starts with its instance's key.
         own = rows_on_nodes(reader, INSTANCE_CHECKS, self.name, start, stop)
-        check, last = next(own, None), None
+        check = next(own, None)
+        last = None
         for key, name, node, service in instances_with_nodes(reader, self.name, start, stop):
             if node is not last:
-                last, shared = node, node_level_checks(reader, node.node)
+                last = node
+                shared = node_level_checks(reader, node.node)
             checks = list(shared)
             while check and (owner := check[0][: len(key)]) <= key:
                 if owner == key:

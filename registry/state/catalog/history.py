@@ -150,7 +150,8 @@ def _forget_former_agent(tx: Transaction, node: Node) -> None:
 
 
 def _update(tx: Transaction, old: Check | None, new: Check | None) -> None:
-    check, now_ms = new or old, tx.now_ms
+    check = new or old
+    now_ms = tx.now_ms
     assert check is not None
     key = fold(check.node), fold(check.check_id)
     if new is None:

@@ -56,7 +56,8 @@ def rows_on_nodes(
     The table must be ordered by service name and node. The returned keys start with the node.
     """
     prefix = table.key(fold(name))
-    end, cut = prefix_stop(prefix) if stop is None else prefix + encode_part(stop), len(prefix)
+    end = prefix_stop(prefix) if stop is None else prefix + encode_part(stop)
+    cut = len(prefix)
     return ((key[cut:], raw) for key, raw in reader.scan(prefix + encode_part(start), end))
 
 
@@ -68,7 +69,8 @@ def rows_by_node(
     In the stored keys, the node's name must come right after `prefix`. The yielded keys lack
     `prefix`.
     """
-    part, name = None, ""
+    part = None
+    name = ""
     for key, raw in rows_under(reader, prefix, b"" if node is None else encode_part(node)):
         if part is None or not key.startswith(part):
             part = key.partition(SEPARATOR)[0] + SEPARATOR
@@ -80,11 +82,14 @@ def instances_with_nodes(
     reader: Reader, name: str, start: bytes, stop: bytes | None
 ) -> Iterator[tuple[bytes, bytes, Node, Service]]:
     """Yield (key, lower-case node name, node, instance) for a service on a range of nodes."""
-    last, node_name, node = b"", b"", None
+    last = b""
+    node_name = b""
+    node = None
     for key, raw in rows_on_nodes(reader, INSTANCES, name, start, stop):
         if (part := key.partition(SEPARATOR)[0] + SEPARATOR) != last:
             stored = reader.get(NODES.prefix + part)
-            last, node_name = part, decode_part(part)
+            last = part
+            node_name = decode_part(part)
             node = None if stored is None else NODES.decode(stored)
         if node is not None:  # a restored state may have an instance without its node
             yield key, node_name, node, INSTANCES.decode(raw)
@@ -151,7 +156,8 @@ def visible_instances(
     """
     if permissions is ALL_PERMISSIONS:
         return answer
-    index, value = answer[0], query.visible(permissions, answer[1])
+    index = answer[0]
+    value = query.visible(permissions, answer[1])
     if value or may_read_name(permissions, reader, name):
         return index, value
     return max_index(reader, "nodes", "services", "checks"), value

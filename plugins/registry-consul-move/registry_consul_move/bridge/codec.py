@@ -158,7 +158,8 @@ def to_json(value: Any, holder: str = "", levels: int = NESTING.maximum) -> Any:
         return [to_json(item, holder, levels - 1) for item in value]
     if not isinstance(value, dict) or holder in _MAPS:
         return value
-    found, local = {}, _LOCAL_FIELDS.get(holder, ())
+    found = {}
+    local = _LOCAL_FIELDS.get(holder, ())
     for name, given in value.items():
         if given is None or name in local:
             continue

@@ -30,7 +30,8 @@ class Memory:
 
     def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
         """Record the bytes that the streams hold in partial requests and unsent replies."""
-        self._unfinished_bytes, self._unsent_bytes = unfinished_bytes, unsent_bytes
+        self._unfinished_bytes = unfinished_bytes
+        self._unsent_bytes = unsent_bytes
         self._report_all()
 
     async def receive(self, sending: Awaitable[RelayedResponse]) -> RelayedResponse:

@@ -127,5 +127,6 @@ class Requests:
                 raise RemoteProtocolError("it sent a request without a valid head") from error
         if self._head is None or (arguments := self._values.take()) is None:
             return None
-        request, self._head = Request(self._head, arguments), None
+        request = Request(self._head, arguments)
+        self._head = None
         return request

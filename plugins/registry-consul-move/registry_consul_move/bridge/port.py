@@ -56,7 +56,8 @@ async def serve(kind: int, context: PluginContext[Settings], connection: ServerC
         await connection.start_tls(authorities=await _further_authorities(context, connection))
         if not (received := await connection.read()):
             return
-        kind, received = received[0], received[1:]
+        kind = received[0]
+        received = received[1:]
         if kind in (Kind.TLS, Kind.APPLICANT):
             raise Rejected("it starts TLS within TLS")
     if kind == Kind.RAFT:

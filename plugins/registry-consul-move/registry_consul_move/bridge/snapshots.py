@@ -24,7 +24,8 @@ from .messages import Values
 from .methods.call import Call, CallError, Reply, validated
 
 _PATH: Final = "/v1/snapshot"
-_SAVE, _RESTORE = 0, 1
+_SAVE = 0
+_RESTORE = 1
 
 #: The time limit for receiving the request, and for discarding the upload of a refused restore.
 _WAIT_S: Final = 30.0

@@ -59,7 +59,9 @@ class Streams:
         *,
         request_bytes_max: int,
     ) -> None:
-        self._connection, self._memory, self._multiplexer = connection, memory, multiplexer
+        self._connection = connection
+        self._memory = memory
+        self._multiplexer = multiplexer
         self._request_bytes_max = request_bytes_max
         self._answer = answer
         self._streams: dict[int, _Stream] = {}

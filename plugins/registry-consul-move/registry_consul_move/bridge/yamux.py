@@ -21,7 +21,10 @@ from registry.errors import RemoteProtocolError
 #: number is a length, a window increment, or the id of a ping.
 HEAD: Final = struct.Struct(">BBHII")
 DATA, WINDOW_UPDATE, PING, GO_AWAY = range(4)
-SYN, ACK, FIN, RST = 1, 2, 4, 8
+SYN = 1
+ACK = 2
+FIN = 4
+RST = 8
 
 WINDOW_BYTES: Final = 256 << 10
 
@@ -90,7 +93,8 @@ class Yamux:
         if not data:
             raise ConnectionResetError("the client has closed the connection")
         self.unanswered_pings = 0
-        data, start = self._head + data, 0
+        data = self._head + data
+        start = 0
         while len(data) - start >= (1 if self._body_bytes_left else HEAD.size):
             if self._body_bytes_left:
                 part = data[start : start + self._body_bytes_left]

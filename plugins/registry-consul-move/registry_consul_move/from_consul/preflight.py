@@ -253,5 +253,6 @@ def _version(member: Member) -> tuple[int, ...]:
 
 
 def some(names: Collection[str]) -> str:
-    shown, rest = ", ".join(sorted(names)[:NAMES_SHOWN]), len(names) - NAMES_SHOWN
+    shown = ", ".join(sorted(names)[:NAMES_SHOWN])
+    rest = len(names) - NAMES_SHOWN
     return f"{shown} and {rest} more" if rest > 0 else shown

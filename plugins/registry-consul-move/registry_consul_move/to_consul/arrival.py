@@ -43,7 +43,8 @@ class Arrivals:
     """
 
     def __init__(self, consul: Client, plan: Plan) -> None:
-        self._consul, self._plan = consul, plan
+        self._consul = consul
+        self._plan = plan
         self._first_coordinates = self._coordinates()
         self.unseen = set(plan.clients)
 

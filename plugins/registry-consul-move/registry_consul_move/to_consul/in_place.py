@@ -153,7 +153,8 @@ class InPlace:
         return plan
 
     def _swap(self, plan: Plan, programs: Mapping[str, str]) -> None:
-        apis, self._written = _apis(self.entry, plan), plan
+        apis = _apis(self.entry, plan)
+        self._written = plan
         if not (left := [each for each in plan.servers if programs[each.name] != "consul"]):
             return
         say_outline(f"Swapping the program on {', '.join(each.name for each in left)}")

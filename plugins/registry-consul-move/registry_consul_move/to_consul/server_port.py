@@ -57,7 +57,8 @@ def greet(host: str, port: int, *, has_tls: bool) -> bool | None:
 def _shake_hands(connection: socket.socket) -> None:
     # Skip certificate verification: only the handshake is tested, and no data is sent.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     connection.sendall(_TLS)
     context.wrap_socket(connection).close()
 

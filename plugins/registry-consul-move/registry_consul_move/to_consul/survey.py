@@ -34,7 +34,9 @@ class Survey:
     """
 
     def __init__(self, ours: Client) -> None:
-        self._ours, cluster, servers = ours, _cluster(ours), peers_of(ours)
+        self._ours = ours
+        cluster = _cluster(ours)
+        servers = peers_of(ours)
         apis = dict(_apis(ours, servers))
         examined = {name: examine(api) for name, api in apis.items()}
         self.found = list(preflight.of_our_side(cluster))
@@ -64,7 +66,8 @@ class Survey:
 
 
 def _cluster(client: Client) -> preflight.Cluster:
-    settings, members = settings_of(facts_of(client)), members_of(client)
+    settings = settings_of(facts_of(client))
+    members = members_of(client)
     return preflight.Cluster(
         settings=settings,
         members=members,

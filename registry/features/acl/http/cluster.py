@@ -74,7 +74,8 @@ async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
 async def replication(request: ApiRequest) -> AclReplicationObject:
     """Return the state of the replication from the primary datacenter."""
     status = await request.agent.backend.ask(AclReplicationCall())
-    success, error = time_text(status.last_success_ms), time_text(status.last_error_ms)
+    success = time_text(status.last_success_ms)
+    error = time_text(status.last_error_ms)
     return AclReplicationObject.of(status, last_success_ms=success, last_error_ms=error)
 
 

@@ -77,7 +77,8 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     examined alone.
     """
     body = await read_body(request, _BODY, "Explain")
-    accessor, given = body.get("accessor_id", "").lower(), body.get("rules")
+    accessor = body.get("accessor_id", "").lower()
+    given = body.get("rules")
     if len(asked := body.get("requests", ())) > REQUESTS_MAX:
         raise _INVALID.error(f"more than {REQUESTS_MAX} requests")
     caller = (await ask(request, GetCallerPermissions(), request.options)).value

@@ -214,7 +214,8 @@ async def login(request: ApiRequest) -> TokenObject:
 @routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, DENIED)
 async def logout(request: ApiRequest) -> bool:
     """Delete the token of this request, which must come from a login."""
-    query, config = GetOwnToken(secret=request.token), request.agent.config
+    query = GetOwnToken(secret=request.token)
+    config = request.agent.config
     own = await ask(request, query, ReadOptions())
     if own.value is None and config.datacenter != config.primary_datacenter:
         # Ask the primary datacenter, since a new global token may not be replicated yet. Answering

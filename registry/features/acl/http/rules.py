@@ -96,7 +96,8 @@ async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
 
 
 def _allows(permissions: Permissions, asked: AuthorizationObject) -> bool:
-    resource, access = asked.resource, asked.access.lower().replace("-prefix", "-tree")
+    resource = asked.resource
+    access = asked.access.lower().replace("-prefix", "-tree")
     if resource not in ACCESSES:
         raise _BAD_RESOURCE.error(resource)
     if access not in ACCESSES[resource]:

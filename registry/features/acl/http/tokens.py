@@ -164,7 +164,8 @@ async def get_own_token(request: ApiRequest) -> ReadResponse[TokenObject]:
 
 
 async def _expanded(request: ApiRequest, accessor: str) -> ReadResponse[TokenObject]:
-    query, config = GetExpandedToken(accessor=accessor), request.agent.config
+    query = GetExpandedToken(accessor=accessor)
+    config = request.agent.config
     meta = await find_one(request, query)
     if meta.value.token.is_expired(now_ms()):
         raise NOT_FOUND.error()

@@ -50,7 +50,8 @@ class SetPolicy(GlobalCommand[Policy], tag="acl-policy-set", frozen=True, kw_onl
     policy: Policy
     new_id: str = ""
 
-    rpc_name, timer = "ACL.PolicySet", "acl.policy.upsert"
+    rpc_name = "ACL.PolicySet"
+    timer = "acl.policy.upsert"
 
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
@@ -79,7 +80,8 @@ class DeletePolicy(GlobalCommand[None], tag="acl-policy-delete", frozen=True, kw
 
     id: str
 
-    rpc_name, timer = "ACL.PolicyDelete", "acl.policy.delete"
+    rpc_name = "ACL.PolicyDelete"
+    timer = "acl.policy.delete"
 
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("policy", self.id):
@@ -127,7 +129,8 @@ class SetRole(GlobalCommand[AclRole], tag="acl-role-set", frozen=True, kw_only=T
     role: AclRole
     new_id: str = ""
 
-    rpc_name, timer = "ACL.RoleSet", "acl.role.upsert"
+    rpc_name = "ACL.RoleSet"
+    timer = "acl.role.upsert"
 
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
@@ -150,7 +153,8 @@ class DeleteRole(GlobalCommand[None], tag="acl-role-delete", frozen=True, kw_onl
 
     id: str
 
-    rpc_name, timer = "ACL.RoleDelete", "acl.role.delete"
+    rpc_name = "ACL.RoleDelete"
+    timer = "acl.role.delete"
 
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("role", self.id):

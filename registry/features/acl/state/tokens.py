@@ -68,7 +68,8 @@ class CreateToken(TokenMaker[Token], tag="acl-token-create", frozen=True, kw_onl
     token: Token
     ttl_ns: int = 0
 
-    rpc_name, timer = "ACL.TokenSet", "acl.token.upsert"
+    rpc_name = "ACL.TokenSet"
+    timer = "acl.token.upsert"
 
     def is_global(self, reader: Reader) -> bool:
         return not self.token.local
@@ -150,13 +151,15 @@ class UpdateToken(AclCommand[Token], tag="acl-token-update", frozen=True, kw_onl
     token: Token
     ttl_ns: int = 0
 
-    rpc_name, timer = "ACL.TokenSet", "acl.token.upsert"
+    rpc_name = "ACL.TokenSet"
+    timer = "acl.token.upsert"
 
     def is_global(self, reader: Reader) -> bool:
         return not (self.token.local or _is_local(reader, self.token.accessor_id))
 
     def apply(self, tx: Transaction) -> Token | Refused:
-        token, accessor = self.token, self.token.accessor_id
+        token = self.token
+        accessor = self.token.accessor_id
         known = find_token(tx, accessor)
         if known is None or known.is_expired(tx.now_ms):
             return Refused(_accessor_error(accessor) or f"Cannot find token {quote(accessor)}")
@@ -187,7 +190,8 @@ class CloneToken(TokenMaker[Token], tag="acl-token-clone", frozen=True, kw_only=
     accessor: str
     description: str = ""
 
-    rpc_name, timer = "ACL.TokenClone", "acl.token.clone"
+    rpc_name = "ACL.TokenClone"
+    timer = "acl.token.clone"
 
     def is_global(self, reader: Reader) -> bool:
         return not _is_local(reader, self.accessor)
@@ -211,7 +215,8 @@ class DeleteToken(AclCommand[None], tag="acl-token-delete", frozen=True, kw_only
 
     accessor: str
 
-    rpc_name, timer = "ACL.TokenDelete", "acl.token.delete"
+    rpc_name = "ACL.TokenDelete"
+    timer = "acl.token.delete"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         super().authorize(permissions, reader)

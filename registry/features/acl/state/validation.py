@@ -54,7 +54,8 @@ def naming_error(
     reader: Reader, table: NamedTable[Any], record: Policy | AclRole, *, is_new: bool
 ) -> str | None:
     """The error in the name or the id of a policy or role, or None."""
-    noun, title = table.noun, table.noun.title()
+    noun = table.noun
+    title = table.noun.title()
     if not record.name:
         return f"Invalid {title}: no Name is set"
     if isinstance(record, Policy) and "/" in record.name:
@@ -118,7 +119,8 @@ def with_merged_identities(holder: _Holder) -> _Holder:
     A list without duplicates keeps its order, because clients compare what they read with what they
     wrote. A list of identities that had duplicates is sorted.
     """
-    services, nodes = holder.service_identities, holder.node_identities
+    services = holder.service_identities
+    nodes = holder.node_identities
     scopes: dict[str, list[tuple[str, ...]]] = {}
     for service in services:
         scopes.setdefault(service.service_name, []).append(service.datacenters)

@@ -297,7 +297,8 @@ class Layers:
                 if (key := keys.get(self._fold(name_of(path[:length])))) is not None:
                     return key, value[key], path[length:]
         elif isinstance(value, list) or type(path[0]) is Index:
-            items, digits = value if isinstance(value, list) else [], path[0].strip("[]")
+            items = value if isinstance(value, list) else []
+            digits = path[0].strip("[]")
             if not INDEX.fullmatch(f"[{digits}]") or (index := int(digits)) > len(items):
                 raise InvalidInput(f"the list takes an index from [0] to [{len(items)}]")
             return index, items[index] if index < len(items) else ABSENT, path[1:]
@@ -393,4 +394,5 @@ def _align_spellings(nodes: list[Node]) -> None:
     for node in sorted(nodes, key=lambda each: -each.layer):
         first = highest.setdefault(_relaxed(node.name), node)
         if first.layer > node.layer and first.value != {} and not node.name.isupper():
-            node.value, node.layer = first.value, first.layer
+            node.value = first.value
+            node.layer = first.layer

@@ -119,7 +119,9 @@ _RUNS_CODE: Final = re.compile(
 
 def read_env(text: str) -> dict[str, str]:
     """Parse an env file as python-dotenv and Compose do. A name without a value is ignored."""
-    text, at, found = _NEWLINE.sub("\n", text) + "\n", 0, {}
+    text = _NEWLINE.sub("\n", text) + "\n"
+    at = 0
+    found = {}
     while at < len(text):
         if (match := _ENV_LINE.match(text, at)) is None:
             number = text.count("\n", 0, at) + 1
@@ -176,7 +178,8 @@ class _IniParser(configparser.RawConfigParser):
 
 def read_ini(text: str) -> dict[str, Any]:
     """Parse an INI file. Keys may precede the first section, and [DEFAULT] is not special."""
-    parser, lines = _IniParser(default_section="\n"), _NEWLINE.split(text)
+    parser = _IniParser(default_section="\n")
+    lines = _NEWLINE.split(text)
     if any(each and each[1] == "[[" for each in map(_HEADER.fullmatch, lines)):
         lines = list(_with_full_headers(lines))
     try:

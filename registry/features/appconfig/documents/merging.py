@@ -36,7 +36,8 @@ class Configuration:
     """The result of `merge`."""
 
     def __init__(self, sources: Sequence[Source], layers: Layers) -> None:
-        self.sources, self.layers = sources, layers
+        self.sources = sources
+        self.layers = layers
         #: The nodes that have a value, in output order for flat formats such as properties.
         self.nodes = (
             sorted(layers.nodes, key=lambda it: it.rank) if layers.is_flat else layers.nodes
@@ -64,7 +65,8 @@ class Configuration:
         return {name: self._setting(node) for name, node in self.by_name().items()}
 
     def _setting(self, node: Node) -> Setting:
-        json, origin = json_of(node.value), self.sources[node.layer].origin
+        json = json_of(node.value)
+        origin = self.sources[node.layer].origin
         is_secret = self._has_secrets and any(secrets_in(node.value))
         return Setting(json, origin, is_secret, pack(node.value) if is_secret else json)
 
@@ -105,7 +107,8 @@ def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
         Layers([it for it in each.sources if it.document]) for each in (old, new)
     )
     for name, list_name, at in places:
-        before, after = _items(old_files, list_name), _items(new_files, list_name)
+        before = _items(old_files, list_name)
+        after = _items(new_files, list_name)
         is_changed = at < len(before) and after[at : at + 1] != [before[at]]
         if is_changed and (len(after) != len(before) or before[at] in after or after[at] in before):
             yield name
@@ -123,7 +126,8 @@ def typed_value(text: str, name: str, configuration: Configuration) -> str:
 
     Raises `InvalidInput` rather than turn a boolean, a number or a list into text by mistake.
     """
-    readings, present = _readings(text), _kind(configuration.layers.find(name))
+    readings = _readings(text)
+    present = _kind(configuration.layers.find(name))
     if present in readings:
         return readings[present]
     if present != "null" and next(iter(readings)) == "text":

@@ -70,13 +70,15 @@ def tree_of(leaves: Iterable[Leaf]) -> dict[str, Any]:
     values = dict(leaves)
     root: dict[str, Any] = {}
     for path, value in values.items():
-        branch, at = root, 0
+        branch = root
+        at = 0
         while at < len(path) - 1 and values.get(path[: at + 1]) is None:
             if branch.get(path[at]) is None:
                 branch[path[at]] = {}
             elif not isinstance(branch[path[at]], dict):
                 break
-            branch, at = branch[path[at]], at + 1
+            branch = branch[path[at]]
+            at = at + 1
         word = path[at] if at == len(path) - 1 else name_of(path[at:])
         if word not in branch:
             branch[word] = value

@@ -78,7 +78,8 @@ def _find(tree: Any, place: _Place) -> tuple[_Place, Any]:
         key: Any = str(word) if isinstance(inner, dict) else int(word)
         if isinstance(inner, dict) and key not in inner:
             break
-        path, tree = (*path, key), inner[key]
+        path = (*path, key)
+        tree = inner[key]
     return path, tree
 
 

@@ -59,7 +59,8 @@ def _table(path: Path, mapping: dict[str, Any]) -> Iterator[str]:
 
     Only trailing mappings can get a `[header]`. Earlier mappings are written with dotted keys.
     """
-    pairs, tables = dict(mapping), []
+    pairs = dict(mapping)
+    tables = []
     for word in reversed(mapping):
         if not isinstance(mapping[word], dict):
             break

@@ -49,7 +49,9 @@ class Scalar:
     def __init__(
         self, kind: Literal["int", "float", "bool", "nonfinite", "date"], text: str, canonical: str
     ) -> None:
-        self.kind, self.text, self.canonical = kind, text, canonical
+        self.kind = kind
+        self.text = text
+        self.canonical = canonical
 
 
 class Tagged:
@@ -58,7 +60,8 @@ class Tagged:
     __slots__ = ("tag", "value")
 
     def __init__(self, tag: str, value: Any) -> None:
-        self.tag, self.value = tag, value
+        self.tag = tag
+        self.value = value
 
 
 class Secret:
@@ -77,7 +80,8 @@ def integer(text: str, value: int) -> int | Scalar:
 
 def decimal(text: str) -> Scalar:
     """A float from its text in YAML, TOML or JSON."""
-    sign, digits = "-" if text[0] == "-" else "", text.lstrip("+-").replace("_", "")
+    sign = "-" if text[0] == "-" else ""
+    digits = text.lstrip("+-").replace("_", "")
     if (word := digits.lstrip(".")[:3].lower()) in ("inf", "nan"):
         return Scalar("nonfinite", text, sign + word if word == "inf" else word)
     mantissa = digits.lower().partition("e")[0]
@@ -133,7 +137,9 @@ def text_of(value: Any) -> str:
 # The stored form is MessagePack with three extension types. Never change the format, because stored
 # releases use it.
 
-_SCALAR, _TAGGED, _TYPED_KEY = 1, 2, 3
+_SCALAR = 1
+_TAGGED = 2
+_TYPED_KEY = 3
 
 
 def pack(value: Any) -> bytes:

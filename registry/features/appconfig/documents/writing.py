@@ -182,7 +182,8 @@ def _environment(configuration: Configuration) -> tuple[dict[str, str], dict[str
             if found.get(variable, text) != text and owner.is_variable == node.is_variable:
                 clashes[variable] = f"{owner.name} and {node.name}"
             if node.layer >= owner.layer:
-                found[variable], owners[variable] = text, node
+                found[variable] = text
+                owners[variable] = node
     return found, clashes
 
 

@@ -109,7 +109,8 @@ class _Composer:
     """Builds the value of one document from the events of the parser."""
 
     def __init__(self, events: Iterator[Any], dialect: str) -> None:
-        self._events, self._dialect = events, dialect
+        self._events = events
+        self._dialect = dialect
         self._anchors: dict[str | None, Any] = {}
 
     def value(self, event: Any, depth: int) -> Any:
@@ -149,7 +150,8 @@ class _Composer:
         found: dict[str, Any] = {}
         own: set[str] = set()
         for event in self._until_end():
-            key, value = self._key(event, depth), self.value(next(self._events), depth)
+            key = self._key(event, depth)
+            value = self.value(next(self._events), depth)
             if key == "<<" and not getattr(event, "style", ""):
                 for base in value if isinstance(value, list) else [value]:
                     if not isinstance(base, dict):
@@ -217,7 +219,8 @@ def _events(value: Any, tag: str | None = None) -> Iterator[yaml.Event]:
 
 
 def _scalar_event(value: Any, tag: str | None) -> yaml.Event:
-    text, style = "null" if value is None else text_of(value), None
+    text = "null" if value is None else text_of(value)
+    style = None
     if isinstance(value, Scalar) and not _PORTABLE.fullmatch(text):
         if value.kind == "date":
             style = "'"

@@ -99,7 +99,8 @@ def _operand(tokens: list[str], is_negated: bool) -> list[Condition]:
     if token != "(":
         validate_name(token)
         return [Condition(unless=(token,)) if is_negated else Condition(needs=(token,))]
-    found, operator = _operand(tokens, is_negated), tokens[-1]
+    found = _operand(tokens, is_negated)
+    operator = tokens[-1]
     while found and (token := tokens.pop()) != ")":
         other = _operand(tokens, is_negated)
         if not other or token != operator or token not in {"&", "|"}:
@@ -136,9 +137,11 @@ def joined_groups(documents: Iterable[Mapping[str, list[str]]]) -> dict[str, tup
     direct: dict[str, list[str]] = {}
     for groups in documents:
         direct |= {**groups, "": groups.get("", []) + direct.get("", [])}
-    found, count = {}, 0
+    found = {}
+    count = 0
     for group in filter(direct.get, direct):
-        members, waiting = {group: None}, direct[group][::-1]
+        members = {group: None}
+        waiting = direct[group][::-1]
         while waiting:
             if (name := waiting.pop()) not in members:
                 members[name] = None

@@ -93,7 +93,8 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def select(self, profiles: Sequence[str]) -> list[Layer]:
         """The layers that apply with these profiles, the lowest first."""
-        named, positions = {"", *profiles}, self.positions(profiles)
+        named = {"", *profiles}
+        positions = self.positions(profiles)
         chosen = (
             each
             for each in self.layers
@@ -111,7 +112,8 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
         For example, `["prod", "eu"]` gives `{"": 0, "prod": 1, "eu": 2}`; "" means no profile.
         """
-        groups, positions = dict(self.groups), {"": 0}
+        groups = dict(self.groups)
+        positions = {"": 0}
         for profile in (*(profiles or [DEFAULT]), ""):
             for name in (profile, *groups.get(profile, ())):
                 positions.setdefault(name, len(positions))

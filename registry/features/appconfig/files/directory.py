@@ -61,7 +61,8 @@ class Directory(msgspec.Struct, frozen=True):
 
 def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] = ()) -> list[str]:
     """Return the paths that the applications in `only` (or all) need. Raises `InvalidInput`."""
-    names, places = set(only), survey(paths, read_manifest(manifest)).places
+    names = set(only)
+    places = survey(paths, read_manifest(manifest)).places
     may_import = any(each.dialect == "spring" for each in places)
 
     def is_wanted(place: Place) -> bool:
@@ -208,7 +209,9 @@ def _stopped_names(tree: Tree) -> tuple[str, ...]:
 
     Also checks each application's size limits, so that `Tree.content_of` cannot raise later.
     """
-    stopped, total, applications = [], 0, set(tree.applications)
+    stopped = []
+    total = 0
+    applications = set(tree.applications)
     for name in sorted({"", *tree.positions, *applications}):
         try:
             content = tree.selectable(name)

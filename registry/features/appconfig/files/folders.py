@@ -49,7 +49,9 @@ def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]
     # Parse INI files only beside a default.ini, so that php.ini does not become the profile "php".
     has_ini_values = f"{DEFAULT}.ini" in names
     for name in names:
-        path, stem, format = f"{owner}/{name}", stem_of(name), format_of(name)
+        path = f"{owner}/{name}"
+        stem = stem_of(name)
+        format = format_of(name)
         is_foreign = format == "ini" and not has_ini_values and stem not in manifest.profiles
         if "/" in name or format is None or is_foreign:
             others.append(name)

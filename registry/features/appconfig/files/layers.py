@@ -145,7 +145,8 @@ class Parser:
                     yield other, profile
 
     def _as_utf8(self, place: Place) -> bytes:
-        data, encoding = self._files[place.path], self._encoding
+        data = self._files[place.path]
+        encoding = self._encoding
         if data.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             return data
         if not encoding and (place.format, place.dialect) == ("properties", "spring"):
@@ -158,7 +159,8 @@ class Parser:
         return data.decode(encoding).encode() if encoding == "iso-8859-1" else data
 
     def _sections(self, document: Document, place: Place) -> Iterator[Part]:
-        dialect, sections = place.dialect, document.sections()
+        dialect = place.dialect
+        sections = document.sections()
         if loose := document.tree.keys() - {*sections, MARK}:
             self.warnings.append(f"{place.path}: {min(loose)[:200]!r} is in no section: left out")
         # In Rails, `default` is only an anchor that other sections may include.

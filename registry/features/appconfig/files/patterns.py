@@ -47,7 +47,8 @@ def without_ignored(paths: Iterable[str], patterns: Sequence[str]) -> list[str]:
 
 class _Matcher:
     def __init__(self, rule: Rule, rank: int) -> None:
-        self.rule, self.rank = rule, rank
+        self.rule = rule
+        self.rank = rank
         self.pattern = compiled(rule.path)
         # Length -> a variant of `pattern` whose {app} matches exactly that many characters.
         self._by_length: dict[int, re.Pattern[str]] = {}

@@ -11,7 +11,8 @@ import msgspec
 from registry.errors import InvalidInput
 from registry.values.text.durations import MILLISECOND, parse_duration
 
-STEPS_MAX, SERVICES_MAX = 16, 32
+STEPS_MAX = 16
+SERVICES_MAX = 32
 _NAME_CHARACTERS_MAX: Final = 512
 _DURATION_MS_MAX: Final = 24 * 3_600_000
 

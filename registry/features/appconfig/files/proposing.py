@@ -167,7 +167,8 @@ def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
     below_charts = tuple(
         posixpath.join(each, it) for each in charts for it in ("charts/", "examples/")
     )
-    names, nested = defaultdict(list), defaultdict(list)
+    names = defaultdict(list)
+    nested = defaultdict(list)
     for path in paths:
         folder, name = posixpath.split(path)
         if _has_values(path) and not (path.startswith(below_charts) or _UNRELEASED.fullmatch(name)):

@@ -69,7 +69,8 @@ def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
     locations = _locations(paths, manifest, listed)
     ordered = []
     for path in paths:
-        folder, suffix = posixpath.dirname(path), posixpath.splitext(path)[1]
+        folder = posixpath.dirname(path)
+        suffix = posixpath.splitext(path)[1]
         if suffix in SUFFIXES and (location := locations.get(folder)):
             for name, place in _readings(path, location, listed):
                 order = location.rank, folder, name != COMMON, SUFFIXES.index(suffix)

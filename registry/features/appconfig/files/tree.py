@@ -158,7 +158,8 @@ class _Imports:
 
     def _imported(self, path: str, profile: str, importer: Place, condition: Condition) -> Place:
         """Follow one import. The imported file inherits the condition of the importing document."""
-        slot, rank = importer.profile, importer.rank
+        slot = importer.profile
+        rank = importer.rank
         if profile and rank == 0:
             key = importer.path, path.rpartition(f"-{profile}.")[0]
             slot = profile

@@ -78,7 +78,8 @@ def _application(
     permissions: Permissions, reader: Reader, current: Current
 ) -> ApplicationObject | None:
     """Describe an application, with only the profiles and releases that the token may see."""
-    app, is_listed = current.app, may_list(permissions, current.app)
+    app = current.app
+    is_listed = may_list(permissions, current.app)
     if not is_listed and permissions.hides_all("key", folder_of(app)):
         return None
     revision = revision_of(reader, current)

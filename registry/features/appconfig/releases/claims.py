@@ -47,7 +47,8 @@ class Ownership(msgspec.Struct, frozen=True):
 
         Only the claims in `asserted` are taken away from other repositories.
         """
-        name, asserted = old.name, set(asserted)
+        name = old.name
+        asserted = set(asserted)
         before = {each.claim: each.repository for each in CLAIMS.scan(reader)}
         others = {claim: holder for claim, holder in before.items() if holder != name}
         after = dict.fromkeys(claims, name) | others | dict.fromkeys(asserted, name)

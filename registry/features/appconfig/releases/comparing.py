@@ -152,7 +152,8 @@ class _Merger:
 def _whole_files(revision: Revision, profiles: Profiles) -> dict[str, str]:
     """Return name -> digest of the unparsed files that a client with these profiles can fetch."""
     found: dict[str, str] = {}
-    content, named = revision.content, {"", *profiles}
+    content = revision.content
+    named = {"", *profiles}
     for file in (it for it in content.files if it.role == "whole" and it.profile in named):
         is_contested = file.name in found
         winner = content.find_file(file.name, profiles) if is_contested else file
@@ -188,12 +189,15 @@ def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
 
 def compare(case: Case, room_bytes: int) -> Comparison:
     """Compare the old and new revision for each set of profiles. Return changes and new errors."""
-    merger, found = _Merger(case), Comparison(room_bytes)
+    merger = _Merger(case)
+    found = Comparison(room_bytes)
     validated = _configurations(case.new)
     listed = dict.fromkeys((*validated, *_configurations(case.old), *_combinations(case)))
-    done, undone = set[int](), set[int]()
+    done = set[int]()
+    undone = set[int]()
     for profiles in listed | dict.fromkeys([(), *case.reported]):
-        old, new = merger.result(case.old, profiles), merger.result(case.new, profiles)
+        old = merger.result(case.old, profiles)
+        new = merger.result(case.new, profiles)
         is_changed = old.identity != new.identity
         (found.changed if is_changed else found.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
@@ -219,9 +223,11 @@ def compare(case: Case, room_bytes: int) -> Comparison:
 def _add_changes(
     found: Comparison, app: str, profiles: Profiles, old: Configuration, new: Configuration
 ) -> None:
-    before, after = old.settings(), new.settings()
+    before = old.settings()
+    after = new.settings()
     for name in after | before:
-        first, second = before.get(name), after.get(name)
+        first = before.get(name)
+        second = after.get(name)
         if (first and first.identity) != (second and second.identity):
             change = Change(app, "", label_of(*profiles), name, _shown(first), _shown(second))
             found.room_bytes -= size_bytes_of(change)
@@ -239,7 +245,8 @@ def _fingerprints(profiles: Profiles, old: _Result, new: _Result) -> Iterator[in
 
     If no value has changed (only their order, for example), yield one hash of the configuration.
     """
-    before, after = old.values(), new.values()
+    before = old.values()
+    after = new.values()
     news = [(it, after.get(it)) for it in before | after if before.get(it) != after.get(it)]
     for each in news or [("", new.configuration.digest)]:
         yield int.from_bytes(hashlib.sha256(msgspec.msgpack.encode((profiles, each))).digest()[:4])
@@ -297,7 +304,8 @@ def file_values(case: Case) -> list[bytes | None]:
 
 def needs_approval(case: Case) -> bool:
     """Whether the release changes the approval policy, or a configuration that it protects."""
-    policy, merger = case.new.content.approval, _Merger(case)
+    policy = case.new.content.approval
+    merger = _Merger(case)
     if set(policy) != set(case.old.content.approval) or EACH_PROFILE in policy:
         return True
     listed = (tuple(name for name in each.split(",") if name != DEFAULT) for each in policy)
@@ -313,7 +321,8 @@ def needs_approval(case: Case) -> bool:
 
 def without_contained(case: Case) -> Revision:
     """The new revision without the overrides that no longer change any value."""
-    merger, kept = _Merger(case), case.new
+    merger = _Merger(case)
+    kept = case.new
     # Try the overrides for all profiles first. While one of them remains, an override for a single
     # profile may be needed even though it equals the value in the files.
     plain = (each for each in kept.overrides if not each.secret)

@@ -71,7 +71,9 @@ def changed_lines(
         for before, after in pairs
         for path, _ in before.items() ^ after.items()
     }
-    lines, room_bytes, has_more = list[str](), CHANGES_BYTES_MAX, False
+    lines = list[str]()
+    room_bytes = CHANGES_BYTES_MAX
+    has_more = False
     for path, *digests in sorted(versions):
         old, new = (zlib.decompress(objects[it]) if it else None for it in digests)
         text = "".join(_diff(path, old, new))

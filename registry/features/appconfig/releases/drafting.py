@@ -110,7 +110,9 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
 
     Returns early, with `plan.missing` set, if the client must first send more files.
     """
-    upload, only, plan = attempt.proposal.upload, attempt.proposal.only, attempt.plan
+    upload = attempt.proposal.upload
+    only = attempt.proposal.only
+    plan = attempt.plan
     unsent = await in_sandbox(attempt.team, uploads.unsent, upload, only)
     stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
     plan.missing = [path for path, digest in unsent.items() if digest not in stored]
@@ -143,7 +145,8 @@ def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[s
 
 def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     """Draft a release of the whole directory, which replaces the repository's stored tree."""
-    draft, plan = attempt.draft, attempt.plan
+    draft = attempt.draft
+    plan = attempt.plan
     old = get_repository(reader, attempt.proposal.repository)
     asserted = set(tree.claims).difference(() if attempt.proposal.takes_over else old.claims)
     ownership = _claim(attempt, tree.claims, asserted, reader)
@@ -163,7 +166,8 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         if attempt.proposal.prunes and own.current.is_known and not is_used:
             attempt.validate_right([app])
             # Drop the application's own revision. Readers then get the repository's latest files.
-            own.new, own.is_removal = EMPTY, True
+            own.new = EMPTY
+            own.is_removal = True
         if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
             raise Conflict(
                 f"{app} may belong to another directory, because all directories without a name "
@@ -195,7 +199,8 @@ def _validate_same_directory(old: Tree, new: Tree) -> None:
 
 def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     """Draft a release for the applications in `proposal.only`. The repository's tree is kept."""
-    only, name = sorted(set(attempt.proposal.only)), attempt.proposal.repository
+    only = sorted(set(attempt.proposal.only))
+    name = attempt.proposal.repository
     for app in only:
         validate_name(app)
     attempt.validate_right(only)
@@ -221,7 +226,8 @@ def _claim(
     Raises `PermissionDenied`, or `Conflict` if the release would take a claim or an application
     from another repository without -take-over.
     """
-    draft, claims = attempt.draft, tuple(claims)
+    draft = attempt.draft
+    claims = tuple(claims)
     old = get_repository(reader, attempt.proposal.repository)
     ownership = Ownership.of(old, claims, asserted, reader)
     advised = (
@@ -256,14 +262,16 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
     content = tree.content_of(draft.app)
     draft.edit = Edit(has_files=tree.is_claimed(draft.app))
     if attempt.proposal.prunes and not content.files and draft.old.content.files:
-        draft.new, draft.is_removal = EMPTY, True
+        draft.new = EMPTY
+        draft.is_removal = True
     elif not tree.is_claimed(draft.app):
         if may_list(attempt.permissions, draft.app):
             attempt.plan.unclaimed.append(draft.app)
     elif content != draft.old.content or (
         draft.pending and content != draft.pending_revision.content
     ):
-        draft.new, draft.files_number = Revision(content, draft.base.overrides), 0
+        draft.new = Revision(content, draft.base.overrides)
+        draft.files_number = 0
         if content.errors and not draft.current.has_row and draft.old == EMPTY:
             draft.row = None  # store no empty revision, so that readers see the file's error
     # The earlier permission check covered the repository's claims, which may not include this
@@ -297,7 +305,8 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
         if draft.current.is_held:
             draft.row = None
         else:
-            draft.new, draft.is_removal = EMPTY, True
+            draft.new = EMPTY
+            draft.is_removal = True
 
 
 def validate_repository(name: str) -> None:
@@ -315,13 +324,15 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     It keeps the current approval policy, and also the current secrets, since the old secrets may
     have been revoked.
     """
-    app, number = attempt.proposal.rollback, attempt.proposal.rollback_to
+    app = attempt.proposal.rollback
+    number = attempt.proposal.rollback_to
     validate_name(app)
     if not (attempt.is_dry_run and may_read_folder(attempt.permissions, app)):
         validate_rollback(attempt.permissions, app)
     attempt.plan.claims = [app]
     draft = attempt.load(app, reader)
-    current, old = draft.current, draft.old
+    current = draft.current
+    old = draft.old
     draft.ends_pending = draft.pending is not None
     unfinished = draft.unfinished_edits
     undone = {target for each in unfinished for target in each.plain}

@@ -90,14 +90,18 @@ class AppDraft(msgspec.Struct):
 
     @classmethod
     def of(cls, reader: Reader, app: str, *, is_immediate: bool) -> AppDraft:
-        current, pending = current_of(reader, app), unfinished_rollout(reader, app)
+        current = current_of(reader, app)
+        pending = unfinished_rollout(reader, app)
         old = revision_of(reader, current)
         if old.content.errors and not current.has_row:  # only broken files so far: start from empty
-            current, old = replace(current, number=0, files_number=0), EMPTY
+            current = replace(current, number=0, files_number=0)
+            old = EMPTY
         pending_revision = get_revision(reader, pending.revision) if pending else EMPTY
-        base, files_number = old, current.files_number
+        base = old
+        files_number = current.files_number
         if pending and pending.state is State.RUNNING and not is_immediate:
-            base, files_number = pending_revision, pending.files_number
+            base = pending_revision
+            files_number = pending.files_number
         row = replace(current, is_held=False)
         draft = cls(current, old, pending, pending_revision, base, files_number, row)
         draft.queue = queued_rollouts(reader, app)
@@ -179,7 +183,8 @@ class Draft:
 
     def prepared(self, reader: Reader) -> Prepared:
         """Convert the draft for the Raft log. Raises `InvalidInput` if it is too large."""
-        store, apps = _Packer(dict(self.objects)), list(self.apps.values())
+        store = _Packer(dict(self.objects))
+        apps = list(self.apps.values())
         rows = [
             each.row if each.current.has_row else replace(each.row, revision=store.add(each.old))
             for each in apps

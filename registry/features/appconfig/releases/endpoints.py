@@ -113,7 +113,8 @@ async def _listed(
     show: Callable[[Row], T],
 ) -> ReadResponse[list[T]]:
     """Run a list query, and leave out the applications that `block_endpoints` hides."""
-    meta, paths = await ask(request, query), request.subjects
+    meta = await ask(request, query)
+    paths = request.subjects
     rows = (each for each in meta.value if not paths or paths.allows(subjects_of(names_of(each))))
     shown = await in_background(lambda throttle: list(map(show, throttle.through(rows))))
     return read_response(query, meta, shown)
@@ -238,7 +239,8 @@ async def approve(request: ApiRequest) -> list[str]:
 
     It needs write on the key `approvals/APP`, and another person than the release's author.
     """
-    summary, only = await _summary(request), _APPROVED.of(request)
+    summary = await _summary(request)
+    only = _APPROVED.of(request)
     number = summary.release.number
     wanted = (each for each in summary.applications if not only or each.application in only)
     if not (waiting := [each for each in wanted if each.state is State.WAITING]):
@@ -297,14 +299,16 @@ async def diff(request: ApiRequest) -> ReadResponse[ReleaseComparisonObject]:
             request.team, differences.changed_lines, pairs, stored.objects
         )
     except OverLimit:
-        lines, has_more = [], True
+        lines = []
+        has_more = True
     compared.has_more |= has_more
     found = await in_background(partial(plan_object, compared))
     return read_response(query, meta, ReleaseComparisonObject.of(found, lines=lines))
 
 
 def _digest_pairs(stored: StoredRelease) -> list[tuple[dict[str, str], dict[str, str]]]:
-    old, new = stored.earlier, stored.content
+    old = stored.earlier
+    new = stored.content
     pairs = [
         (old.revisions[app].content.digests, each.content.digests)
         for app, each in new.revisions.items()
@@ -313,7 +317,8 @@ def _digest_pairs(stored: StoredRelease) -> list[tuple[dict[str, str], dict[str,
 
 
 async def _compared(team: str, stored: StoredRelease) -> Plan:
-    found, room_bytes = Plan(has_more=stored.is_partial), CHANGES_BYTES_MAX
+    found = Plan(has_more=stored.is_partial)
+    room_bytes = CHANGES_BYTES_MAX
     for app, new in stored.content.revisions.items():
         old, reported = stored.earlier.revisions[app], stored.reported[app]
         found.overrides += (it for it in drift(app, old, new, "dropped") if it.action != "kept")

@@ -164,7 +164,8 @@ class AgentReleases(msgspec.Struct, frozen=True):
 
     async def _planned(self, wanted: ReleaseFiles) -> tuple[Proposal, Plan]:
         """Plan a release, sending only the files that the servers need and lack."""
-        actor, files = self._actor, dict(wanted.files)
+        actor = self._actor
+        files = dict(wanted.files)
         unreadable = dict(wanted.unreadable)
         if not (files or unreadable) or not all(
             type(a) is str and type(b) is bytes for a, b in files.items()
@@ -173,7 +174,8 @@ class AgentReleases(msgspec.Struct, frozen=True):
         actor.reaches("path", "/v1/release/")
         actor.require_some("key", ROOT.decode())
         origin = replace(actor.origin or WriteOrigin(), is_dry_run=True)
-        planner, sent = replace(actor, origin=origin), {MANIFEST}
+        planner = replace(actor, origin=origin)
+        sent = {MANIFEST}
         if MANIFEST in unreadable:
             raise InvalidInput(unreadable[MANIFEST])
         while True:

@@ -92,7 +92,8 @@ def _changed_only_secrets(reader: Reader, current: Current) -> bool:
 
 def rollback_target(reader: Reader, current: Current, number: int) -> Earlier:
     """Return the release to go back to; 0 means the previous. Raises `NotFound`, `InvalidInput`."""
-    app, see = current.app, f"see `registry release list -app={current.app}`"
+    app = current.app
+    see = f"see `registry release list -app={current.app}`"
     if number:
         found = next(_history(reader, current, number), None)
         if found is None or found.number != number:

@@ -103,7 +103,9 @@ class Judge:
 
     def _continues(self, draft: AppDraft) -> bool:
         """Whether an unfinished rollout is already bringing the revision that the draft wants."""
-        proposal, pending, new = self.attempt.proposal, draft.pending, draft.new
+        proposal = self.attempt.proposal
+        pending = draft.pending
+        new = draft.new
         if pending is None or new is None or proposal.rollback:
             return False
         if proposal.is_immediate and pending.state is State.RUNNING:
@@ -113,7 +115,8 @@ class Judge:
         return new.content == draft.pending_revision.content
 
     async def _judge_change(self, draft: AppDraft, new: Revision) -> None:
-        attempt, proposal = self.attempt, self.attempt.proposal
+        attempt = self.attempt
+        proposal = self.attempt.proposal
         has_files = draft.edit.has_files and not proposal.rollback
         if has_files and not all(each.secret for each in new.overrides):
             case = await attempt.read(attempt.draft.case, draft.app, new, new)
@@ -183,7 +186,8 @@ class Judge:
         )
 
     async def _plan(self, draft: AppDraft, case: Case, found: Comparison) -> Planned:
-        attempt, proposal = self.attempt, self.attempt.proposal
+        attempt = self.attempt
+        proposal = self.attempt.proposal
         rollout = Rollout(
             app=draft.app,
             files_number=draft.files_number,
@@ -241,7 +245,8 @@ class Judge:
         )
 
     def _describe_values(self, draft: AppDraft, new: Revision, found: Comparison) -> None:
-        plan, proposal = self.attempt.plan, self.attempt.proposal
+        plan = self.attempt.plan
+        proposal = self.attempt.proposal
         self.room_bytes = found.room_bytes
         plan.changes += found.changes
         plan.warnings += (f"{draft.app}: {each}" for each in found.warnings + found.override_errors)

@@ -96,7 +96,9 @@ async def _prepare(
     server: ServerParts, attempt: Attempt, command: ApplyRelease
 ) -> ApplyRelease | Outcome | Refused:
     """Return the command to propose, or the answer if there is nothing to propose."""
-    draft, plan, proposal = attempt.draft, attempt.plan, attempt.proposal
+    draft = attempt.draft
+    plan = attempt.plan
+    proposal = attempt.proposal
     meanings = await _draft(server, attempt, command)
     if plan.missing:
         text = f"the servers do not have {plan.missing[0]}: send the file, not its digest"
@@ -171,7 +173,9 @@ async def _encrypt(server: ServerParts, key: bytes, value: bytes) -> bytes:
 def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> None:
     """Refuse an approval policy that cannot work, and warn if the policy looks mistyped."""
     assert draft.new is not None
-    app, content, warnings = draft.app, draft.new.content, attempt.plan.warnings
+    app = draft.app
+    content = draft.new.content
+    warnings = attempt.plan.warnings
     if content.approval and attempt.proposal.upload:
         if not server.settings.acl:
             raise InvalidInput("approval needs access control, to tell people apart")
@@ -182,7 +186,9 @@ def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> N
 
 def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> None:
     """Fill in the plan's summary: the repository, changed files, and applications left behind."""
-    draft, plan, permissions = attempt.draft, attempt.plan, attempt.permissions
+    draft = attempt.draft
+    plan = attempt.plan
+    permissions = attempt.permissions
     plan.has_changes = draft.has_changes
     plan.forgets = any(each.repeated and not each.rollout for each in draft.apps.values())
     if len(names := {each.current.repository for each in draft.apps.values()}) == 1:
@@ -205,10 +211,12 @@ def _excuse_earlier_stops(attempt: Attempt) -> None:
 
     One team's plan must not fail because of files that another team has already merged.
     """
-    draft, plan = attempt.draft, attempt.plan
+    draft = attempt.draft
+    plan = attempt.plan
     stopped, plan.stopped = plan.stopped, []
     for each in stopped:
-        app, new = each.application, draft.apps[each.application].new
+        app = each.application
+        new = draft.apps[each.application].new
         if new and new.content == draft.old_tree.content_of(app):
             plan.warnings.append(f"{app} is already stopped: {each.reason}")
         else:
@@ -231,7 +239,9 @@ async def _describe_file_values(attempt: Attempt, room_bytes: int) -> None:
     Most applications of such a repository have no revision of their own to compare, so the plan
     would otherwise not show their changes.
     """
-    old, new, plan = attempt.draft.old_tree, attempt.draft.tree, attempt.plan
+    old = attempt.draft.old_tree
+    new = attempt.draft.tree
+    plan = attempt.plan
     if new and new.is_spring and may_read_claims(attempt.permissions, old.claims):
         files = differences.changed_files(old, new)
         objects = await attempt.read(attempt.draft.packed, differences.documents_of(files))

@@ -196,7 +196,8 @@ class GetRelease(
         wanted = (self.app,) if self.app else release.applications
         apps = [app for app in wanted if may_read_folder(permissions, app)]
         new = {app: revision_as_of(reader, current_of(reader, app), self.number) for app in apps}
-        content, earlier = self._side(permissions, reader, new, release), Side()
+        content = self._side(permissions, reader, new, release)
+        earlier = Side()
         if self.is_compared:
             old = {app: self._earlier_revision(reader, app) for app in apps}
             head = self._earlier_head(reader, release) if content.tree.files else None
@@ -237,7 +238,8 @@ class GetRelease(
         )
 
     def _earlier_revision(self, reader: Reader, app: str) -> Revision:
-        current, rollout = current_of(reader, app), get_rollout(reader, app, self.number)
+        current = current_of(reader, app)
+        rollout = get_rollout(reader, app, self.number)
         if rollout and rollout.former == current.number:
             # Use the served revision, because the release that it came from may have been removed.
             return revision_of(reader, current)

@@ -67,7 +67,8 @@ def make_room(tx: Transaction) -> None:
     if sum(map(_weight, (*older, new))) <= STORED_BYTES_MAX:
         return
     rows = list(CURRENT.scan(tx))
-    unfinished, served = {each.rollout for each in rows}, {each.number for each in rows}
+    unfinished = {each.rollout for each in rows}
+    served = {each.number for each in rows}
     unfinished.update(each.number for each in ACTIVITIES.scan(tx))
     unfinished.update(number for each in rows for number in each.queue)
     ended = [each for each in older if each.number not in unfinished]
@@ -102,7 +103,8 @@ def _largest_share_first(
     releases: list[Release], share_of: Callable[[Release], object]
 ) -> list[Release]:
     """Order releases for removal, always taking next from the group that uses the most space."""
-    shares, remaining = Counter[object](), {}
+    shares = Counter[object]()
+    remaining = {}
     for each in reversed(releases):
         shares[share := share_of(each)] += _weight(each)
         remaining[each.number] = shares[share]

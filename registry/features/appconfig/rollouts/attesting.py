@@ -43,7 +43,8 @@ _Request = tuple[str, int]
 
 class Attester:
     def __init__(self, agent: AgentFacade) -> None:
-        self._agent, self._local = agent, agent.local
+        self._agent = agent
+        self._local = agent.local
         #: Hash of an instance id -> Raft index of a request -> when this agent first saw it.
         self._heard: dict[int, dict[int, float]] = {}
         self._answered: set[_Request] = set()
@@ -63,7 +64,9 @@ class Attester:
             self._heard = {}
 
     async def _listen(self) -> None:
-        query, index, failures = AskedChecks(node=self._agent.node_name), 0, 0
+        query = AskedChecks(node=self._agent.node_name)
+        index = 0
+        failures = 0
         while True:
             options = ReadOptions(min_index=index, wait_ms=_WATCH_MS)
             try:
@@ -71,9 +74,11 @@ class Attester:
             except RegistryError as error:
                 backoff = _OUTAGE if isinstance(error, Unavailable) else _REFUSAL
                 await asyncio.sleep(backoff.pause_s(failures, self._rng))
-                index, failures = 0, failures + 1
+                index = 0
+                failures = failures + 1
                 continue
-            index, failures = result.index, 0
+            index = result.index
+            failures = 0
             self._hear(result.value)
             await asyncio.sleep(LINGER_S)
 
@@ -112,7 +117,8 @@ class Attester:
         return due
 
     async def _send(self, token: str, service: str, due: list[_Request]) -> bool:
-        agent, backend = self._agent, self._agent.backend
+        agent = self._agent
+        backend = self._agent.backend
         if agent.config.acl.enabled:
             backend = OwnBackend(backend, agent.tokens).acting_as(token)
         for at in range(0, len(due), CONFIRMED_AT_ONCE):

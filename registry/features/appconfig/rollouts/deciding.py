@@ -190,7 +190,9 @@ def _next_instances(
 ) -> list[Instance]:
     if rollout.is_open:
         return _unwatched(rollout, trials, fleet)
-    step, taken, is_complete = rollout.terms.steps[rollout.step], [], True
+    step = rollout.terms.steps[rollout.step]
+    taken = []
+    is_complete = True
     for own in grouped(groups, lambda each: each.service).values():
         if _is_restarting(own, rollout.terms, watch):
             is_complete = False
@@ -255,7 +257,8 @@ def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advan
 
     It waits while they restart, and ends the rollout as unconfirmed if that takes too long.
     """
-    terms, trials = rollout.terms, [it for group in groups for it in group.present]
+    terms = rollout.terms
+    trials = [it for group in groups for it in group.present]
     services = grouped(groups, lambda each: each.service).values()
     is_restarting = any(_is_restarting(each, terms, watch) for each in services)
     if is_restarting or any(map(_lacks_witnesses, groups)):
@@ -276,7 +279,8 @@ def _confirm(
     judgement: Judgement,
     watch: Stopwatch,
 ) -> Advance | Verdict | None:
-    terms, trials = rollout.terms, [it for group in groups for it in group.present]
+    terms = rollout.terms
+    trials = [it for group in groups for it in group.present]
     if not all(_is_confirmed(rollout, each) for each in groups):
         running = (it for it in trials if it.runs_release and it.baked_index != rollout.phase_index)
         baked = [it for it in running if watch.has_passed(terms.bake_ms, it.changed_index)]

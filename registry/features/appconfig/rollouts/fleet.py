@@ -86,7 +86,8 @@ def read_fleet(
     reader: Reader, rollout: Rollout, attesting: Collection[str] = ()
 ) -> list[Candidate]:
     """Return an application's instances, except those whose configuration does not change."""
-    fleet, unchanged = [], set(rollout.unchanged)
+    fleet = []
+    unchanged = set(rollout.unchanged)
     for service in services_of(rollout):
         for each in _instances(reader, service):
             report = REPORTS.get(reader, rollout.app, *_place(each))
@@ -121,7 +122,8 @@ def _candidate(
 
 
 def _labels(found: InstanceHealth) -> Iterator[str]:
-    service, node = found.service, found.node
+    service = found.service
+    node = found.node
     yield from (f"id:{service.id}", f"id:{service.node}/{service.id}")
     yield from (f"tag:{each}" for each in service.tags or ())
     if zone := locality_of(node, service).zone:

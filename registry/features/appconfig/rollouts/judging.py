@@ -82,9 +82,13 @@ class Judges:
     def __init__(
         self, server: ServerParts, app: str, number: int, group: asyncio.TaskGroup
     ) -> None:
-        self._server, self._app, self._number, self._group = server, app, number, group
+        self._server = server
+        self._app = app
+        self._number = number
+        self._group = group
         self._tasks: list[asyncio.Task[None]] = []
-        self._answers, self._changed = Answers(), asyncio.Event()
+        self._answers = Answers()
+        self._changed = asyncio.Event()
 
     def answers(self, changed: asyncio.Event) -> Answers:
         """Return the answers so far. `changed` is set when they next change."""
@@ -168,7 +172,8 @@ def _step(app: str, number: int, question: Question, reader: Reader) -> RolloutS
 
 def _described(reader: Reader, instances: list[Instance]) -> Iterator[RolloutInstance]:
     for each in instances:
-        node, service = get_node(reader, each.node), get_service(reader, each.node, each.id)
+        node = get_node(reader, each.node)
+        service = get_service(reader, each.node, each.id)
         if node is not None and service is not None:
             yield RolloutInstance(
                 node=each.node,

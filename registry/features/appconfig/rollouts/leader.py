@@ -71,7 +71,9 @@ _RESTORED: Final = "a snapshot was restored, so its evidence is out of date"
 
 async def run_rollouts(server: ServerParts) -> None:
     """Drive all rollouts until cancelled, with one task for each application with an `Activity`."""
-    machine, attended, turn = server.state.machine, set[str](), asyncio.Semaphore(_LOOKS_MAX)
+    machine = server.state.machine
+    attended = set[str]()
+    turn = asyncio.Semaphore(_LOOKS_MAX)
 
     async def attend(app: str) -> None:
         watch = Stopwatch()  # a rollout that takes over a step also takes over its waiting times
@@ -122,7 +124,8 @@ class _Attendant:
 
     async def run(self, judges: Judges, group: asyncio.TaskGroup) -> None:
         """Drive the rollout until it needs no more work, waking at each change and deadline."""
-        machine, topics = self._server.state.machine, tuple[Topic, ...]()
+        machine = self._server.state.machine
+        topics = tuple[Topic, ...]()
         renewals = Renewals(machine.topics, group, self._propose)
         while activity_of(machine.reader, self._app).number == self._number:
             with machine.topics.waiting((rollout_topic(self._app), *topics)) as changed:
@@ -148,7 +151,8 @@ class _Attendant:
             logger.info(text, ended.app, ended.number, ended.state, ended.reason)
 
     async def _sleep(self, changed: asyncio.Event) -> None:
-        due_ms, began_ms = self._watch.due_ms, _monotonic_ms()
+        due_ms = self._watch.due_ms
+        began_ms = _monotonic_ms()
         await is_set_within(changed, None if due_ms is None else (due_ms - began_ms) / 1000)
         if due_ms is not None and _monotonic_ms() > max(due_ms, began_ms) + _LATE_MS_MAX:
             self._watch.begin(_monotonic_ms(), ())
@@ -169,7 +173,8 @@ class _Attendant:
         rollout = attended_rollout(reader, self._app)
         if rollout is None or rollout.number != self._number:
             return _Look(None)
-        judgement, attesting = answers.judgement(rollout), attesting_nodes(members)
+        judgement = answers.judgement(rollout)
+        attesting = attesting_nodes(members)
         command = next_command(reader, rollout, attesting, judgement, self._watch, at_ms)
         topics = (*map(service_topic, services_of(rollout)), reports_topic(self._app))
         if isinstance(command, AbandonRollout):
@@ -191,10 +196,13 @@ def next_command(
     The command is refused if the rollout changes meanwhile, except for a command that rolls the
     release back.
     """
-    app, number, index = rollout.app, rollout.number, rollout.modify_index
+    app = rollout.app
+    number = rollout.number
+    index = rollout.modify_index
     if activity_of(reader, app).began_index < last_indexes(reader).restore_index:
         return AbandonRollout(app=app, number=number, reason=_RESTORED)
-    trials, fleet = trials_of(reader, app), read_fleet(reader, rollout, attesting)
+    trials = trials_of(reader, app)
+    fleet = read_fleet(reader, rollout, attesting)
     if (due := decide(rollout, trials, fleet, judgement, watch, at_ms)) is None:
         return None
     if isinstance(due, Verdict):

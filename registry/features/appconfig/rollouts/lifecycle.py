@@ -120,7 +120,8 @@ def end_activity(tx: Transaction, app: str) -> None:
     _hand_over(tx, app, 0, [], 0)
     ACTIVITIES.delete(tx, app)
     tx.touch(TOPIC)
-    current, waiting = current_of(tx, app), unfinished_rollout(tx, app)
+    current = current_of(tx, app)
+    waiting = unfinished_rollout(tx, app)
     # Blocking reads have seen the deleted activity's index. Rewrite the row, so that their index
     # does not go backwards.
     if activity.modify_index:
@@ -150,7 +151,8 @@ def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: l
 def _taken_over(
     tx: Transaction, trials: list[Trial], instances: list[Instance], number: int, step: int = 0
 ) -> list[Trial]:
-    earlier, taken = {each.instance.place: each for each in trials}, []
+    earlier = {each.instance.place: each for each in trials}
+    taken = []
     for instance in instances:
         new = new_trial(tx, instance, number, step)
         if (old := earlier.get(instance.place)) is not None:
@@ -194,7 +196,8 @@ def _hand_over(
 
     `trials` replace the application's trials. Instances without a trial get the release `served`.
     """
-    activity, earlier = activity_of(tx, app), attended_rollout(tx, app)
+    activity = activity_of(tx, app)
+    earlier = attended_rollout(tx, app)
     if earlier is not None and earlier.number != number and earlier.phase:
         if earlier.phase != RETURNING:
             _put_evidence(tx, earlier)
@@ -209,7 +212,8 @@ def _hand_over(
 
 def _run(tx: Transaction, rollout: Rollout) -> Rollout:
     """Start a rollout. Its first step waits until any earlier rollout has finished rolling back."""
-    app, earlier = rollout.app, attended_rollout(tx, rollout.app)
+    app = rollout.app
+    earlier = attended_rollout(tx, rollout.app)
     current = current_of(tx, app)
     if earlier is None or earlier.phase != RETURNING:
         kept = [

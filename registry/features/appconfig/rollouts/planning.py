@@ -31,7 +31,8 @@ class Planned(NamedTuple):
 
 def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -> Planned:
     """Plan the steps of a rollout from its terms, assuming that its instances do not change."""
-    fleet, trials = read_fleet(reader, rollout, attesting), trials_of(reader, rollout.app)
+    fleet = read_fleet(reader, rollout, attesting)
+    trials = trials_of(reader, rollout.app)
     gaps = (*gaps_of(fleet), *_unmatched(reader, rollout, fleet))
     rollout = with_first_state(reader, replace(rollout, gaps=gaps))
     steps = forecast(rollout, trials, fleet) if rollout.state is State.RUNNING else {}
@@ -43,7 +44,8 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
 
     A canary of an earlier rollout counts even if it is unhealthy, since this release may fix it.
     """
-    fleet, trials = read_fleet(reader, rollout), trials_of(reader, rollout.app)
+    fleet = read_fleet(reader, rollout)
+    trials = trials_of(reader, rollout.app)
     followers = [each.instance for each in fleet if each.is_serving and each.instance.follows]
     followers += (each.instance for each in trials if each.instance.follows)
     if any(each.profiles not in rollout.unchanged for each in followers):

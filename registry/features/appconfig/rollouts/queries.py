@@ -42,9 +42,11 @@ from registry.values.text.times import time_text
 
 def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> RolloutObject:
     """Describe a rollout for the API. The counts include instances hidden from the token."""
-    app, release = rollout.app, get_release(reader, rollout.number)
+    app = rollout.app
+    release = get_release(reader, rollout.number)
     assert release is not None, "a rollout is removed with its release"
-    is_running, is_listed = rollout.state is State.RUNNING, may_list(permissions, app)
+    is_running = rollout.state is State.RUNNING
+    is_listed = may_list(permissions, app)
     evidence = RESULTS.get(reader, app, part_of(rollout.number)) or Evidence.of(
         trials_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
     )

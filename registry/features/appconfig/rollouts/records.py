@@ -29,7 +29,10 @@ GONE: Final = "gone"
 #: values count as critical.
 SERVING, LEFT = (PASSING, WARNING), (GONE, MAINTENANCE)
 
-STARTING, BAKING, CONFIRMING, RETURNING = "starting", "baking", "confirming", "returning"
+STARTING = "starting"
+BAKING = "baking"
+CONFIRMING = "confirming"
+RETURNING = "returning"
 
 #: The node and the id of an instance, in lower case.
 Place = tuple[str, str]

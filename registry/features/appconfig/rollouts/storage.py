@@ -78,7 +78,8 @@ class Evidence(msgspec.Struct, frozen=True):
     def of(cls, trials: Iterable[Trial], number: int) -> Evidence:
         own = (each for each in trials if each.number == number)
         ranked = sorted(own, key=lambda it: (not (it.error or it.is_critical), it.runs_release))
-        taken, ready = sum(not it.has_left for it in ranked), sum(it.is_ready for it in ranked)
+        taken = sum(not it.has_left for it in ranked)
+        ready = sum(it.is_ready for it in ranked)
         return cls(taken, ready, tuple(ranked[:SHOWN_MAX]))
 
 
@@ -194,7 +195,8 @@ def put_trials(
     revision, because instances may have to be pinned to that revision. `revisions` has the ids of
     further or changed revisions for pins, by release.
     """
-    app, by_place = activity.app, {each.instance.place: each for each in trials}
+    app = activity.app
+    by_place = {each.instance.place: each for each in trials}
     before = {each.instance.place: each for each in trials_of(tx, app)}
     for place, each in by_place.items():
         if each != (old := before.pop(place, None)):
@@ -235,7 +237,8 @@ def _hashes(trials: Iterable[Trial]) -> tuple[int, ...]:
 
 
 def note_rollout(tx: Transaction, rollout: Rollout, action: str, reason: str) -> None:
-    name, prefix = f"release {rollout.number}", folder_of(rollout.app)
+    name = f"release {rollout.number}"
+    prefix = folder_of(rollout.app)
     tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))
 
 

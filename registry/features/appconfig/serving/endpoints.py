@@ -190,7 +190,8 @@ def _document_form(style: Style, is_masked: bool) -> Form:
 
 
 def _response(media: str, reading: Reading) -> ApiResponse:
-    rendering, headers = reading.rendering, _headers(reading)
+    rendering = reading.rendering
+    headers = _headers(reading)
     if rendering.status != 200:
         raise HttpError(rendering.status, rendering.body.decode(), tuple(headers))
     return ApiResponse(200, rendering.body, media, headers, is_json=media == JSON_MEDIA)
@@ -203,7 +204,8 @@ def _file_response(reading: Reading) -> ApiResponse:
 
 
 def _headers(reading: Reading) -> list[tuple[str, str]]:
-    served, rendering = reading.result.value, reading.rendering
+    served = reading.result.value
+    rendering = reading.rendering
     headers = index_headers(replace(reading.result, filtered=Filtered.NO))
     # Send the release number with errors too, so that a client can report which release it rejects.
     if served.release and rendering.status != 403:

@@ -93,7 +93,8 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
             await actor.run(keep)
 
     def reports(self, app: str) -> Read[Sequence[InstanceReport]]:
-        actor, app = self._actor, Selection.parse(app, ()).app
+        actor = self._actor
+        app = Selection.parse(app, ()).app
 
         def validate() -> None:
             actor.reaches("prefix", folder_of(app).decode())
@@ -106,7 +107,8 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
     async def _fetch(
         self, selection: Selection, form: Form, index: int, wait_s: float
     ) -> Result[Configuration]:
-        actor, app = self._actor, selection.app
+        actor = self._actor
+        app = selection.app
         for prefix in [*selection.prefixes, *([folder_of(app)] if form.file else ())]:
             actor.reaches("prefix", prefix.decode())
         self._require("key", app)
@@ -116,7 +118,8 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
             return await read_configuration(request, selection, form, reports=False)
 
         reading = await actor.run(read, blocks=bool(index))
-        made, result = reading.rendering, reading.result
+        made = reading.rendering
+        result = reading.result
         self._require("key", app)  # a reload may have changed the plugin's permissions meanwhile
         if made.status != 200:
             raise _ERRORS[made.status](made.body.decode())

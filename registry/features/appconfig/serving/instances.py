@@ -74,7 +74,8 @@ def is_on_other_host(reader: Reader, service: Service, node: str) -> bool:
     If so, a client that connects to `node` over loopback cannot be that instance. It may be a new
     instance that is about to register with the same id.
     """
-    here, there = get_node(reader, node), get_node(reader, service.node)
+    here = get_node(reader, node)
+    there = get_node(reader, service.node)
     if not there or is_loopback(there.address) or (here and here.address == there.address):
         return False
     return get_check(reader, service.node, SERF_CHECK_ID) is not None

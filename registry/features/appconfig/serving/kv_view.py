@@ -204,7 +204,8 @@ async def _computed(request: ApiRequest, selection: Selection, keys: _Keys) -> A
 
 
 def _lines(reading: Reading, keys: _Keys) -> bytes:
-    status, body = reading.rendering.status, reading.rendering.body
+    status = reading.rendering.status
+    body = reading.rendering.body
     if status == 404:
         return b""
     if status != 200:

@@ -158,7 +158,8 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         named = (each for each in self.profiles if each != DEFAULT)
         if denial := _denial(permissions, (prefix_of(self.app, each) for each in ("", *named))):
             return 0, denial
-        current, activity = current_of(reader, self.app), activity_of(reader, self.app)
+        current = current_of(reader, self.app)
+        activity = activity_of(reader, self.app)
         floor = last_indexes(reader).restore_index  # a restore may change the number of the release
         index = max(served_index(reader, current), activity.modify_index, floor)
         pin = self.pin or self._pin_of(reader, activity)
@@ -224,7 +225,8 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(found)))
 
     def _file(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
-        content, paths = revision.content, (self.file, f"{self.app}/{self.file}")
+        content = revision.content
+        paths = (self.file, f"{self.app}/{self.file}")
         by_path = (each for each in content.files if not each.name and each.path in paths)
         file = content.find_file(self.file, self.profiles) or next(by_path, None)
         if file is None:

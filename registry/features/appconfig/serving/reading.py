@@ -103,12 +103,14 @@ async def read_configuration(
     The read blocks if the request has an index. With `etags`, it returns early only if the content
     or the release number has changed.
     """
-    agent, options = request.agent, request.options
+    agent = request.agent
+    options = request.options
     renderer = agent.part(Renderer)
     reports = reports and bool(selection.instance) and not form.is_masked and agent.is_home
 
     def is_news(reading: Reading) -> bool:
-        result, status = reading.result, reading.rendering.status
+        result = reading.result
+        status = reading.rendering.status
         if etags and status == 200:
             return not reading.matches(etags) or result.value.release_index > options.min_index
         return result.index > options.min_index or status == 403
@@ -212,7 +214,8 @@ class Renderer:
         result = await ask(request, query, options)
         while narrower := _narrower(request, selection, query, result.value):
             told_index = result.index
-            query, result = narrower, await ask(request, narrower, options)
+            query = narrower
+            result = await ask(request, narrower, options)
             if result.index < told_index:  # this view lags, and would serve an older release
                 catching_up = replace(options, min_index=told_index - 1, wait_ms=_CATCH_UP_MS)
                 result = await ask(request, query, catching_up)

@@ -76,7 +76,8 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
         if self.is_fetch and (old.state == REJECTED or (old.follows and not follows)):
             return None
         profiles = tuple(self.profiles.split(",")) if self.profiles else ()
-        digest, is_same_release = self.digest, self.release == old.release
+        digest = self.digest
+        is_same_release = self.release == old.release
         # If the notice omits the digest or the profiles, keep the stored values.
         if not (digest or profiles or self.is_fetch):
             profiles = old.profiles
@@ -142,7 +143,8 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
         key = fold(notice.node), fold(notice.instance)
         if (service := _member_at(tx, members, *key)) is None:
             return Refused(f"{self.app} has no such instance: {notice.instance}", "not-found")
-        old, time_ms = REPORTS.get(tx, self.app, *key), max(0, tx.now_ms - notice.age_ms)
+        old = REPORTS.get(tx, self.app, *key)
+        time_ms = max(0, tx.now_ms - notice.age_ms)
         is_overtaken = old and notice.age_ms and old.time_ms > time_ms
         if is_overtaken or (new := notice.after(old, service)) is None:
             return None

@@ -38,7 +38,8 @@ def written(sources: list[Source], write: Callable[[Configuration], bytes]) -> W
     from registry.features.appconfig.documents.merging import merge
 
     configuration = merge(unpacked(sources))
-    body, digest = write(configuration), configuration.digest
+    body = write(configuration)
+    digest = configuration.digest
     tag = digest_of(digest.encode() + body)[:32]
     return Written(body, digest, tag, sorted(configuration.secrets))
 

@@ -198,7 +198,8 @@ class Outbox:
             if error and not rejected and fetch.notice.release != release:
                 rejected = fetch.notice.release
             if not (digest or listed) and fetch.notice.release == release:
-                listed, digest = fetch.notice.profiles, fetch.notice.digest
+                listed = fetch.notice.profiles
+                digest = fetch.notice.digest
         place = _place(request, selection)
         notice = Notice(
             instance,
@@ -227,9 +228,11 @@ class Outbox:
             # The instance may now belong to the application: the new manifest may list its service.
             may_belong = entry.outcome is Outcome.WAITING and notice.release != entry.notice.release
             if may_belong or notice.node != entry.notice.node:
-                entry.outcome, entry.found_node = None, ""
+                entry.outcome = None
+                entry.found_node = ""
             if notice != entry.notice:
-                entry.notice, entry.fetched_index = notice, 0
+                entry.notice = notice
+                entry.fetched_index = 0
         else:
             caller = request.team, request.client[0]
             claim = Claim(self._budget, caller, partial(self._drop, key))
@@ -256,7 +259,8 @@ class Outbox:
             self._schedule(entry)
 
     def _check_again(self, entry: _Entry) -> None:
-        entry.outcome, entry.found_node = None, ""
+        entry.outcome = None
+        entry.found_node = ""
         if self._entries.get(entry.key) is entry:
             self._schedule(entry)
 
@@ -326,13 +330,15 @@ class Outbox:
     async def _check(self, agent: AgentFacade, app: str, batch: _Batch) -> _Batch:
         """Ask the servers which notices have to be written, and return these with their nodes."""
         query = CheckReports(app=app, node=agent.node_name, notices=tuple(it for _, it in batch))
-        result, news = await read(agent, query, ReadOptions()), []
+        result = await read(agent, query, ReadOptions())
+        news = []
         for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
             # Do not advance `checked_index` if `take` filled in the node from an earlier check: the
             # servers have then not searched the other nodes for the instance.
             if notice.node == entry.notice.node:
                 entry.checked_index = result.index
-            entry.outcome, entry.found_node = outcome, node
+            entry.outcome = outcome
+            entry.found_node = node
             # Tie the report to this node, so that an instance elsewhere with the same id does not
             # inherit it.
             if node == agent.node_name:
@@ -378,7 +384,9 @@ class Outbox:
                 following.cancel()
 
     async def _follow(self, agent: AgentFacade) -> None:
-        query, index, failures = WatchInstances(buckets=tuple(self._indexes)), 0, 0
+        query = WatchInstances(buckets=tuple(self._indexes))
+        index = 0
+        failures = 0
         while query.buckets:
             try:
                 result = await read(agent, query, ReadOptions(min_index=index, wait_ms=_WATCH_MS))
@@ -386,7 +394,8 @@ class Outbox:
                 failures += 1
                 await asyncio.sleep(retry_pause_s(failures, self._rng))
                 continue
-            index, failures = result.index, 0
+            index = result.index
+            failures = 0
             for bucket, changed in zip(query.buckets, result.value, strict=True):
                 if changed != self._indexes[bucket]:
                     self._note_change(bucket, changed)

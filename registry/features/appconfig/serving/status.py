@@ -96,7 +96,8 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
 
 def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[int]:
     """Return the release that is served to each of these instances."""
-    activity, floor = activity_of(reader, current.app), last_indexes(reader).restore_index
+    activity = activity_of(reader, current.app)
+    floor = last_indexes(reader).restore_index
     trials = trials_of(reader, current.app)
     pins = {each.instance.place: each.number for each in trials if each.instance.follows}
     return [choose_release(current, activity, floor, pins.get(at, 0)).number for at in places]

@@ -90,7 +90,8 @@ def _decode_tree(packed: bytes) -> Tree:
 
 def encode_object(value: Revision | Tree) -> tuple[str, bytes]:
     """Return an object's id and uncompressed bytes. `EMPTY` has the id "" and is never stored."""
-    raw, prefix = msgspec.msgpack.encode(value), TREE if isinstance(value, Tree) else REVISION
+    raw = msgspec.msgpack.encode(value)
+    prefix = TREE if isinstance(value, Tree) else REVISION
     return ("", b"") if value == EMPTY else (prefix + digest_of(raw), raw)
 
 

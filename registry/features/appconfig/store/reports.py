@@ -64,7 +64,8 @@ def reports_topic(app: str) -> Topic:
 
 def reported_applications(reader: Reader) -> Iterator[str]:
     """Yield each application that has reports, reading only one row per application."""
-    start, stop = REPORTS.prefix, prefix_stop(REPORTS.prefix)
+    start = REPORTS.prefix
+    stop = prefix_stop(REPORTS.prefix)
     while row := next(reader.scan(start, stop, limit=1), None):
         name = row[0][len(REPORTS.prefix) :].partition(SEPARATOR)[0]
         yield name.decode(errors="replace")

@@ -47,7 +47,8 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def parts(self) -> list[str]:
         """Return the ids of the stored objects that the revision refers to."""
-        files, layers = self.content.files, self.content.layers
+        files = self.content.files
+        layers = self.content.layers
         secrets = {each.secret for each in self.overrides if each.secret}
         return sorted({each.digest for each in files} | {each.digest for each in layers} | secrets)
 

@@ -119,7 +119,8 @@ def _by_address(members: Iterable[Member]) -> dict[str, Member]:
 
 
 async def _permissions_for_members(request: ApiRequest) -> Permissions:
-    agent, blocks = request.agent, request.subjects
+    agent = request.agent
+    blocks = request.subjects
     names = subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes")
     is_blocked = blocks is not None and not blocks.allows(names)
     if is_blocked or not agent.is_home:

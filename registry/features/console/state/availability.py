@@ -151,7 +151,8 @@ def _count_older(tx: Transaction, name: str, record: ServiceHistory) -> ServiceH
     """
     if record.uncounted is None:
         return record
-    prefix, healthy = INSTANCES.key(name), record.healthy
+    prefix = INSTANCES.key(name)
+    healthy = record.healthy
     for number, (key, raw) in enumerate(tx.scan(prefix + record.uncounted, prefix_stop(prefix))):
         if healthy and number >= _OLDER_PER_CHANGE:
             return replace(record, healthy=healthy, uncounted=key.removeprefix(prefix))

@@ -58,7 +58,8 @@ class ServiceStates(Listing[ExaminedService], tag="service-states", frozen=True,
             return judge(node_level_checks(reader, name))
 
         def state(found: InstanceHealth) -> InstanceState:
-            service, node = found.service, found.node.node
+            service = found.service
+            node = found.node.node
             checks = of_node(node) + judge(each for each in found.checks if each.service_id)
             return capacity.instance_state(service.name, service.id, node, "", checks)
 

@@ -104,7 +104,8 @@ def import_directory(
             _keep_registrations(own)
         store_change(own, encode_change(services, checks), replaces=pending.has_run)
         if pending.has_run:
-            reports, running = consul.reports(), _running_checks(loaded, checks)
+            reports = consul.reports()
+            running = _running_checks(loaded, checks)
             store_states(own, [_first_state(each, reports.get(each.id)) for each in running])
         write_checksummed(own / IMPORTED_FILE, msgspec.json.encode(pending.digests))
     except OSError as error:
@@ -135,7 +136,8 @@ def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
 
     The verdict is `FAILS` for a service that would be lost, and for a check that would not run.
     """
-    source, own = Path(loaded.config.data_dir), own_directory(loaded.config.data_dir)
+    source = Path(loaded.config.data_dir)
+    own = own_directory(loaded.config.data_dir)
     if not loaded.config.data_dir or loaded.config.dev_mode or own == source:
         return []
     try:
@@ -148,7 +150,8 @@ def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
     except (ConfigError, StorageError) as error:
         return [Finding(Verdict.FAILS, "data_dir", str(error), str(source))]
     consul = ConsulFiles(source, pending.files, plugins.check_types())
-    services, checks = consul.services(), consul.checks()
+    services = consul.services()
+    checks = consul.checks()
     consul.reports()
     counts = f"takeover from Consul (services: {len(services)}, checks: {len(checks)})"
     return [
@@ -163,7 +166,8 @@ def _refused_checks(
     loaded: LoadedConfig, plugins: Plugins, checks: Mapping[str, StoredCheck]
 ) -> Iterator[Finding]:
     """Yield a finding for each valid check that this configuration does not let run."""
-    config, filed = loaded.config, _filed_checks(loaded)
+    config = loaded.config
+    filed = _filed_checks(loaded)
     for key, each in checks.items():
         if each.type or key in filed:
             continue

@@ -33,7 +33,8 @@ from registry.membership.shell.files import parse_keyring
 
 T = TypeVar("T")
 
-_KEYRING, _WAN_KEYRING = "serf/local.keyring", "serf/remote.keyring"
+_KEYRING = "serf/local.keyring"
+_WAN_KEYRING = "serf/remote.keyring"
 
 
 def read_files(source: Path) -> dict[str, bytes]:
@@ -53,7 +54,9 @@ class ConsulFiles:
     def __init__(
         self, source: Path, files: Mapping[str, bytes], types: Sequence[CheckType]
     ) -> None:
-        self._source, self._files, self._types = source, files, types
+        self._source = source
+        self._files = files
+        self._types = types
         #: The problems found so far. A service or check that is lost gets the verdict `FAILS`.
         self.findings: list[Finding] = []
 
@@ -68,7 +71,8 @@ class ConsulFiles:
             _KEYRING: lambda raw: parse_keyring(raw, self._source / _KEYRING),
             _WAN_KEYRING: lambda raw: parse_keyring(raw, self._source / _WAN_KEYRING),
         }
-        files, valid = self._files, {}
+        files = self._files
+        valid = {}
         if _KEYRING in files and not config.encrypt and not config.disable_keyring_file:
             parsers[_KEYRING](files[_KEYRING])
         for name in filter(files.__contains__, parsers):

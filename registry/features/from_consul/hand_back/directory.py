@@ -145,7 +145,8 @@ def shared_files(data_dir: Path) -> dict[str, bytes]:
 
     Returns nothing if we use the top level of `data_dir`, where Consul finds them anyway.
     """
-    own, found = own_directory(data_dir), {}
+    own = own_directory(data_dir)
+    found = {}
     for name in _SHARED if own != data_dir else ():
         with suppress(FileNotFoundError):
             found[name] = (own / name).read_bytes()

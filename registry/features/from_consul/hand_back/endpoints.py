@@ -60,7 +60,8 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
     from registry.features.from_consul.hand_back.keeper import HandBack
 
     agent = await _agent_of(request)
-    version, stops = _VERSION.of(request) or OLDEST, _STOP.of(request)
+    version = _VERSION.of(request) or OLDEST
+    stops = _STOP.of(request)
     if agent.config.server and not _VERSION.of(request):
         raise _NO_VERSION.error()
     await agent.part(HandBack).write(agent, version)

@@ -88,7 +88,8 @@ def lost_members(record: LocalService | LocalCheck, version: Version) -> list[st
 
 
 def service_file(service: LocalService, version: Version) -> File:
-    definition, body = service.definition, _service(service, version, [])
+    definition = service.definition
+    body = _service(service, version, [])
     content = {"Service": body, "Token": definition.token, "Source": "remote"}
     return _file(SERVICES, definition.id, content)
 
@@ -98,7 +99,8 @@ def check_file(check: LocalCheck, node: str, version: Version) -> File:
 
     Leaving the check out would make its service look healthy.
     """
-    definition, runs = check.definition, can_run(check, version)
+    definition = check.definition
+    runs = can_run(check, version)
     record = {
         "Node": node,
         "CheckID": definition.id,

@@ -74,7 +74,8 @@ class HandBack:
 
     async def write(self, agent: AgentFacade, version: Version) -> None:
         """Write all files. Raises `CommandRefused` on a server that may still take writes."""
-        data_dir, machine = Path(agent.config.data_dir), _machine(agent)
+        data_dir = Path(agent.config.data_dir)
+        machine = _machine(agent)
         async with self._lock:
             if machine is None:
                 await self._write_local(agent, Handover(version))
@@ -136,7 +137,8 @@ class HandBack:
                 await self._write_changes(agent)
 
     async def _write_local(self, agent: AgentFacade, handover: Handover) -> None:
-        self.handover, self._current = None, {}
+        self.handover = None
+        self._current = {}
         data_dir = Path(agent.config.data_dir)
         await _on_disk(partial(directory.begin, data_dir, handover))
         await agent.local.hold()
@@ -148,7 +150,8 @@ class HandBack:
         logger.warning("wrote Consul's files, and refuses registrations: data_dir=%s", data_dir)
 
     async def _write_changes(self, agent: AgentFacade) -> None:
-        data_dir, checks = Path(agent.config.data_dir), list(agent.local.checks.values())
+        data_dir = Path(agent.config.data_dir)
+        checks = list(agent.local.checks.values())
         states = _ttl_states(checks, agent.local.clock.monotonic())
 
         def write() -> None:
@@ -161,7 +164,8 @@ class HandBack:
     async def _undo(self, agent: AgentFacade) -> None:
         if not agent.local.is_held.is_set():
             return
-        data_dir, self.handover = Path(agent.config.data_dir), None
+        data_dir = Path(agent.config.data_dir)
+        self.handover = None
         if agent.config.server:
             await _on_disk(partial(raft.withdraw, data_dir))
         await _on_disk(partial(directory.undo, data_dir))
@@ -173,7 +177,8 @@ async def is_outdated(agent: AgentFacade) -> bool:
     """Whether Consul may have accepted writes that this server lacks. False on a client."""
     if (machine := _machine(agent)) is None:
         return False
-    data_dir, freeze = Path(agent.config.data_dir), freeze_of(machine.reader)
+    data_dir = Path(agent.config.data_dir)
+    freeze = freeze_of(machine.reader)
     return await _on_disk(partial(raft.is_outdated, data_dir, freeze))
 
 

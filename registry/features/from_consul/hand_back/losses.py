@@ -154,7 +154,8 @@ def _of_checks(
 ) -> Iterator[tuple[str, str]]:
     embedded = {check.id for service in loaded.services for check in service_checks(service)}
     for check in records.checks:
-        is_filed, definition = check.source == FROM_FILE, check.definition
+        is_filed = check.source == FROM_FILE
+        definition = check.definition
         is_restored = definition.ttl_ns and definition.id not in embedded
         keeps_state = is_restored or (is_filed and definition.status == PASSING)
         if not can_run(check, version):

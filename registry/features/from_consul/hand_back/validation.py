@@ -58,7 +58,8 @@ class InstalledConsul:
             raise StorageError(
                 f"Consul's program is not on the agent's path. Copy it to {data_dir / PROGRAM_FILE}"
             )
-        self._program, self._data_dir = program, data_dir
+        self._program = program
+        self._data_dir = data_dir
         self.version = self._read_version()
 
     def _read_version(self) -> Version:

@@ -68,7 +68,8 @@ def find_program(data_dir: Path) -> str:
     """Return the path of Consul, or raise `StorageError` with instructions for providing it."""
     if found := installed_program(data_dir):
         return found
-    kept, container = data_dir.absolute() / PROGRAM_FILE, _container_id() or "CONTAINER"
+    kept = data_dir.absolute() / PROGRAM_FILE
+    container = _container_id() or "CONTAINER"
     raise StorageError(
         f"{data_dir} belongs to a Consul server, and moving it needs the program that ran there. "
         f"Nothing was changed. Name it in {PROGRAM_VARIABLE}, or copy it to {kept}, and start "
@@ -97,7 +98,8 @@ def read_log(program: str, data_dir: Path, scratch: Path) -> ConsulLog | None:
 
     `scratch` is an empty directory. Raises `StorageError` and `OSError`.
     """
-    raft, peers = scratch / "raft", scratch / FENCE_FILE
+    raft = scratch / "raft"
+    peers = scratch / FENCE_FILE
     shutil.copytree(data_dir / "raft", raft, ignore=shutil.ignore_patterns("peers.*", "lost+found"))
     (raft / "peers.info").touch()
     (scratch / "serf").touch()

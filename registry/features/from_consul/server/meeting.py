@@ -53,7 +53,8 @@ class _Listener(RpcServer):
 class Meeting:
     def __init__(self, config: AgentConfig, own: Path, offer: Callable[[], Offer]) -> None:
         """`own` is the agent's directory. Raises `ConfigError`."""
-        self._config, self._offer = config, offer
+        self._config = config
+        self._offer = offer
         self._hello = Hello(
             config.datacenter, config.node_name, offer().server_id, feature_level=announced_level(0)
         )
@@ -105,7 +106,8 @@ class Meeting:
         return set().union(*await asyncio.gather(*map(self._resolve, entries)))
 
     async def _resolve(self, entry: str) -> set[str]:
-        port, resolve = self._config.ports.server, asyncio.get_running_loop().getaddrinfo
+        port = self._config.ports.server
+        resolve = asyncio.get_running_loop().getaddrinfo
         try:
             host = urlsplit(f"//{entry}").hostname
             if not host or "=" in entry:  # a cloud provider's settings, not an address

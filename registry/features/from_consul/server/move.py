@@ -71,7 +71,8 @@ _SEARCH_AFTER_S = 1.0
 
 def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
     """Convert this Consul server's data directory. Implements `ConsulImport.move_server`."""
-    config, source = loaded.config, Path(loaded.config.data_dir)
+    config = loaded.config
+    source = Path(loaded.config.data_dir)
     try:
         program = _validated_program(loaded, plugins)
         with locked_log(source), ExitStack() as stack:
@@ -112,7 +113,8 @@ def preview_move(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
 
 
 def _validated_program(loaded: LoadedConfig, plugins: Plugins) -> str:
-    config, bridge = loaded.config, loaded.plugin_settings.get("consul-move")
+    config = loaded.config
+    bridge = loaded.plugin_settings.get("consul-move")
     lacks_roots = getattr(bridge, "bridge", False) and not getattr(bridge, "client_ca_file", "")
     if lacks_roots and config.auto_encrypt.allow_tls and not is_fenced(Path(config.data_dir)):
         raise StorageError(
@@ -173,7 +175,8 @@ def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: Consu
     if is_fenced(Path(config.data_dir)) or not (own / "store").exists():
         return ""
     with closing(open_store(config, own, plugins)) as store:
-        found, freeze = stored_identity(store), freeze_of(store)
+        found = stored_identity(store)
+        freeze = freeze_of(store)
         # After a proper return to Consul, its log starts at the index where we froze writes.
         own_index = freeze.modify_index if freeze.is_on else state_index(store)
     if (log.position.index if log else 0) < own_index:
@@ -190,7 +193,9 @@ def _set_store_aside(own: Path) -> None:
 
 def _live_clients(dump: IO[bytes]) -> dict[str, str]:
     """Return the address of each live client agent, by name. Rewinds the dump."""
-    addresses, alive, servers = {}, set(), set()
+    addresses = {}
+    alive = set()
+    servers = set()
     for key, value in read_dump(pieces(dump)):
         if key.startswith(NODES.prefix):
             node = NODES.decode(value)
@@ -229,8 +234,12 @@ class _Move:
     def __init__(
         self, config: AgentConfig, plugins: Plugins, own: Path, log: ConsulLog, stack: ExitStack
     ) -> None:
-        self._config, self._plugins, self._own, self._log = config, plugins, own, log
-        self._source, self._stack = Path(config.data_dir), stack
+        self._config = config
+        self._plugins = plugins
+        self._own = own
+        self._log = log
+        self._source = Path(config.data_dir)
+        self._stack = stack
         self._dump: IO[bytes] | None = None
         self._offer = rules.Offer(
             server_id=identity.node_id(own, config.node_id),
@@ -242,7 +251,8 @@ class _Move:
 
     def run(self, former_cluster: str) -> None:
         """Wait for the other servers, and create this server's store."""
-        position, server_id = self._log.position, self._offer.server_id
+        position = self._log.position
+        server_id = self._offer.server_id
         text = "read Consul's log: term=%d index=%d servers=%d"
         logger.info(text, position.term, position.index, len(self._log.servers))
         self._validate_id()
@@ -275,7 +285,8 @@ class _Move:
         meeting = Meeting(self._config, self._own, lambda: self._offer)
         answers: Mapping[str, rules.Answer] = {}
         sought: set[str] = set()
-        logged, news_at = "", time.monotonic()
+        logged = ""
+        news_at = time.monotonic()
         async with meeting.answering():
             while True:
                 lost = {p.name.removeprefix(_WITHOUT) for p in self._own.glob(f"{_WITHOUT}*")}
@@ -290,7 +301,8 @@ class _Move:
                     continue
                 if (reason := self._reason(step)) != logged:
                     logger.info("waiting to move: %s", reason)
-                    logged, news_at = reason, time.monotonic()
+                    logged = reason
+                    news_at = time.monotonic()
                 quiet_s = time.monotonic() - news_at
                 if isinstance(step, rules.Missing) and quiet_s > _SEARCH_AFTER_S:
                     sought = await meeting.configured_addresses()

@@ -35,7 +35,13 @@ from registry.values.catalog import (
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.text.quote import quote
 
-_REGISTER, _KEY, _SESSION, _TOMBSTONE, _COORDINATES, _AUTOPILOT, _METADATA = 0, 2, 3, 5, 6, 9, 31
+_REGISTER = 0
+_KEY = 2
+_SESSION = 3
+_TOMBSTONE = 5
+_COORDINATES = 6
+_AUTOPILOT = 9
+_METADATA = 31
 
 #: The default of `limits.kv_max_value_size`, here as in Consul.
 USUAL_VALUE_BYTES: Final = 512 << 10

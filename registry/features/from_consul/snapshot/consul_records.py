@@ -53,7 +53,8 @@ def _key(importer: Importer, record: Any) -> None:
     if type(record) is not dict:
         raise BadRecord("a key is not an object")
     key, value, session, flags, lock_index, created, modified = map(record.get, _KEY_FIELDS)
-    value, session = value or b"", session or b""
+    value = value or b""
+    session = session or b""
     if not (
         type(key) is type(value) is type(session) is bytes
         and type(flags) is type(lock_index) is type(created) is type(modified) is int
@@ -81,7 +82,9 @@ def _key(importer: Importer, record: Any) -> None:
 def _registration(importer: Importer, record: Any) -> None:
     """Import a registration: a node, alone or with one of its services or checks."""
     fields = Fields(record)
-    name, service, check = fields.take("Node", str), fields.pop("Service"), fields.pop("Check")
+    name = fields.take("Node", str)
+    service = fields.pop("Service")
+    check = fields.pop("Check")
     if fields.take("PeerName", str):
         add_finding(importer.report.skipped, "nodes, services and checks of peers", "no peering")
         return
@@ -167,7 +170,8 @@ def _warn_of_sizes(importer: Importer, kind: str, name: str, record: msgspec.Str
 
 def _session(importer: Importer, record: Any) -> None:
     fields = Fields(record)
-    session_id, ttl = fields.take("ID", str), fields.take("TTL", str)
+    session_id = fields.take("ID", str)
+    ttl = fields.take("TTL", str)
     with importer.record("sessions", session_id, fields):
         try:
             ttl_ns = parse_duration(ttl or "0")

@@ -38,7 +38,8 @@ _NOT_NEEDED: Final = {
     69: "partitions",  # records in a partition other than the default are refused
 }
 
-_NO_MESH, _NO_PEERING = "no service mesh", "no peering"
+_NO_MESH = "no service mesh"
+_NO_PEERING = "no peering"
 #: Records of these types are skipped without decoding, since some have private keys.
 _SKIPPED: Final = {
     10: ("network areas", "a feature of Consul Enterprise"),

@@ -43,7 +43,9 @@ def convert(
 
     if type(index := meta.get("Index")) is not int:
         raise Corrupt("meta.json has no index")
-    dump, batch, began_ms = spool(), Batch(), now_ms()
+    dump = spool()
+    batch = Batch()
+    began_ms = now_ms()
     try:
         with scratch_store(2 * STATE_BYTES_MAX) as store:
             report = convert_state(

@@ -48,14 +48,17 @@ def write_state(
 
 def _load(dump: StateDump, store: ScratchStore, exporter: Exporter) -> None:
     """Load the tables that the export needs into `store`, and report the rows of other tables."""
-    batch, size, history = Batch(), 0, Counter[str]()
+    batch = Batch()
+    size = 0
+    history = Counter[str]()
     for key, value in exporter.throttle.through(read_dump(dump.chunks)):
         prefix, _, row = key.partition(SEPARATOR)
         if (table := prefix.removeprefix(STATE).decode()) in tables.READ:
             batch.put(key, value)
             if (size := size + len(key) + len(value)) >= _BATCH_BYTES:
                 store.write(batch)
-                batch, size = Batch(), 0
+                batch = Batch()
+                size = 0
         elif table in tables.HISTORY:
             history[tables.HISTORY[table]] += 1
         elif table in tables.LOST:

@@ -35,7 +35,8 @@ class ScratchStore:
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
-        below, order = "" if stop is None else "AND key < :stop", "DESC" if reverse else ""
+        below = "" if stop is None else "AND key < :stop"
+        order = "DESC" if reverse else ""
         return self._database.execute(
             f"SELECT key, value FROM rows WHERE key >= :start {below} ORDER BY key {order} "
             "LIMIT :limit",
@@ -44,7 +45,8 @@ class ScratchStore:
 
     def write(self, batch: Batch) -> None:
         """Write a batch. It must not repeat a key, or delete a range."""
-        changes, run = batch.operations, self._database.executemany
+        changes = batch.operations
+        run = self._database.executemany
         assert all(kind != Batch.DELETE_RANGE for kind, _, _ in changes)
         run("REPLACE INTO rows VALUES (?, ?)", (row[1:] for row in changes if row[0] == Batch.PUT))
         run("DELETE FROM rows WHERE key = ?", (row[1:2] for row in changes if row[0] != Batch.PUT))

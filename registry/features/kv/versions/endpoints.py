@@ -121,7 +121,8 @@ def _time(time_ms: int) -> str | None:
 
 def _keys(request: ApiRequest) -> dict[str, Any]:
     """Parse `key` and `is_prefix` from a request. Raises if `block_endpoints` forbids the keys."""
-    key, is_prefix = _KEY.bytes_of(request), _RECURSE.of(request)
+    key = _KEY.bytes_of(request)
+    is_prefix = _RECURSE.of(request)
     if not key and not is_prefix:
         raise _NO_KEY.error()
     request.declare(subjects.of_key(key, is_prefix=is_prefix))
@@ -157,7 +158,8 @@ async def history(request: ApiRequest) -> ApiResponse:
     The token sees the versions of the keys that it may read now. Blocking queries are not
     supported.
     """
-    keys, at = _keys(request), _AT.of(request)
+    keys = _keys(request)
+    at = _AT.of(request)
     if at is not None or _RAW.of(request):
         if keys["is_prefix"]:
             raise _ONE_KEY.error()
@@ -194,7 +196,8 @@ async def purge(request: ApiRequest) -> PurgeObject:
 
     The versions stay, with their authors and reasons. It needs write on the key or the tree.
     """
-    command, count = with_origin(request, PurgeVersions(**_keys(request))), 0
+    command = with_origin(request, PurgeVersions(**_keys(request)))
+    count = 0
     while True:
         purged = await write(request, command)
         count += purged.count
@@ -214,13 +217,15 @@ async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     Keys that did not exist then are deleted. It is one transaction of at most 1000 keys. It
     needs write on the key or the tree, also for a dry run.
     """
-    keys, to = _keys(request), _TARGET.of(request) or PRESENT
+    keys = _keys(request)
+    to = _TARGET.of(request) or PRESENT
     permissions = await request.agent.permissions()
     # Write on a tree implies read, so ACLs hide no key from the plan.
     permissions.validate("key", keys["key"], "write-tree" if keys["is_prefix"] else "write")
     reason = ": ".join(filter(None, (f"rollback to {_point_text(to)}", REASON.of(request))))
     origin = origin_of(request, reason[:REASON_CHARACTERS_MAX])
-    query, is_dry_run = CompareVersions(**keys, before=to), _DRY_RUN.of(request)
+    query = CompareVersions(**keys, before=to)
+    is_dry_run = _DRY_RUN.of(request)
     plan = await rollback.make_plan(request, query, is_partial=_PARTIAL.of(request))
     await rollback.write_plan(request, plan, replace(origin, is_dry_run=is_dry_run))
     return KeyRollbackObject(

@@ -97,7 +97,8 @@ def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
                 "their prefix: prefix=%s",
                 quote(each.name),
             )
-    old, new = status.limits, wanted.limits
+    old = status.limits
+    new = wanted.limits
     for name, is_lower in (
         ("versions_max", new.versions_max < old.versions_max),
         ("age_max", new.age_ms_max < old.age_ms_max),

@@ -134,8 +134,10 @@ class ListVersions(
     limit: int = 50
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, VersionPage | Refused]:
-        histories, limit = Histories(reader), min(max(self.limit, 1), LIMIT_MAX)
-        since, until = self.since, self.until
+        histories = Histories(reader)
+        limit = min(max(self.limit, 1), LIMIT_MAX)
+        since = self.since
+        until = self.until
         if refused := _future_refusal(reader, since or PRESENT) or _future_refusal(reader, until):
             return 0, refused
         fitting = (
@@ -145,7 +147,8 @@ class ListVersions(
             if until.includes(moment) and not (since and since.is_after(moment))
             if moment.index != until.index or each.key >= self.start
         )
-        page, following = _Page[Revision](limit), None
+        page = _Page[Revision](limit)
+        following = None
         for negated, key, history in heapq.nsmallest(limit + 1, fitting, key=lambda row: row[:2]):
             found = _revision(permissions, history, -negated)
             if isinstance(found, Revision) and not page.add(found, len(key) + found.size):
@@ -205,7 +208,8 @@ class CompareVersions(
 class _Page(Generic[T]):
     def __init__(self, limit: int) -> None:
         self.items: list[T] = []
-        self._limit, self._size = limit, 0
+        self._limit = limit
+        self._size = 0
 
     def add(self, item: T, size: int) -> bool:
         """Add an item of `size` bytes, or return False if the page is full."""

@@ -124,10 +124,13 @@ class PurgeVersions(Command[Purged], tag="versions-purge", frozen=True, kw_only=
         permissions.validate("key", self.key, "write-tree" if self.is_prefix else "write")
 
     def apply(self, tx: Transaction) -> Purged:
-        writer, keys = _Writer.of(tx), [self.key]
+        writer = _Writer.of(tx)
+        keys = [self.key]
         if self.is_prefix:
             keys = [key for key, _ in rows_from(tx, HEADS, self.key, self.start, PIECE + 1)]
-        count, visited, next_key = 0, 0, None
+        count = 0
+        visited = 0
+        next_key = None
         for at, key in enumerate(keys):
             if at == PIECE or visited >= _PURGED_MAX:
                 next_key = key
@@ -236,7 +239,8 @@ class _Writer:
 
     def record(self, tx: Transaction) -> None:
         """Add one version for each changed key, however often the command has changed it."""
-        stamp, trees = _stamp(tx), []
+        stamp = _stamp(tx)
+        trees = []
         changes: dict[bytes, tuple[KvEntry | None, KvEntry | None]] = {}
         for key, old, new in tx.key_changes:
             if old is new:
@@ -293,7 +297,8 @@ class _Writer:
     def _append(
         self, tx: Transaction, key: bytes, head: Head | None, new: Version, value: bytes | None
     ) -> Head:
-        moment, status = Moment(new.index, new.time_ms or tx.now_ms), self.status
+        moment = Moment(new.index, new.time_ms or tx.now_ms)
+        status = self.status
         if head is None:
             head = Head([], moment, is_deleted=True)
         else:
@@ -302,7 +307,8 @@ class _Writer:
                 tx.touch(WORK_TOPIC)
             tx.put(QUEUE + encode_u64(new.index) + key, encode_u64(head.last_bytes))
             status.replaced_bytes += head.last_bytes
-        row, raw = version_row(key, new.index), encode(new)
+        row = version_row(key, new.index)
+        raw = encode(new)
         tx.put(VERSIONS + row, raw)
         head.last_bytes = 3 * len(row) + len(raw)
         if value is not None:
@@ -376,12 +382,14 @@ class _Writer:
             size += len(raw)
             if head := self._with_entry(tx, key, self.current_head(tx, key), decode_entry(raw)):
                 tx.put(HEADS + key, encode(head))
-        prefix.since, prefix.next_key = Moment(tx.index, tx.now_ms), b""
+        prefix.since = Moment(tx.index, tx.now_ms)
+        prefix.next_key = b""
 
     def _drop_removed(self, tx: Transaction, prefix: Prefix) -> None:
         room = PIECE
         for key, raw in rows_from(tx, HEADS, prefix.name, prefix.next_key):
-            prefix.next_key, room = key, room - 1
+            prefix.next_key = key
+            room = room - 1
             if not key.startswith(self.names):
                 head = decode_head(raw)
                 while head.moments and room >= 0:
@@ -397,7 +405,8 @@ class _Writer:
         """Drop replaced versions, oldest first, until the limits of age and total size are met."""
         status = self.status
         for row, _ in rows_from(tx, QUEUE, b"", encode_u64(status.queue_start), room):
-            key, status.queue_start = row[8:], decode_u64(row[:8])
+            key = row[8:]
+            status.queue_start = decode_u64(row[:8])
             head = get_head(tx, key)
             if _due_ms(status, row, head) > tx.now_ms:
                 return

@@ -25,7 +25,8 @@ class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
 
     is_slow = True
     is_contested = False
-    rpc_name, timer = "", ""
+    rpc_name = ""
+    timer = ""
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         verbs = {each.verb for each in self.operations}

@@ -75,7 +75,9 @@ def _obstacle(difference: Difference) -> str | None:
 
 
 def _operation(difference: Difference) -> KvOperation:
-    key, old, index = difference.key, difference.before, difference.current_index
+    key = difference.key
+    old = difference.before
+    index = difference.current_index
     if old is None:
         return KvOperation(verb="delete-cas", key=key, index=index)
     return KvOperation(verb="cas", key=key, value=old.value, flags=old.version.flags, index=index)

@@ -199,7 +199,8 @@ def rows_from(
     reader: Reader, table: bytes, prefix: bytes, start: bytes, limit: int | None = None
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows of `table` whose keys have `prefix`, beginning at the key `start`."""
-    first, stop = table + max(prefix, start), prefix_stop(table + prefix) or b""
+    first = table + max(prefix, start)
+    stop = prefix_stop(table + prefix) or b""
     if first < stop:
         for key, raw in reader.scan(first, stop, limit=limit):
             yield key[len(table) :], raw
@@ -230,7 +231,9 @@ class KeyHistory:
     """Reads the versions of one key."""
 
     def __init__(self, reader: Reader, key: bytes, head: Head, deletion: Version | None) -> None:
-        self._reader, self._head, self._deletion = reader, head, deletion
+        self._reader = reader
+        self._head = head
+        self._deletion = deletion
         self.key = key
         #: The index and time of each version, oldest first.
         self.moments = head.moments + (
@@ -260,7 +263,8 @@ class Histories:
     """Finds the histories of keys in one state."""
 
     def __init__(self, reader: Reader) -> None:
-        self._reader, self._trees = reader, tree_deletions(reader)
+        self._reader = reader
+        self._trees = tree_deletions(reader)
         self.status = status_of(reader)
 
     def of(self, key: bytes) -> KeyHistory | None:

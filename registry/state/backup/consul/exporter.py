@@ -52,7 +52,10 @@ class Exporter:
     def __init__(
         self, reader: Reader, index: int, file: IO[bytes], target: Target, throttle: Throttle
     ) -> None:
-        self.reader, self.index, self.target, self.throttle = reader, index, target, throttle
+        self.reader = reader
+        self.index = index
+        self.target = target
+        self.throttle = throttle
         self.report = ConsulReport()
         # JSON settings may have integers beyond 64 bits; `default` writes them as floats.
         self.pack = msgpack.Packer(use_bin_type=False, default=float).pack
@@ -112,7 +115,8 @@ class Exporter:
 
         Fields that the target version lacks are left out and reported.
         """
-        owner, found = type(record).__name__, {}
+        owner = type(record).__name__
+        found = {}
         for name in record.__struct_fields__:
             value = getattr(record, name)
             if name in without or value is None or value == "":

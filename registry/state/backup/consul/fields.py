@@ -240,7 +240,8 @@ def _reader(hint: Any) -> _Read:
         return _LEAVES[hint]
     if hint is Any:
         return lambda value, name, outer: plain(value)
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin is None:
         return lambda value, name, outer: Fields(value, outer).build(hint)
     read = _reader(arguments[1] if origin is dict else arguments[0])

@@ -33,7 +33,8 @@ class RecordStream:
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self._bytes_left, self._values_left = RECORD_BYTES_MAX, RECORD_VALUES_MAX
+        self._bytes_left = RECORD_BYTES_MAX
+        self._values_left = RECORD_VALUES_MAX
         self._unpacker = msgpack.Unpacker(
             self,
             read_size=_PIECE_BYTES,
@@ -52,7 +53,8 @@ class RecordStream:
 
     def next_type(self) -> int | None:
         """The type of the next record, or None at the end of the file."""
-        self._bytes_left, self._values_left = RECORD_BYTES_MAX, RECORD_VALUES_MAX
+        self._bytes_left = RECORD_BYTES_MAX
+        self._values_left = RECORD_VALUES_MAX
         found: bytes = self._unpacker.read_bytes(1)
         return found[0] if found else None
 

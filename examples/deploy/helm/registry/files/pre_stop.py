@@ -92,14 +92,13 @@ def workload_in(status: int, body: bytes, service: str) -> Workload | None:
 
 
 def _workload_of(found: Any) -> Workload:
-    metadata, status = found["metadata"], found["status"]
+    metadata = found["metadata"]
+    status = found["status"]
     if "deletionTimestamp" in metadata:
         return Workload(0)
     if found["kind"] == "DaemonSet":
-        replicas, updated = (
-            status["desiredNumberScheduled"],
-            status.get("updatedNumberScheduled", 0),
-        )
+        replicas = status["desiredNumberScheduled"]
+        updated = status.get("updatedNumberScheduled", 0)
         has_old_pods = updated < replicas
     else:
         replicas = found["spec"]["replicas"]
@@ -126,7 +125,8 @@ def try_to_finish(own: str, wanted: int | None) -> bool:
     voters = [Voter(each["Name"], each["Healthy"]) for each in servers if each["Voter"]]
     step = next_step(own, wanted, voters) if wanted else "ask"
     if step == "ask":
-        path, node = "/v1/operator/ok-to-stop", {"node": own}
+        path = "/v1/operator/ok-to-stop"
+        node = {"node": own}
         verdict = client.get(path, node, accept=(200, 409), timeout=5 * TIMEOUT_S).json()
         print("Yes." if verdict["OK"] else "No.", *verdict["Reasons"], flush=True)
         return bool(verdict["OK"])

@@ -54,7 +54,8 @@ class Listing:
         rows = {}
         async for instance in paced(response.items()):
             key = instance["Node"]["Node"], instance["Service"]["ID"]
-            digest, old = sha256(msgspec.json.encode(instance)).digest(), self._rows.get(key)
+            digest = sha256(msgspec.json.encode(instance)).digest()
+            old = self._rows.get(key)
             rows[key] = old if old and old.digest == digest else _Row(digest, _addition(instance))
         return rows
 

@@ -40,7 +40,8 @@ async def serve_grpc(
 
 
 async def _answer(call: Call, connection: ServerConnection, request: Request, send: Send) -> None:
-    method, name = _METHODS.get(request.path), request.path.rpartition("/")[2][:100]
+    method = _METHODS.get(request.path)
+    name = request.path.rpartition("/")[2][:100]
     with counted(call.context, call.caller, name if method else "unknown"):
         if method is None:
             absent = "cluster peering, the service mesh and the resource API"

@@ -62,7 +62,9 @@ async def subscribe(call: Call, body: bytes, send: Send) -> None:
 
 class _Subscription:
     def __init__(self, call: Call, path: str, index: int, send: Send) -> None:
-        self._call, self._path, self._send = call, path, send
+        self._call = call
+        self._path = path
+        self._send = send
         #: The index of the instance list that the client has, or 0 if it has no list yet.
         self._index = index
         self._listing = Listing()
@@ -109,7 +111,8 @@ class _Subscription:
 
     async def _read(self, **options: Any) -> tuple[int, list[bytes]]:
         """Return the index and the events since the last read."""
-        call, name = self._call, service_name(self._call)
+        call = self._call
+        name = service_name(self._call)
         # Limit staleness only if the client has a list. Stale data is better than none.
         if self._index:
             options["MaxStaleDuration"] = _STALE_S_MAX * 10**9
@@ -134,6 +137,7 @@ def _batches(events: list[bytes], old_index: int = 0, index: int = 0) -> Iterato
     for at, each in enumerate(events):
         if size and size + len(each) > BATCH_BYTES_MAX:
             yield event(index=old_index, batch={"events": events[start:at]})
-            start, size = at, 0
+            start = at
+            size = 0
         size += len(each)
     yield event(index=index, batch={"events": events[start:]})

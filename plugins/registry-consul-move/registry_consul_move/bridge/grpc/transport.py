@@ -58,7 +58,8 @@ _PREFIX: Final = struct.Struct(">?I")
 #: RESOURCE_EXHAUSTED or UNIMPLEMENTED. Any status but the first two makes a client try another
 #: server.
 _STATUSES: Final = {400: 3, 403: 7, 429: 8, 501: 12}
-_OK, _UNAVAILABLE = 0, 14
+_OK = 0
+_UNAVAILABLE = 14
 
 
 class Request(NamedTuple):
@@ -106,14 +107,17 @@ class Transport:
         memory: Memory,
         answer: Callable[[Request, Send], Awaitable[None]],
     ) -> None:
-        self._connection, self._memory, self._answer = connection, memory, answer
+        self._connection = connection
+        self._memory = memory
+        self._answer = answer
         self._http2 = _Http2()
         self._streams: dict[int, _Stream] = {}
         self._held_bytes = self._unsent_bytes = self._unanswered_pings = 0
         #: `_turn` lets only one stream send at a time, so that each snapshot completes quickly. The
         #: client sees no instances until the snapshot is complete.
         self._turn, self._has_room = asyncio.Lock(), asyncio.Event()
-        self._has_output, self._is_flushed = asyncio.Event(), asyncio.Event()
+        self._has_output = asyncio.Event()
+        self._is_flushed = asyncio.Event()
         self._tasks = asyncio.TaskGroup()
 
     async def run(self, received: bytes) -> None:

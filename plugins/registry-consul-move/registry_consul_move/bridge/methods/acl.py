@@ -159,7 +159,8 @@ async def authorize(call: Call) -> Any:
 
 @methods.add("ACL.Apply")
 async def apply_legacy(call: Call) -> Any:
-    secret, operation = call.text("ACL.ID"), call.text("Op")
+    secret = call.text("ACL.ID")
+    operation = call.text("Op")
     if operation == "delete":
         await call.send("PUT", "/v1/acl/destroy/", secret)
         return secret

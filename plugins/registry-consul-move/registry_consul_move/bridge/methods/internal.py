@@ -28,7 +28,8 @@ async def node_dump(call: Call) -> Any:
 
 @methods.add("Internal.ServiceDump")
 async def service_dump(call: Call) -> Any:
-    kind, is_any_kind = call.text("ServiceKind"), not call.argument("UseServiceKind", bool)
+    kind = call.text("ServiceKind")
+    is_any_kind = not call.argument("UseServiceKind", bool)
 
     def of_kind(instance: dict[str, Any]) -> dict[str, Any] | None:
         return instance if is_any_kind or instance["Service"].get("Kind", "") == kind else None

@@ -130,7 +130,8 @@ def _lines(rules: list[_Rule]) -> Iterator[str]:
         if rule.resource in _UNNAMED:
             yield f'{rule.resource} = "{rule.access}"'
         elif rule.resource in _NAMED:
-            word, body = rule.resource + "_prefix" * rule.prefix, f'policy = "{rule.access}"'
+            word = rule.resource + "_prefix" * rule.prefix
+            body = f'policy = "{rule.access}"'
             if rule.resource == "service" and (access := intentions.get((rule.name, rule.prefix))):
                 body += f', intentions = "{access}"'
             yield f"{word} {quote_hcl(rule.name)} {{ {body} }}"

@@ -70,7 +70,9 @@ async def paced(items: Iterable[T]) -> AsyncIterator[T]:
 
 async def encode_rows(items: Iterable[Any], change: Change) -> Rows:
     """Encode JSON items as MessagePack. `change` edits each item, or returns None to omit it."""
-    packer, data, count = codec.packer(), bytearray(), 0
+    packer = codec.packer()
+    data = bytearray()
+    count = 0
     async for item in paced(items):
         if (row := change(codec.from_json(item))) is not None:
             data += packer.pack(row)

@@ -14,7 +14,8 @@ methods = Methods()
 @methods.add("Session.Apply")
 async def apply(call: Call) -> Any:
     """Create a session and return its id, or destroy a session and return ""."""
-    operation, scope = call.text("Op"), call.scope("Session")
+    operation = call.text("Op")
+    scope = call.scope("Session")
     if operation == "destroy":
         await call.send("PUT", "/v1/session/destroy/", call.text("Session.ID"), scope)
         return ""
