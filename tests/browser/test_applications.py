@@ -99,7 +99,8 @@ def test_a_value_is_edited_in_its_row_and_is_drift_until_it_is_dropped(
     page: Page, admin: Client, inspect: Callable[[str], None]
 ) -> None:
     release(admin, "cart", "First release", 10)
-    main, dialog = open_as(page, "applications/cart?profile=prod"), page.get_by_role("dialog")
+    main = open_as(page, "applications/cart?profile=prod")
+    dialog = page.get_by_role("dialog")
     expect(row(main, "account")).to_contain_text(str(2**63 - 1))
     expect(row(main, "smtp.host")).to_contain_text("_shared/default.yaml")
     press(main, "Add a value")
@@ -172,7 +173,8 @@ def test_a_release_is_not_called_good_above_failing_instances(
 ) -> None:
     start_instances(admin, "stock", 1, first := release(admin, "stock", "First release", 10))
     second = release(admin, "stock", "Shrink the pool", 1)
-    main, dialog = open_as(page, "applications/stock"), page.get_by_role("dialog")
+    main = open_as(page, "applications/stock")
+    dialog = page.get_by_role("dialog")
     # With one instance, the later steps add nobody and are left out.
     steps = main.get_by_role("group", name="Step")
     expect(steps).to_have_count(1)
@@ -221,7 +223,8 @@ def test_an_approver_is_told_and_sees_who_asks_for_what(
         'key_prefix "config/bank/" { policy = "read" } key "approvals/bank" { policy = "write" }'
     )
     main = open_as(page, "overview", create_token(admin, "approver", rules)["SecretID"])
-    badge, dialog = page.get_by_role("img", name="1 to approve"), page.get_by_role("dialog")
+    badge = page.get_by_role("img", name="1 to approve")
+    dialog = page.get_by_role("dialog")
     expect(badge).to_be_visible()
     expect(row(main, "waits for your approval")).to_contain_text("deploy pipeline")
     inspect("overview-waiting")
@@ -247,7 +250,8 @@ def test_a_rollback_ends_a_rollout_or_goes_to_a_chosen_release(page: Page, admin
     first, _, third = (release(admin, "orders", "Resize the pool", pool) for pool in (1, 2, 3))
     start_instances(admin, "orders", 1, third)
     running = release(admin, "orders", "Resize it again", 4)
-    main, dialog = open_as(page, "applications/orders?tab=releases"), page.get_by_role("dialog")
+    main = open_as(page, "applications/orders?tab=releases")
+    dialog = page.get_by_role("dialog")
     press(main.get_by_role("region", name="Rollout", exact=True), "Roll back")
     expect(dialog).to_contain_text(f"This ends release {running}")
     press(dialog, "Roll back")

@@ -16,7 +16,8 @@ def test_an_open_overview_names_a_server_that_differs(
     open_window: Callable[..., Page], take_picture: Callable[[Page, str], None], tmp_path: Path
 ) -> None:
     with AgentCluster(tmp_path, config={"ui": True}) as cluster:
-        leader, victim = cluster.leader(), cluster.followers()[0]
+        leader = cluster.leader()
+        victim = cluster.followers()[0]
         leader.run("kv", "put", "db/password", "hunter2")
         leader.run("operator", "compare")
         victim.stop()

@@ -116,7 +116,8 @@ def test_a_key_is_shown_and_deleted_whatever_its_name(page: Page, agent: AgentPr
 
 
 def test_removing_a_member_changes_no_key(page: Page, agent: AgentProcess, tmp_path: Path) -> None:
-    client, name = agent.client, "../../kv/prod/db"
+    client = agent.client
+    name = "../../kv/prod/db"
 
     def status() -> int | None:
         members = client.get("/v1/agent/members").json()

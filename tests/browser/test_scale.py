@@ -161,12 +161,14 @@ def test_the_memory_of_pages_stays_flat(
 
 def change_everything(agent: AgentProcess, seconds: float) -> None:
     """Change the status of checks; create and delete nodes, services and keys."""
-    put, delete = agent.client.put, agent.client.delete
+    put = agent.client.put
+    delete = agent.client.delete
     end = time.monotonic() + seconds
     for number in itertools.count():
         if time.monotonic() > end:
             return
-        instance, status = number % 100, ("passing", "critical")[number // 100 % 2]
+        instance = number % 100
+        status = ("passing", "critical")[number // 100 % 2]
         check = {"CheckID": f"service-{instance:04}-0", "Status": status, "Output": f"{number}"}
         seen = {"Node": "node-000", "SkipNodeUpdate": True, "Check": check}
         put("/v1/catalog/register", json_body=seen)

@@ -23,7 +23,8 @@ def test_an_id_or_an_address_leads_to_its_place(
     page: Page, agent: AgentProcess, take_picture: Callable[[Page, str], None]
 ) -> None:
     wanted = agent.client.get("/v1/catalog/service/payments").json()[-1]
-    name, node = wanted["ServiceID"], wanted["Node"]
+    name = wanted["ServiceID"]
+    node = wanted["Node"]
     address = f"{wanted['ServiceAddress']}:{wanted['ServicePort']}"
     title = page.get_by_role("heading", level=1)
     instances = page.get_by_role("list", name="Instances").locator("> [role=listitem]")

@@ -74,7 +74,8 @@ class Java:
     def __init__(self, jar: Path, root: Path, address: str, settings: dict[str, Any]) -> None:
         host, port = address.split(":")
         own = {"server.address": host, "server.port": port, "eureka.instance.hostname": host}
-        self.http_address, self._log = address, root / f"java-{address}.log"
+        self.http_address = address
+        self._log = root / f"java-{address}.log"
         self._command = [need("java"), "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx256m"]
         self._command += ["-jar", str(jar), *(f"--{k}={v}" for k, v in (settings | own).items())]
 
@@ -119,7 +120,8 @@ class Side:
     def __init__(
         self, stack: ExitStack, jar: Path, root: Path, fronts: Sequence[Java | AgentProcess]
     ) -> None:
-        self.fronts, self.http = fronts, stack.enter_context(httpx.Client(timeout=60))
+        self.fronts = fronts
+        self.http = stack.enter_context(httpx.Client(timeout=60))
         self.seen: dict[str, Any] = {}
         self.clients = []
         self._ports = free_ports(2)

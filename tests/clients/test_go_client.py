@@ -89,7 +89,8 @@ def test_calls_through_a_client_agent(tmp_path: Path, go_calls: Path) -> None:
 
 @pytest.mark.parametrize("calls", ["go_calls", "latest_go_calls"])
 def test_acl_calls(tmp_path: Path, request: pytest.FixtureRequest, calls: str) -> None:
-    program, issuer = request.getfixturevalue(calls), Issuer()
+    program = request.getfixturevalue(calls)
+    issuer = Issuer()
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root"}}
     with AgentProcess(tmp_path, config={"acl": acl}, name="n1") as agent:
         assert_passed(

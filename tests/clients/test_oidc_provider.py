@@ -24,7 +24,8 @@ from support.leaks.cluster import guarded_cluster
 pytestmark = pytest.mark.slow
 
 REDIRECT = "http://localhost:8550/oidc/callback"
-START, CALLBACK = "POST /v1/acl/oidc/auth-url", "POST /v1/acl/oidc/callback"
+START = "POST /v1/acl/oidc/auth-url"
+CALLBACK = "POST /v1/acl/oidc/callback"
 COMMON = {"AuthMethod": "sso", "ClientNonce": "mine"}
 
 
@@ -83,7 +84,9 @@ def callback_after(url: str, name: str = "ada") -> dict[str, Any]:
 
 
 def test_the_command_logs_in(agents: list[GuardedThread], tmp_path: Path) -> None:
-    client, opened, sink = agents[2], tmp_path / "opened", tmp_path / "token"
+    client = agents[2]
+    opened = tmp_path / "opened"
+    sink = tmp_path / "token"
     words = "login -type=oidc -method=sso -meta=a=b -oidc-callback-listen-addr=localhost:0"
     browser = f"""sh -c 'echo "$0" > {opened}' %s"""
     with subprocess.Popen(

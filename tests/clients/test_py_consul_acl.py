@@ -33,7 +33,8 @@ def test_policies_and_tokens(client: consul.Consul) -> None:
     assert acl.policy.read(policy["ID"]) == policy
     assert "shop" in [each["Name"] for each in acl.policy.list()]
     token = acl.token.create(policies_id=[policy["ID"]], expiration_ttl="1h")
-    accessor, secret = token["AccessorID"], token["SecretID"]
+    accessor = token["AccessorID"]
+    secret = token["SecretID"]
     assert acl.token.read(accessor) == acl.token.read_self(token=secret) == token
     assert [each["AccessorID"] for each in acl.token.list(policy=policy["ID"])] == [accessor]
     assert acl.token.clone(accessor)["Policies"] == token["Policies"]
@@ -66,7 +67,8 @@ def test_roles(client: consul.Consul) -> None:
 
 
 def test_login(client: consul.Consul) -> None:
-    acl, issuer = client.acl, Issuer()
+    acl = client.acl
+    issuer = Issuer()
     method = acl.auth_method.create("ci", "jwt", config=issuer.config)
     assert acl.auth_method.read("ci") == method
     rule = acl.binding_rule.create("ci", bind_type="service", bind_name="${value.name}")

@@ -28,13 +28,15 @@ from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 
-REPOSITORIES, STARTS = 15, 5
+REPOSITORIES = 15
+STARTS = 5
 APPS = ("web", "web-aws", "mail", "load-test")
 PROFILES = ("prod", "aws", "eu", "db", "test", "prod-eu")
 CONDITIONS = (*PROFILES, "default", "!prod", "prod & eu", "aws | db", "eu, test", "prod & !aws")
 IMPORTED = ("common.yml", "lib/db.yml", "lib/mq.properties")
 NAMES = [f"v{number}" for number in range(40)]
-KEY, PASSWORD = "the key", "s3 cr3t"
+KEY = "the key"
+PASSWORD = "s3 cr3t"
 TEMPLATE = r"${v0} ${v1:none} ${no:${v2}} ${no} \${v3} ${no:} ${password} {${url}} ${no:{a}} ${"
 
 Files = Mapping[str, str]
@@ -54,7 +56,8 @@ class Spring(NamedTuple):
             file.write_text(text)
 
     def encrypt(self, text: str) -> str:
-        url, headers = f"{self.url}/encrypt", {"Content-Type": "text/plain"}
+        url = f"{self.url}/encrypt"
+        headers = {"Content-Type": "text/plain"}
         answer = httpx.post(url, content=text, headers=headers, timeout=60, trust_env=False)
         return "{cipher}" + answer.raise_for_status().text
 
@@ -129,7 +132,8 @@ def random_repository(rng: random.Random, *, is_plain: bool) -> dict[str, str]:
     """A plain repository has no groups and no imports."""
     files = {}
     for _ in range(rng.randint(4, 30)):
-        name, profile = rng.choice(["application", *APPS]), rng.choice(["", "", "", *PROFILES])
+        name = rng.choice(["application", *APPS])
+        profile = rng.choice(["", "", "", *PROFILES])
         stem = f"{name}-{profile}" if profile else name
         folder = f"{rng.choice(APPS) if name == 'application' else name}/" * (rng.random() < 0.2)
         path = f"{folder}{stem}.{rng.choice(['yml', 'yml', 'yaml', 'properties'])}"
@@ -179,7 +183,8 @@ def test_a_client_gets_the_same_as_from_springs_server(
             spring.write("repository", files)
             agent.ok("PUT release/apply", body={"Files": files, "Now": True})
             for _ in range(STARTS):
-                jar, arguments = random_jar(rng), random_arguments(rng, is_plain=is_plain)
+                jar = random_jar(rng)
+                arguments = random_arguments(rng, is_plain=is_plain)
                 expected = spring.client(spring.url, jar, *arguments)
                 assert expected["values"]["password"] == PASSWORD
                 assert spring.client(url, jar, *arguments) == expected, (arguments, files, jar)
@@ -200,7 +205,8 @@ def test_an_rsa_key_as_pem_decrypts_what_springs_server_encrypts(tmp_path: Path)
 
 
 def test_a_key_store_decrypts_what_springs_server_encrypts(tmp_path: Path) -> None:
-    store, password = tmp_path / "server.jks", tmp_path / "password"
+    store = tmp_path / "server.jks"
+    password = tmp_path / "password"
     password.write_text("letmein\n")
     options = f"-alias a -keyalg RSA -keysize 2048 -dname CN=a -storepass letmein -keystore {store}"
     subprocess.run([need("keytool"), "-genkeypair", *options.split()], check=True, timeout=120)

@@ -124,7 +124,8 @@ def wait_for_traffic(url: str, *instances: str) -> None:
 
 
 def test_proxies_by_dns(site: TwoZones, tmp_path: Path) -> None:
-    ports, dns = free_ports(2), site.agent.ports["dns"]
+    ports = free_ports(2)
+    dns = site.agent.ports["dns"]
     by_address = NGINX_PROXY.format(dns=dns, port=ports[0], web=site.port)
     (tmp_path / "haproxy.cfg").write_text(HAPROXY.format(dns=dns, port=ports[1]))
 

@@ -74,7 +74,9 @@ def connect(address: str, seconds: float = REQUEST_SECONDS) -> consul.Consul:
 
 class Contender:
     def __init__(self, address: str, journal: Journal, *, loses: bool) -> None:
-        self._address, self._journal, self._loses = address, journal, loses
+        self._address = address
+        self._journal = journal
+        self._loses = loses
         self._turns = 0
         self._client = connect(address)
         self._renewing = connect(address)
@@ -158,7 +160,8 @@ class Contender:
         ending.join()
 
     def _end(self, session: str, token: int) -> None:
-        client, ended = connect(self._address), False
+        client = connect(self._address)
+        ended = False
         self._journal.write("ending", token=token)
         while not ended:
             with suppress(*TROUBLE):

@@ -80,7 +80,8 @@ def test_a_cluster_continues_after_all_addresses_changed(
 ) -> None:
     rng = random.Random(f"{SEED} {choose.__name__}")
     (client,) = cluster.clients
-    wrote_after, configured_after = [], []
+    wrote_after = []
+    configured_after = []
     for number in range(ROUNDS):
         prefix = f"{choose.__name__}/{number}"
         client.client.put(f"/v1/kv/{prefix}/before", body=b"1")
@@ -216,7 +217,8 @@ def test_a_wiped_server_with_a_configured_id_rejoins_from_a_new_address(tmp_path
 @pytest.fixture(scope="module")
 def steady(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
     """A cluster that keeps its leader on a busy machine, and while a disk is copied."""
-    root, config = tmp_path_factory.mktemp("steady"), {"performance": {"raft_multiplier": 5}}
+    root = tmp_path_factory.mktemp("steady")
+    config = {"performance": {"raft_multiplier": 5}}
     with ClusterOnChosenEngine(root, clients=1, config=config) as cluster:
         wait_for_voters(cluster)
         yield cluster

@@ -18,7 +18,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 def test_two_blank_servers_join_the_recovered_third(tmp_path: Path) -> None:
     config: dict[str, object] = {"autopilot": {"server_stabilization_time": "1s"}}
     with AgentCluster(tmp_path, servers=3, clients=0, config=config) as cluster:
-        survivor, lost = cluster.leader(), cluster.followers()
+        survivor = cluster.leader()
+        lost = cluster.followers()
         survivor.client.kv_put("kept", b"here")
         cluster.kill()
         for server in lost:

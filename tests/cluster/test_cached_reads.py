@@ -68,7 +68,8 @@ class Scene:
     """A cluster with the changes that can happen to it."""
 
     def __init__(self, cluster: AgentCluster, rng: random.Random) -> None:
-        self.cluster, self.rng = cluster, rng
+        self.cluster = cluster
+        self.rng = rng
         (self.agent,) = cluster.clients
         #: Token -> the services and nodes that it may read. A revoked token is missing.
         self.grants: dict[str, set[str]] = {}
@@ -122,9 +123,11 @@ class Scene:
 
     def change_data(self) -> None:
         rng = self.rng
-        service, node = rng.choice(SERVICES), rng.choice(NODES)
+        service = rng.choice(SERVICES)
+        node = rng.choice(NODES)
         status = rng.choice(("passing", "warning", "critical"))
-        client, key = self.cluster.leader().client, f"{service}/{node}"
+        client = self.cluster.leader().client
+        key = f"{service}/{node}"
         check = {"CheckID": "node", "Status": status}
         node_check = {"Node": node, "Address": address_of(node), "Check": check}
         changes: list[Callable[[], object]] = [
@@ -208,7 +211,8 @@ class Scene:
 
         for token in TOKENS:
             for path, choice, mode in READS:
-                found, expected = self.get(token, path, choice | mode), truth(token, path, choice)
+                found = self.get(token, path, choice | mode)
+                expected = truth(token, path, choice)
                 if meaning(found) != meaning(expected) or found.headers.get("age", "0") != "0":
                     yield token, path, mode, found.headers, meaning(found), meaning(expected)
         for service in SERVICES:
@@ -257,14 +261,17 @@ def test_cached_answers_converge_and_show_nothing_hidden(scene: Scene) -> None:
 
 
 def test_cached_answers_outlast_all_servers(scene: Scene) -> None:
-    token, health, execute = TOKENS[0], "/v1/health/service/app-0", "/v1/query/app/execute"
+    token = TOKENS[0]
+    health = "/v1/health/service/app-0"
+    execute = "/v1/query/app/execute"
     scene.start_servers()
     scene.fill()
     body = {"Name": "app", "Service": {"Service": "app-0"}}
     scene.cluster.leader().client.request("POST", "/v1/query", json_body=body)
     scene.converge()
     cached = partial(scene.get, token, parameters={"cached": True})
-    before, nodes = cached(health), scene.resolve("app-1")
+    before = cached(health)
+    nodes = scene.resolve("app-1")
     assert cached(execute).status == 200
 
     for server in scene.cluster.servers:

@@ -59,7 +59,8 @@ class Connection:
     """A minimal persistent HTTP connection, which leaves the processor to the agents."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
 
     @classmethod
     @asynccontextmanager
@@ -133,7 +134,8 @@ class Load:
 
     async def write(self, agent: AgentProcess, number: int) -> None:
         """Run one writer on one connection, one write at a time, until stopped."""
-        rng, loop = random.Random(number), asyncio.get_running_loop()
+        rng = random.Random(number)
+        loop = asyncio.get_running_loop()
         async with Connection.open(agent) as connection:
             count = 0
             while not self.stopping:
@@ -191,7 +193,8 @@ def agents(tmp_path: Path) -> Iterator[list[AgentProcess]]:
 async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
     agents: list[AgentProcess], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    loop, load = asyncio.get_running_loop(), Load()
+    loop = asyncio.get_running_loop()
+    load = Load()
     leader = await leader_of(agents)
     behind, other = (agent for agent in agents if agent is not leader)
     async with asyncio.TaskGroup() as group:
@@ -201,14 +204,16 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
         for number in range(WRITERS):
             group.create_task(load.write((leader, other)[number % 2], number))
         await until(lambda: load.has(20 * WRITERS), "the writers are under way", seconds=60)
-        normal_from, before = loop.time(), len(load.times)
+        normal_from = loop.time()
+        before = len(load.times)
         await asyncio.sleep(NORMAL_S)  # the measurement itself
         await until(lambda: load.has(before + WRITERS), "writes to measure")
         normal_to = loop.time()
 
         behind.kill()
         last_index = await statistic(leader, "last_log_index")
-        so_far, killed_at = len(load.times), loop.time()
+        so_far = len(load.times)
+        killed_at = loop.time()
         await until(lambda: load.has(so_far + WRITES), "the writes are done", seconds=600)
         await until(
             lambda: newer(leader, last_index),
@@ -229,10 +234,8 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
         load.stopping = reader.stopping = True
     await until(lambda: level(agents), "all three have applied the same", seconds=60)
 
-    normal, during = (
-        load.p99_ms(normal_from, normal_to),
-        load.p99_ms(back_at, caught_up_at),
-    )
+    normal = load.p99_ms(normal_from, normal_to)
+    during = load.p99_ms(back_at, caught_up_at)
     with capsys.disabled():
         print(
             f"\ncatch up: {len(load.times)} writes, {down} while a follower was down, which was "

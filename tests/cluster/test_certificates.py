@@ -16,7 +16,8 @@ from registry.testing.process import AgentProcess
 def make_certificate(directory: Path) -> tuple[str, str]:
     """Create a certificate and its key, and return both in PEM format."""
     directory.mkdir()
-    certificate, key = directory / "cert.pem", directory / "key.pem"
+    certificate = directory / "cert.pem"
+    key = directory / "key.pem"
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
     files = ["-subj", "/CN=localhost", "-keyout", str(key), "-out", str(certificate)]
     subprocess.run([*command.split(), *files], check=True, capture_output=True)
@@ -24,8 +25,10 @@ def make_certificate(directory: Path) -> tuple[str, str]:
 
 
 def test_a_reload_shows_the_renewed_certificate_and_refuses_a_broken_pair(tmp_path: Path) -> None:
-    first, second = make_certificate(tmp_path / "1"), make_certificate(tmp_path / "2")
-    certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    first = make_certificate(tmp_path / "1")
+    second = make_certificate(tmp_path / "2")
+    certificate = tmp_path / "cert.pem"
+    key = tmp_path / "key.pem"
     (port,) = free_ports(1)
     https = {"addresses": {"https": "127.0.0.1"}, "ports": {"https": port}}
     files = {"cert_file": str(certificate), "key_file": str(key)}

@@ -39,7 +39,8 @@ class Environment:
     """A new virtual environment without any package, not even pip."""
 
     def __init__(self, python: str, root: Path) -> None:
-        self.root, self.python = root, root / "bin/python"
+        self.root = root
+        self.python = root / "bin/python"
         self.run(python, "-m", "venv", "--without-pip", root)
         (self.site,) = root.glob("lib/python3.*/site-packages")
 

@@ -78,7 +78,8 @@ def start_blank(agent: AgentProcess) -> None:
 
 
 def test_two_clusters_stay_apart(start: Start) -> None:
-    production, staging = start("production"), start("staging")
+    production = start("production")
+    staging = start("staging")
     client = start("client", production, staging)
     wait_until(lambda: nodes(production) == {"production", "client"}, production.log_tail)
     for agent, other in ((client, staging), (staging, production)):
@@ -104,7 +105,8 @@ def test_two_clusters_stay_apart(start: Start) -> None:
 
 
 def test_a_client_follows_its_retry_join_when_its_servers_are_gone(start: Start) -> None:
-    real, empty = start("real"), start("empty")
+    real = start("real")
+    empty = start("empty")
     client = start("client", real, empty)
     wait_for_log(client, f"refused a member: Member '{empty.name}'")
     real.kill()
@@ -118,7 +120,8 @@ def test_a_client_follows_its_retry_join_when_its_servers_are_gone(start: Start)
 
 
 def test_a_client_without_servers_follows_the_command_join(start: Start) -> None:
-    former, rebuilt = start("former"), start("rebuilt")
+    former = start("former")
+    rebuilt = start("rebuilt")
     client = start("client", former)
     former.kill()
     client.kill()
@@ -133,7 +136,8 @@ def test_a_running_client_returns_to_a_server_that_was_rebuilt(start: Start) -> 
     server = start("server")
     client = start("client", server)
     client.client.kv_put("a", b"saved")
-    backup, before = server.client.get("/v1/snapshot").body, cluster_id(server)
+    backup = server.client.get("/v1/snapshot").body
+    before = cluster_id(server)
     start_blank(server)
     server.client.put("/v1/snapshot", body=backup)
 

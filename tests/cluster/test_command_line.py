@@ -63,7 +63,8 @@ def executed(agents: tuple[AgentProcess, AgentProcess]) -> Outputs:
 @pytest.mark.parametrize("asked", [0, 1], ids=["server", "client"])
 @pytest.mark.parametrize("filters", FILTERS)
 def test_exec_on_many_nodes(executed: Outputs, asked: int, filters: str) -> None:
-    output, nodes = executed[asked, filters].result(), FILTERS[filters]
+    output = executed[asked, filters].result()
+    nodes = FILTERS[filters]
     assert finished(output) == nodes
     assert set(re.findall(r"    (\w+): hello", output)) == nodes
     assert f"{len(nodes)} / {len(nodes)} node(s) completed" in output

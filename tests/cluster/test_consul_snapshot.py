@@ -15,7 +15,8 @@ from support.runs.campaign import size
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
-KEYS, NODES = size(10_000, 1_000_000), size(100, 20_000)
+KEYS = size(10_000, 1_000_000)
+NODES = size(100, 20_000)
 SERVICES_PER_NODE = 5
 
 #: The caches and write buffers of the stores. The full snapshot has 400 MB.
@@ -45,9 +46,11 @@ def peak_bytes(agent: AgentProcess) -> int:
 def test_a_large_snapshot_is_restored_in_bounded_memory(tmp_path: Path) -> None:
     path = write_records(tmp_path / "large.snap", records())
     with AgentProcess(tmp_path / "agent") as agent, path.open("rb") as file:
-        before, began = peak_bytes(agent), time.monotonic()
+        before = peak_bytes(agent)
+        began = time.monotonic()
         agent.client.put("/v1/snapshot", body=file, timeout=3000)
-        took_s, growth = time.monotonic() - began, peak_bytes(agent) - before
+        took_s = time.monotonic() - began
+        growth = peak_bytes(agent) - before
         print(f"{KEYS} keys, {NODES} nodes: {took_s:.1f} s, {before >> 20} + {growth >> 20} MiB")
         assert growth < GROWTH_BYTES_MAX
         for number in range(KEYS - 1, -1, -KEYS // 100):

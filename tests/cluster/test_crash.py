@@ -31,7 +31,9 @@ class Writer(threading.Thread):
 
     def __init__(self, client: Client, number: int, first: int) -> None:
         super().__init__(daemon=True)
-        self.client, self.number, self.next = client, number, first
+        self.client = client
+        self.number = number
+        self.next = first
         self.acknowledged: dict[str, int] = {}
         self.stopped = threading.Event()
 

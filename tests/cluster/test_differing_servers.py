@@ -22,7 +22,8 @@ CONFIG = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}
 
 def change_password(stopped: AgentProcess) -> None:
     with closing(RocksStore.open(stopped.data_dir / "store")) as store:
-        row, batch = store.get(ENTRIES + b"db/password"), Batch()
+        row = store.get(ENTRIES + b"db/password")
+        batch = Batch()
         assert row is not None
         batch.put(ENTRIES + b"db/password", row.replace(b"hunter2", b"hunter3"))
         store.write(batch)

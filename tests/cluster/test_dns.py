@@ -106,7 +106,8 @@ def test_prepared_queries(cluster: AgentCluster) -> None:
 
 
 def test_health_changes_and_reloads_apply_immediately(cluster: AgentCluster) -> None:
-    client, server = cluster.clients[0], cluster.servers[0]
+    client = cluster.clients[0]
+    server = cluster.servers[0]
     client.client.put("/v1/agent/check/fail/up")
     for agent in (client, server):
         wait_until(gives(agent, 0), "the critical one is not given")
@@ -152,7 +153,8 @@ def test_answers_do_not_need_a_leader(cluster: AgentCluster) -> None:
 
     The remaining server answers from its own data. Without it, the client agent has its views.
     """
-    left, client = cluster.servers[0], cluster.clients[0]
+    left = cluster.servers[0]
+    client = cluster.clients[0]
     for server in cluster.servers[1:]:
         server.kill()
     wait_until(lambda: cluster_has_no_leader(left), "no leader")

@@ -75,7 +75,8 @@ def test_an_answer_that_is_cut_says_so(scene: Scene) -> None:
 
 
 def test_a_service_with_a_dot_does_not_take_the_name_of_a_tag(scene: Scene) -> None:
-    server, client = scene.server, scene.client
+    server = scene.server
+    client = scene.client
     register_node(server.client, "ours", "10.1.0.1", "pay", Tags=["main"])
     register_node(server.client, "theirs", "10.1.0.2", "main.pay")
     expect(client, {"_main.pay._tcp.service": "10.1.0.2", "main.pay.service": "10.1.0.1"})
@@ -93,7 +94,8 @@ def test_a_name_that_no_question_can_have_is_logged(scene: Scene) -> None:
 
 
 def names_at(number: int) -> dict[str, str]:
-    here, there = f"10.0.0.{number}", f"10.0.2.{number}"
+    here = f"10.0.0.{number}"
+    there = f"10.0.2.{number}"
     local = """db.query DB.query _db._tcp.query any-db.query near.query db.query.other.test.
     db.service.dc1.dc v1.2.db.service _db._tcp.service db.service.admin.port h.rack.node.dc1.dc
     com.acme.sales.service eu.Com.Acme.Sales.service x.port.db.service self.service"""
@@ -114,7 +116,8 @@ def names_at(number: int) -> dict[str, str]:
 
 
 def move_to(scene: Scene, number: int) -> None:
-    server, here = scene.server, f"10.0.0.{number}"
+    server = scene.server
+    here = f"10.0.0.{number}"
     ports = [{"Name": "query", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
     tagged = {"lan_ipv6": {"Address": f"fd00::{number}"}}
     register_node(
@@ -150,7 +153,8 @@ CONSTANT = {
 
 def test_all_names_follow_changes_and_outlast_the_servers(scene: Scene) -> None:
     """Must run last: it kills the server."""
-    server, clients = scene.server, (scene.client, scene.with_cache)
+    server = scene.server
+    clients = (scene.client, scene.with_cache)
     expect(scene.client, dict.fromkeys(names_at(1), "NXDOMAIN"))
     query_id = prepare(server, "db", {"Service": "db"})
     prepare(server, "any-", {"Service": "${name.suffix}"}, Template={"Type": "name_prefix_match"})
@@ -164,7 +168,8 @@ def test_all_names_follow_changes_and_outlast_the_servers(scene: Scene) -> None:
             expect(agent, expected)
 
     server.kill()
-    http, path = scene.client.client, "/v1/query/db/execute?cached"
+    http = scene.client.client
+    path = "/v1/query/db/execute?cached"
     wait_until(lambda: int(http.get(path).headers["age"]) >= 2, "the view has an age")
     assert http.get(path).json()["Nodes"][0]["Node"]["Address"] == "10.0.0.2"
     for agent in clients:

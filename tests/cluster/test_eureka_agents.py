@@ -36,7 +36,8 @@ def client_of(server: AgentProcess, name: str, **more: object) -> AgentProcess:
 
 
 def send(agent: AgentProcess, method: str, path: str, body: object = None) -> Any:
-    url, headers = f"http://{agent.http_address}/eureka/{path}", {"Accept": "application/json"}
+    url = f"http://{agent.http_address}/eureka/{path}"
+    headers = {"Accept": "application/json"}
     # Without `verify=False`, each request would load the system's certificates.
     response = httpx.request(method, url, json=body, headers=headers, timeout=60, verify=False)
     return response.raise_for_status()

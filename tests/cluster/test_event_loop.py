@@ -167,7 +167,8 @@ def test_restoring_a_snapshot_keeps_turns_short(cluster: AgentCluster) -> None:
     saved = b"".join(leader.client.stream("/v1/snapshot"))
 
     def indexes() -> set[str]:
-        path, stale = "/v1/kv/big/0/00000000", {"stale": True}
+        path = "/v1/kv/big/0/00000000"
+        stale = {"stale": True}
         answers = (server.client.get(path, stale) for server in cluster.servers)
         return {answer.headers["x-consul-index"] for answer in answers}
 
@@ -195,7 +196,8 @@ def compressed() -> bytes:
 def test_large_gossip_messages_keep_turns_short(
     cluster: AgentCluster, make: Callable[[], bytes]
 ) -> None:
-    stream, leader = make(), cluster.leader()
+    stream = make()
+    leader = cluster.leader()
 
     def send() -> None:
         address = (leader.address, leader.ports["serf_lan"])
@@ -210,7 +212,8 @@ def test_large_gossip_messages_keep_turns_short(
 
 def test_zz_deleting_a_tree_keeps_turns_short(cluster: AgentCluster) -> None:
     """Must run last, since the other tests need the keys."""
-    leader, tree = cluster.leader(), "big/0/"
+    leader = cluster.leader()
+    tree = "big/0/"
 
     def delete() -> None:
         fetch(leader, f"/v1/kv/{tree}?recurse", "DELETE")

@@ -54,7 +54,8 @@ def test_only_a_service_that_asks_fails_open(tmp_path: Path) -> None:
                 lambda: str([answers(each, service) for each in cluster.agents]),
             )
 
-        host, (port,) = client.address, free_ports(1, client.address)
+        host = client.address
+        (port,) = free_ports(1, client.address)
         with socket.create_server((host, port), backlog=4096):
             add_ten_instances(client, "open", {"registry-fail-open": "50%"}, f"{host}:{port}")
             add_ten_instances(client, "closed", {}, f"{host}:{port}")

@@ -115,7 +115,8 @@ async def test_writes_continue_after_a_leader_is_killed(cluster: AgentCluster, s
     """Only writes sent after the leader's death count, not responses from its last moments."""
     rng = random.Random(SEED)
     load = _load(cluster, "kill/")
-    next_write, every_writer = [], []
+    next_write = []
+    every_writer = []
     async with load.running():
         for _ in range(KILLS):
             await asyncio.sleep(rng.uniform(0.3, 1.3))  # the random delay itself

@@ -86,7 +86,8 @@ def agent_options() -> Options:
 
 def create_known_objects(agent: AgentProcess) -> None:
     """Create objects with the names in `KNOWN`."""
-    client, check = agent.client, {"CheckID": "ttl", "TTL": "1h", "Status": "passing"}
+    client = agent.client
+    check = {"CheckID": "ttl", "TTL": "1h", "Status": "passing"}
     service = {"Name": "web", "ID": "web-1", "Check": check}
     client.put("/v1/agent/service/register", json_body=service)
     client.put("/v1/config", json_body={"Kind": "proxy-defaults", "Name": "global"})
@@ -202,7 +203,8 @@ class Run:
 
 def test_responses_match_the_openapi_document(agent: AgentProcess) -> None:
     print(f"seed {SEED}")
-    run, targets = Run(agent), operations(agent)
+    run = Run(agent)
+    targets = operations(agent)
     modes = (GenerationMode.POSITIVE, GenerationMode.NEGATIVE)
     each = REQUESTS / (sum(map(share, targets)) * len(modes))
     # Operations with few parameters allow only few different requests; repeat the others.

@@ -60,7 +60,8 @@ from support.gossip.gossip_profiles import CONSUL_DEV
 from support.platforms.linux import needs_loopback_addresses
 from support.timing.waiting import until
 
-KEY, OTHER_KEY = b"k" * 16, b"o" * 32
+KEY = b"k" * 16
+OTHER_KEY = b"o" * 32
 QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)
 
 
@@ -274,7 +275,8 @@ async def test_a_query_returns_answers_and_acks() -> None:
 async def test_coordinates_are_measured() -> None:
     async with pair() as (alpha, beta):
         await until(lambda: alpha.pool.coordinate("beta") is not None)
-        own, other = alpha.pool.coordinate(), alpha.pool.coordinate("beta")
+        own = alpha.pool.coordinate()
+        other = alpha.pool.coordinate("beta")
         assert own is not None
         assert other is not None
         assert 0 < own.distance(other) < 1

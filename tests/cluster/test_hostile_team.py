@@ -27,7 +27,8 @@ from support.leaks.cluster import new_key, write_keys
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
 
-APPLY, PLAN = "PUT /v1/release/apply", "PUT /v1/release/plan"
+APPLY = "PUT /v1/release/apply"
+PLAN = "PUT /v1/release/plan"
 NODE = "shared-host"
 PASSWORD = "password-of-the-quiet"
 ROLLOUT = "GET /v1/release/rollout/quiet"
@@ -196,7 +197,8 @@ def plan_costly(reader: Caller) -> None:
 
 
 def release_costly_and_generated(loud: Caller) -> None:
-    random, is_released = Random(1), Counter[bool]()
+    random = Random(1)
+    is_released = Counter[bool]()
     for files in costly_directories():
         loud.expect({200, 400}, APPLY, {"Files": files})
     for number in range(30):
@@ -228,7 +230,8 @@ def steer_and_read(loud: Caller) -> None:
         loud.expect({404}, line.replace(" ", " /v1/release/") + "/5")
     for path in ("release/rollout", "release/status", "release/overrides", "appconfig"):
         loud.expect({403}, f"GET /v1/{path}/quiet")
-    own, theirs = {"loud-x/default.yaml": "a: 1"}, {"quiet/default.yaml": "a: loud"}
+    own = {"loud-x/default.yaml": "a: 1"}
+    theirs = {"quiet/default.yaml": "a: loud"}
     forced = {"Repository": "loud-x", "TakeOver": True, "Now": True}
     for body in (
         {"Files": own, "Repository": "quiet", "Prune": True},
@@ -319,14 +322,17 @@ def terms(root: Caller, cluster: AgentCluster) -> set[str]:
 
 
 def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller) -> None:
-    leader, (first, second) = root.server, cluster.followers()
-    quiet, loud = root.team("quiet"), root.team("loud")
+    leader = root.server
+    (first, second) = cluster.followers()
+    quiet = root.team("quiet")
+    loud = root.team("loud")
     reader = root.with_rules("reader", rules(key="config/loud:read"))
     nosy = root.with_rules("nosy", rules(key=":read", service=":read loud:write", node=":read"))
     root.ok("PUT /v1/catalog/register", {"Node": NODE, "Address": "192.0.2.9"})
     settle(quiet)
     wait_until(lambda: addresses(root) == ["192.0.2.1"] * 2, "the instance")
-    before, term = belongings(quiet), terms(root, cluster)
+    before = belongings(quiet)
+    term = terms(root, cluster)
     assert len(before["history/quiet/kept"]["Versions"]) == 3
     assert before["release/rollout/quiet"]["State"] == "running"
 

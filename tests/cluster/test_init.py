@@ -29,7 +29,8 @@ from registry.testing.process import wait_until
 from support.access.secure_agents import security_of
 from support.platforms.linux import needs_loopback_addresses
 
-SERVER, CLIENT = LOCAL_SERVERS[0].address, "127.0.0.14"
+SERVER = LOCAL_SERVERS[0].address
+CLIENT = "127.0.0.14"
 
 pytestmark = [
     pytest.mark.slow,
@@ -179,7 +180,8 @@ def test_the_tokens_of_a_client_agent_have_no_further_rights(
 
 
 def test_a_token_is_created_once_and_stays_revoked(cluster: ClusterDirectory, shell: Shell) -> None:
-    admin, create = admin_of(cluster), "registry init -create-tokens"
+    admin = admin_of(cluster)
+    create = "registry init -create-tokens"
     shell("registry init -add -client=spare=127.0.0.15")
     shell(create)
     spare = admin_of(cluster, token_file="", token=cluster.tokens()["spare"]["SecretID"])

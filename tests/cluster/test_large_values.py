@@ -44,8 +44,10 @@ pytestmark = [
 
 
 def test_each_agent_writes_reads_lists_and_watches(cluster: AgentCluster) -> None:
-    leader, client = cluster.leader(), cluster.clients[0].client
-    before, agents = term(leader), [leader, cluster.followers()[0], cluster.clients[0]]
+    leader = cluster.leader()
+    client = cluster.clients[0].client
+    before = term(leader)
+    agents = [leader, cluster.followers()[0], cluster.clients[0]]
     with ThreadPoolExecutor(3) as threads:
         assert all(
             threads.map(lambda at: agents[at].client.kv_put(f"a/{at}", largest(at)), range(3))
@@ -90,7 +92,8 @@ def test_the_command_line_and_snapshots(cluster: AgentCluster, tmp_path: Path) -
 def test_a_lagging_server_with_default_limits_follows_but_takes_no_large_write(
     cluster: AgentCluster,
 ) -> None:
-    leader, late = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    late = cluster.followers()[0]
     before = term(leader)
     late.kill()
     for at in range(3):

@@ -65,9 +65,11 @@ def terms(cluster: AgentCluster) -> list[str]:
 @contextmanager
 def unharmed(cluster: AgentCluster) -> Iterator[None]:
     """During the block, the leader stays, a bystander succeeds, and memory stays bounded."""
-    leader, before = cluster.leader(), terms(cluster)
+    leader = cluster.leader()
+    before = terms(cluster)
     resident = [memory_bytes(each, "VmRSS") for each in cluster.servers]
-    ended, rounds = threading.Event(), []
+    ended = threading.Event()
+    rounds = []
 
     def stand_by() -> None:
         for number, client in enumerate(itertools.cycle(map(client_of, cluster.servers))):
@@ -106,7 +108,8 @@ def faults(agent: AgentProcess, method: str, shapes: Iterable[Shape]) -> list[st
 
 
 def test_the_largest_requests_to_each_operation(cluster: AgentCluster) -> None:
-    leader, (follower, _) = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    (follower, _) = cluster.followers()
     document = leader.client.get("/v1/openapi.json").json()
     paths = document["paths"]
     assert any(path.startswith("/spring-config/") for path in paths)  # a plugin

@@ -15,7 +15,8 @@ from registry.testing.process import wait_until
 @pytest.mark.slow
 def test_a_change_during_the_leave_does_not_register_the_node_again(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, servers=1, clients=1) as cluster:
-        server, leaving = cluster.servers[0].client, cluster.clients[0].client
+        server = cluster.servers[0].client
+        leaving = cluster.clients[0].client
 
         def is_listed() -> bool:
             return bool(server.get("/v1/catalog/service/web").json())

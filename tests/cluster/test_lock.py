@@ -90,7 +90,8 @@ def kill_servers(cluster: AgentCluster, rng: random.Random) -> int:
 
     Return the number of killed leaders.
     """
-    begun, leaders = time.monotonic(), 0
+    begun = time.monotonic()
+    leaders = 0
     for number in range(KILLS):
         moment = begun + SECONDS * (number + rng.uniform(0.2, 0.5)) / KILLS
         time.sleep(max(0.0, moment - time.monotonic()))  # the random delay itself

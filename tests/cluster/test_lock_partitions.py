@@ -62,7 +62,9 @@ class History:
     """The holders of one lock, or of the one free place of a semaphore."""
 
     def __init__(self, stack: ExitStack, journal: Path, *flags: str) -> None:
-        self._stack, self._journal, self._flags = stack, journal, flags
+        self._stack = stack
+        self._journal = journal
+        self._flags = flags
         journal.touch()
 
     def contend(self, agent: AgentProcess, who: str) -> subprocess.Popen[bytes]:
@@ -156,7 +158,8 @@ def test_no_overlap_under_a_partition(tmp_path: Path) -> None:
     ):
         peers = "/v1/status/peers"
         wait_until(lambda: len(cluster.leader().client.get(peers).json()) == 3, "three voters")
-        leader, (stays, goes) = cluster.leader(), cluster.clients
+        leader = cluster.leader()
+        (stays, goes) = cluster.clients
         stack.enter_context(lock(stays, tmp_path / "log", "-n=2", "semaphore", "exec sleep 300"))
         wait_until(lambda: len(stays.client.kv_list("semaphore/")) == 2, "a place is taken")
         cut_off = {

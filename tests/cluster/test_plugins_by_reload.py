@@ -154,7 +154,9 @@ async def test_a_reload_with_settings_activates_a_plugin(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO, "registry")
-    needy, sink, local = ConfigurablePlugin(), Recorder(), Recorder(where="server")
+    needy = ConfigurablePlugin()
+    sink = Recorder()
+    local = Recorder(where="server")
     local._sink = msgspec.structs.replace(local._sink, name="local")
     plugins = {"needy": needy, "sink": sink, "local": local}
     async with agent_in_process(plugins) as agent:

@@ -100,7 +100,8 @@ async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
 
 async def test_spring_gets_its_configuration(tmp_path: Path) -> None:
     async def read() -> Any:
-        path, headers = "/spring-config/instance=web-1/web/default", {"X-Config-Token": ROOT}
+        path = "/spring-config/instance=web-1/web/default"
+        headers = {"X-Config-Token": ROOT}
         found = (await client.http.get(path, headers=headers)).raise_for_status().json()
         return found["propertySources"][0]["source"]
 

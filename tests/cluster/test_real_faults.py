@@ -38,7 +38,9 @@ REPORT = Path(__file__).parents[2] / "build" / "faults.html"
 
 class FaultRounds:
     def __init__(self, faults: RealFaults, rng: random.Random) -> None:
-        self._faults, self._cluster, self._rng = faults, faults.cluster, rng
+        self._faults = faults
+        self._cluster = faults.cluster
+        self._rng = rng
         self.load = HistoryLoad(faults.cluster.agents, "faults/", random.Random(SEED))
         self.timeline = FaultTimeline(self.load.attempts)
         self.recorder = Recorder(random.Random(SEED), time.monotonic_ns)

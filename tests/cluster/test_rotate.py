@@ -44,7 +44,8 @@ class Hosts:
     """Agents in threads. Each reads a copy of its directory, as on a host of its own."""
 
     def __init__(self, root: Path) -> None:
-        self.root, self.files = root, directory.ClusterDirectory(root / "cluster")
+        self.root = root
+        self.files = directory.ClusterDirectory(root / "cluster")
         self.running: dict[str, ExitStack] = {}
         self.unreachable = ""  # for `deploy`
 
@@ -149,7 +150,8 @@ def test_it_can_be_killed_after_each_file_and_request(
 ) -> None:
     site.add("client", "web")
     site.works()
-    old, seen = key_of(site, kind), set[str]()
+    old = key_of(site, kind)
+    seen = set[str]()
 
     def dying(function: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **more: Any) -> Any:
@@ -268,7 +270,9 @@ def test_the_deploy_command_gets_the_host(
 def test_gossip_without_the_directory_waits_for_a_failed_member(
     site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
-    ask, old, path = Agents.ask, key_of(site, "gossip"), site.root / "new.key"
+    ask = Agents.ask
+    old = key_of(site, "gossip")
+    path = site.root / "new.key"
     failed = [{"Name": "lost", "Addr": "127.0.0.9", "Port": 8301, "Status": 4}]
 
     def with_failed(agents: Agents, method: str, url: str, **more: Any) -> Any:
@@ -489,7 +493,8 @@ def test_a_renewal_does_not_bring_back_a_replaced_authority(site: Hosts, capsys:
 
 
 def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Hosts, capsys: Output) -> None:
-    flag, site.unreachable = f"-key-file={site.root}/key", "a"
+    flag = f"-key-file={site.root}/key"
+    site.unreachable = "a"
     assert site.rotate("gossip", flag, "-wait=0s") == 1
     site.unreachable = ""
     assert site.rotate("secrets") == 0

@@ -46,7 +46,8 @@ pytestmark = [
     pytest.mark.skipif(SERF is None, reason="the program serf is not installed"),
 ]
 
-KEY, NEW_KEY = b"0123456789abcdef", b"f" * 32
+KEY = b"0123456789abcdef"
+NEW_KEY = b"f" * 32
 
 
 #: Later answers are lost. The default of this profile, 1.6 s, is too short on a busy machine.
@@ -123,8 +124,10 @@ async def serf_agent(
     name: str, directory: Path, *options: str, key: bytes | None = None
 ) -> AsyncIterator[Agent]:
     assert SERF is not None
-    address, rpc = free_address(), free_address()
-    log, script = directory / f"{name}.events", directory / f"{name}.sh"
+    address = free_address()
+    rpc = free_address()
+    log = directory / f"{name}.events"
+    script = directory / f"{name}.sh"
     script.write_text(HANDLER.format(log=log))
     script.chmod(0o700)
     command = [

@@ -42,7 +42,8 @@ WRITERS = 32
 
 class ServerProcess:
     def __init__(self, root: Path, server_id: str, peers: dict[str, str]) -> None:
-        self.id, self.address = server_id, peers[server_id]
+        self.id = server_id
+        self.address = peers[server_id]
         self._root = root / server_id
         self._peers = [f"--peer={each}={address}" for each, address in peers.items()]
         self._process: subprocess.Popen[bytes] | None = None

@@ -24,7 +24,8 @@ def test_an_unknown_entry_is_skipped_as_the_log_advises(tmp_path: Path) -> None:
         agent.client.kv_put("kept", b"here")
     store = RocksStore.open(agent.data_dir / "store")
     log = DiskLog(store)
-    index, term = log.last_index() + 1, log.hard_state.term
+    index = log.last_index() + 1
+    term = log.hard_state.term
     log.save(None, [Entry(index, term, EntryKind.COMMAND, UNKNOWN)])
     store.sync()
     store.close()

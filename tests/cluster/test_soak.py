@@ -70,7 +70,9 @@ def growth(samples: Sequence[Usage]) -> dict[str, float]:
 def cycle(agents: Sequence[AgentProcess], rng: random.Random, threads: ThreadPoolExecutor) -> None:
     """Use each feature once. Each request opens a new connection."""
     agent, other = rng.sample(agents, 2)
-    client, key, value = agent.client, f"soak/{rng.randrange(200)}", rng.randbytes(4096)
+    client = agent.client
+    key = f"soak/{rng.randrange(200)}"
+    value = rng.randbytes(4096)
     index = other.client.get(f"/v1/kv/{key}", accept=(200, 404)).index
     watch = threads.submit(
         other.client.get, f"/v1/kv/{key}", {"index": index, "wait": "30s"}, accept=(200, 404)
@@ -102,7 +104,9 @@ def cycle(agents: Sequence[AgentProcess], rng: random.Random, threads: ThreadPoo
 
 @pytest.mark.timeout(SECONDS + 300)
 def test_a_steady_load_leaves_usage_flat(tmp_path: Path) -> None:
-    rng, cycles, failures = random.Random(0), 0, []
+    rng = random.Random(0)
+    cycles = 0
+    failures = []
     cluster = AgentCluster(tmp_path, clients=1, config=CONFIG)
     samples: dict[str, list[Usage]] = {agent.name: [] for agent in cluster.agents}
     with cluster, ThreadPoolExecutor(4) as threads:

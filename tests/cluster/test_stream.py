@@ -51,7 +51,8 @@ class Follower:
 
     def is_up_to_date(self) -> bool:
         """Return whether its data equals that of the agent."""
-        client, known = self.agent.client, self.mirror.state
+        client = self.agent.client
+        known = self.mirror.state
         keys = {entry["Key"]: entry for entry in client.kv_list("")}
         services = client.get("/v1/internal/ui/services").json()
         nodes = client.get("/v1/internal/ui/nodes").json()

@@ -46,7 +46,8 @@ def test_authors_survive_forwarding_an_election_and_a_restore(tmp_path: Path) ->
         wait_until(lambda: bool(entries(cluster.leader(), "leader")), "recording", seconds=60)
         body = {"Description": "ann", "Policies": [{"Name": "global-management"}]}
         ann = client.client.put("/v1/acl/token", ROOT, json_body=body).json()
-        as_ann, expected = {"token": ann["SecretID"]}, []
+        as_ann = {"token": ann["SecretID"]}
+        expected = []
 
         def author(agent: AgentProcess) -> dict[str, str]:
             token = {"Description": "ann", "AccessorID": ann["AccessorID"]}

@@ -105,7 +105,8 @@ def test_an_agent_gives_its_last_answers_after_a_restart(tmp_path: Path) -> None
     config = SHORT_HOLD | {"restart_grace": "10m"}
     with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
         server, agent = cluster.agents
-        remote, own = {"10.0.0.1", "10.0.0.2"}, {agent.address}
+        remote = {"10.0.0.1", "10.0.0.2"}
+        own = {agent.address}
         for number in (1, 2):
             register(server, "web", number)
         run_locally(agent, "web")
@@ -130,7 +131,8 @@ def test_an_agent_gives_its_last_answers_after_a_restart(tmp_path: Path) -> None
         for end in (agent.kill, agent.stop):  # the second run is not asked
             end()
             start_alone(agent)
-        passed_s, answer = time.monotonic() - killed_s, cached(agent, "web")
+        passed_s = time.monotonic() - killed_s
+        answer = cached(agent, "web")
         assert int(passed_s) <= int(answer.headers["age"]) <= time.monotonic() - began_s + 60
         assert dig(agent, "web.service") == dig(agent, "db.query") == remote | own
         assert dig(agent, "nothing.service") == "NXDOMAIN"
@@ -251,7 +253,8 @@ def test_a_server_restarts_without_a_quorum(tmp_path: Path) -> None:
         assert dig(server, "nothing.service") == "NXDOMAIN"
         assert not cached(server, "drained", passing=True).json()
         assert server.client.put("/v1/agent/check/pass/service:web").status == 200
-        passed_s, answer = time.monotonic() - killed_s, cached(server, "web")
+        passed_s = time.monotonic() - killed_s
+        answer = cached(server, "web")
         assert int(passed_s) <= int(answer.headers["age"]) < 3600
         with pytest.raises(ApiError):
             cached(server, "web", "unknown")
@@ -273,12 +276,14 @@ def test_stale_watches_leave_a_server_that_is_cut_off(tmp_path: Path) -> None:
         (agent,) = cluster.clients
 
         def watch(path: str) -> None:
-            client, query = Client(agent.client.settings), {"stale": True, "wait": "10m"}
+            client = Client(agent.client.settings)
+            query = {"stale": True, "wait": "10m"}
             while b"news" not in (found := client.get(f"/v1/{path}", query, timeout=900)).body:
                 query["index"] = found.headers["x-consul-index"]
 
         def stream() -> None:
-            client, query = Client(agent.client.settings), {"stale": True, "topic": "services"}
+            client = Client(agent.client.settings)
+            query = {"stale": True, "topic": "services"}
             received = accumulate(client.stream("/v1/stream", query, timeout=900))
             assert any(b"news" in each for each in received)
 

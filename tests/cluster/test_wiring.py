@@ -113,7 +113,8 @@ def keys(agent: AgentProcess) -> dict[str, dict[str, int]]:
 
 
 def test_keyring_files_are_readable_only_by_the_owner(cluster: AgentCluster) -> None:
-    server, client = cluster.servers[0], cluster.clients[0]
+    server = cluster.servers[0]
+    client = cluster.clients[0]
     files = {path.name for path in (server.data_dir / "serf").glob("*.keyring")}
     assert files == {"local.keyring", "remote.keyring"}
     assert [path.name for path in (client.data_dir / "serf").glob("*.keyring")] == ["local.keyring"]
@@ -123,7 +124,8 @@ def test_keyring_files_are_readable_only_by_the_owner(cluster: AgentCluster) -> 
 
 
 def test_the_gossip_key_is_rotated_under_load(cluster: AgentCluster) -> None:
-    server, client = cluster.servers[0], cluster.clients[0]
+    server = cluster.servers[0]
+    client = cluster.clients[0]
     done = threading.Event()
     problems: list[Exception] = []
     sent = 0
@@ -216,7 +218,9 @@ def test_an_agent_keeps_its_key_after_a_restart(cluster: AgentCluster) -> None:
 
 
 def test_statistics_show_the_role_of_the_agent(cluster: AgentCluster) -> None:
-    leader, follower, client = cluster.leader(), cluster.followers()[0], cluster.clients[0]
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
+    client = cluster.clients[0]
     known: dict[str, dict[str, Any]] = {
         agent.name: agent.client.get("/v1/agent/self").json()["Stats"]
         for agent in (leader, follower, client)
@@ -235,7 +239,9 @@ def test_statistics_show_the_role_of_the_agent(cluster: AgentCluster) -> None:
 
 
 def test_rpc_calls_are_counted(cluster: AgentCluster) -> None:
-    leader, follower, client = cluster.leader(), cluster.followers()[0], cluster.clients[0]
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
+    client = cluster.clients[0]
     for agent in (client, follower):
         agent.client.kv_put("counted", b"")
         agent.client.kv_get("counted")
@@ -296,7 +302,8 @@ def test_events_reach_only_matching_agents(cluster: AgentCluster) -> None:
 
 
 def test_autopilot_settings_apply_to_the_whole_cluster(cluster: AgentCluster) -> None:
-    client, follower = cluster.clients[0], cluster.followers()[0]
+    client = cluster.clients[0]
+    follower = cluster.followers()[0]
     command(client, "operator", "autopilot", "set-config", "-max-trailing-logs=500")
     assert "MaxTrailingLogs = 500\n" in command(follower, "operator", "autopilot", "get-config")
     for agent in (client, follower):

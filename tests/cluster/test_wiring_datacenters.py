@@ -131,8 +131,10 @@ def test_the_event_stream_can_follow_another_datacenter(world: World, asked: str
 
 @pytest.mark.parametrize("asked", ["server", "client"])
 def test_requests_are_forwarded_to_the_other_datacenter(world: World, asked: str) -> None:
-    here, there = world.asked[asked].client, world.two.client
-    key, dc2 = f"from-{asked}", {"dc": "dc2"}
+    here = world.asked[asked].client
+    there = world.two.client
+    key = f"from-{asked}"
+    dc2 = {"dc": "dc2"}
     assert here.put(f"/v1/kv/{key}", dc2, body=b"1").json() is True
     assert there.kv_get(key) == b"1"
     assert here.kv_get(key) is None

@@ -111,7 +111,8 @@ class EveryStep(replay.CaseRun):
         return self._judged[best]
 
     def eventually(self, step):
-        began, before = time.monotonic(), self.ctx
+        began = time.monotonic()
+        before = self.ctx
         while True:
             self.ctx = before.fork()
             resp = self.send(step)

@@ -171,7 +171,8 @@ def _with_min_quorum(case: Case) -> Case:
     """Expect the default of three servers that were started with `bootstrap_expect`."""
     case = copy.deepcopy(case)
     for step in _steps(case):
-        body, lines = _expected_body(step), _expects(step, "stdout")
+        body = _expected_body(step)
+        lines = _expects(step, "stdout")
         if isinstance(body, dict) and body.get("MinQuorum") == 0:
             body["MinQuorum"] = 3
         if isinstance(lines, list) and "MinQuorum = 0" in lines:

@@ -213,7 +213,8 @@ CASES = [
 def series_of(case: Case) -> list[dict[str, str]]:
     found = []
     for instance, metrics in HEALTHY.items():
-        role, datacenter = "client" if instance == "w" else "server", 2 if instance == "z" else 1
+        role = "client" if instance == "w" else "server"
+        datacenter = 2 if instance == "z" else 1
         labels = f'{case.job},datacenter="dc{datacenter}",role="{role}",instance="{instance}"'
         for name, before in metrics.items():
             after = case.changes.get(instance, {}).get(name, before)

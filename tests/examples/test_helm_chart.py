@@ -371,7 +371,8 @@ async def install_and_run(
         pytest.skip(reason)
     release.helm("install", values=values)
     with NamespaceNetwork(pods_max + 1, seed=0) as network:
-        hosts, api_port = network.hosts[1:], httpx.URL(release.kube.url).port
+        hosts = network.hosts[1:]
+        api_port = httpx.URL(release.kube.url).port
         async with tunnels(hosts, api_port), tunnels(hosts if port else (), port):
             kubelet = Kubelet(release.directory, network, release.kube, release.workloads())
             with closing(kubelet):
@@ -454,7 +455,8 @@ async def test_with_volumes_and_a_client(release: Release) -> None:
 
 
 def shrink_and_restore(chart: Installed) -> None:
-    kubelet, release = chart.kubelet, chart.release
+    kubelet = chart.kubelet
+    release = chart.release
     first, *others = chart.start_cluster()
 
     # After an upgrade to fewer servers, or such a rollback, the surplus ones give up their votes.
@@ -532,7 +534,8 @@ async def test_on_postgres(release: Release, drill: Callable[[Installed], None])
 
 
 def mirror_and_log_in(chart: Installed) -> None:
-    kube, namespace = chart.release.kube, chart.release.namespace
+    kube = chart.release.kube
+    namespace = chart.release.namespace
     (server,) = chart.start_cluster(suffixes="0")
     service = {"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}
     endpoints = {
@@ -567,7 +570,8 @@ IN_SERVER = "kubectl -n registry exec registry-server-0 -- "
 
 def deploy_the_shop(chart: Installed, token: str) -> list[Pod]:
     """Do what the example's commands with kubectl do, in the namespace of the chart."""
-    kube, namespace = chart.release.kube, chart.release.namespace
+    kube = chart.release.kube
+    namespace = chart.release.namespace
     data = {"token": token, "ca.crt": chart.secrets["registry-server-tls"]["ca.crt"]}
     secret = {"metadata": {"name": "shop-registry"}, "stringData": data}
     kube.call("POST", path_of("v1", namespace, "secrets"), secret)

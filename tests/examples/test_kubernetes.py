@@ -275,7 +275,8 @@ PROCEDURES = {
 
 def sequence() -> list[str]:
     """Each procedure, and then random pairs: at the full scale, all of them."""
-    names, pairs = list(PROCEDURES), list(itertools.product(PROCEDURES, repeat=2))
+    names = list(PROCEDURES)
+    pairs = list(itertools.product(PROCEDURES, repeat=2))
     rng = random.Random(seeds.seed_from("REGISTRY_KUBERNETES_SEED"))
     for pair in rng.sample(pairs, min(len(pairs), size(0, len(pairs)))):
         if pair not in itertools.pairwise(names):

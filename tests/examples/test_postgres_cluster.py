@@ -51,7 +51,8 @@ def running_example(data_dir: Path, packages: Path) -> Iterator[None]:
 @pytest.mark.skipif(bool(testing.missing()), reason=testing.missing())
 @pytest.mark.slow
 def test_data_survives_a_stop_and_a_start(tmp_path: Path) -> None:
-    packages, data_dir = install("registry-postgres", tmp_path / "packages"), tmp_path / "data"
+    packages = install("registry-postgres", tmp_path / "packages")
+    data_dir = tmp_path / "data"
     with httpx.Client(base_url="http://127.0.0.21:8500/v1", timeout=30, trust_env=False) as api:
         with running_example(data_dir, packages):
             assert api.put("/kv/foo", content="Hello foo").json() is True

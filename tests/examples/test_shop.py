@@ -102,7 +102,9 @@ def is_alive(process: psutil.Process) -> bool:
 @contextmanager
 def open_shop(root: Path, host: str, agent: str = "", stop: int = signal.SIGINT) -> Iterator[Shop]:
     """Run the copy of the demo in `root`. At the end stop it, after which nothing may be left."""
-    work, screen, temporary = root / "build/demo", root / "screen", root / "tmp"
+    work = root / "build/demo"
+    screen = root / "screen"
+    temporary = root / "tmp"
     temporary.mkdir(exist_ok=True)
     words = [sys.executable, root / "examples/shop/run.py", f"--host={host}", f"--agent={agent}"]
     environment = os.environ | {"TMPDIR": str(temporary)}
@@ -235,7 +237,8 @@ with_and_without_a_kill = pytest.mark.parametrize("kills", [False, True], ids=["
 
 @with_and_without_a_kill
 def test_a_bad_release_rolls_itself_back(shop: Shop, cluster: AgentCluster, kills: bool) -> None:
-    before, current = shop.record(), shop.status()["Release"]
+    before = shop.record()
+    current = shop.status()["Release"]
     edit, apply, timeline = shop.steps("A bad release")
     shop.reader.run(*edit)
     start_rollout(shop, f"{apply.command} -retry -grace=1s", cluster, kills)

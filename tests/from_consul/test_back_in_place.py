@@ -31,7 +31,8 @@ def write_files(server: AgentProcess) -> Any:
 def test_three_servers_on_which_consul_never_ran(tmp_path: Path) -> None:
     consul_version()
     with AgentCluster(tmp_path) as cluster, ExitStack() as stack:
-        second, (first, late) = cluster.leader(), cluster.followers()
+        second = cluster.leader()
+        (first, late) = cluster.followers()
         service = {"Name": "db", "Check": {"CheckID": "ttl", "TTL": "1h", "Status": "passing"}}
         late.client.put("/v1/agent/service/register", json_body=service)
         wait_until(

@@ -99,7 +99,8 @@ def command(consul: ConsulAgent, name: str, *words: str) -> list[str]:
 
 
 def test_keys(pair: Pair) -> None:
-    consul, server = pair.consul.client, pair.server.client
+    consul = pair.consul.client
+    server = pair.server.client
     for key in ("a?b=c", "50%", "%2F", "ü/日本", "a b#c", "a;b+c", "folder/"):
         path = f"/v1/kv/odd/{quote(key)}"
         assert consul.put(path, {"flags": 2**64 - 1}, body=ALL_BYTES).json() is True
@@ -168,7 +169,8 @@ def test_the_commands_lock_and_watch(pair: Pair) -> None:
 
 
 def test_discovery(pair: Pair) -> None:
-    consul, server = pair.consul.client, pair.server.client
+    consul = pair.consul.client
+    server = pair.server.client
 
     def register(number: int, tag: str, status: str) -> None:
         service = {"Service": "db", "Tags": [tag], "Address": f"10.9.0.{number}", "Port": 5432}
@@ -178,7 +180,8 @@ def test_discovery(pair: Pair) -> None:
         consul.put("/v1/catalog/register", json_body=node | {"Service": service, "Check": check})
 
     def resolve(name: str, kind: str) -> list[str]:
-        query, agent = dns.message.make_query(name, kind), pair.consul
+        query = dns.message.make_query(name, kind)
+        agent = pair.consul
         answer = dns.query.tcp(query, agent.address, 30, agent.ports["dns"]).answer
         return sorted(record.to_text() for records in answer for record in records)
 
@@ -253,7 +256,8 @@ def test_transactions(pair: Pair) -> None:
 
 
 def test_anti_entropy_reaches_a_fixed_point(pair: Pair) -> None:
-    consul, server = pair.consul.client, pair.server.client
+    consul = pair.consul.client
+    server = pair.server.client
 
     def sync_fully() -> None:
         """A new agent token starts a full sync, which removes an unknown service."""
@@ -282,7 +286,8 @@ def test_anti_entropy_reaches_a_fixed_point(pair: Pair) -> None:
     consul.put("/v1/agent/service/maintenance/empty", {"enable": "true"})
     wait_until(is_settled, "the results of the alias checks")
     sync_fully()  # with `enable_tag_override`, the first one makes missing tags empty
-    written, (node, checks) = writes(), catalog()
+    written = writes()
+    (node, checks) = catalog()
     sync_fully()
     assert (writes(), catalog()) == (written, (node, checks))
     assert set(node["Services"]) == set(consul.get("/v1/agent/services").json())

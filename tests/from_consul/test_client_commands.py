@@ -62,7 +62,8 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
 
 def start(agent: ConsulAgent, *words: str) -> subprocess.Popen[str]:
     names = {"CONSUL_HTTP_ADDR": agent.http_address, "CONSUL_HTTP_TOKEN": MASTER_TOKEN}
-    command, environment = [*the_consul().command, *words], os.environ | names
+    command = [*the_consul().command, *words]
+    environment = os.environ | names
     return subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment
     )
@@ -313,7 +314,8 @@ def test_configuration_entries(agents: Agents, tmp_path: Path) -> None:
 
 def test_snapshots(agents: Agents, tmp_path: Path) -> None:
     client, server = agents
-    file, large = str(tmp_path / "saved.snap"), Random(1).randbytes(400_000)
+    file = str(tmp_path / "saved.snap")
+    large = Random(1).randbytes(400_000)
     for number in range(4):
         server.client.put(f"/v1/kv/large/{number}", body=bytes([number]) + large)
     saved = client.client.get("/v1/snapshot")

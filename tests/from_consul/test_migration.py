@@ -103,7 +103,9 @@ def assert_events_reach_all(sender: AgentProcess, fleet: Fleet) -> None:
 
 def assert_keys_reach_all(sender: AgentProcess, fleet: Fleet) -> None:
     """An answer that misses the deadline of a key query is an error, so each is repeated."""
-    client, path, key = sender.client, "/v1/operator/keyring", b64encode(OTHER_KEY).decode()
+    client = sender.client
+    path = "/v1/operator/keyring"
+    key = b64encode(OTHER_KEY).decode()
 
     def holders() -> int:
         (lan,) = (pool for pool in client.get(path).json() if not pool["WAN"])

@@ -94,7 +94,8 @@ class Replay:
     """Replays a set of recordings on fleets with our server, or with Consul's."""
 
     def __init__(self, folder: Path, root: Path, *, ours: bool) -> None:
-        self._root, self._ours = root, ours
+        self._root = root
+        self._ours = ours
         self._config = replay.load_set(folder)
         self._departed = {case["name"]: case for case in _cases_in(read_areas(folder))}
         self._cases = [

@@ -51,7 +51,8 @@ class Applications:
 
     def survive(self, name: str, step: Callable[[], None]) -> None:
         """Take a step, print its pauses, and assert that all are served and nothing is lost."""
-        self.load.phase, began = name, time.monotonic()
+        self.load.phase = name
+        began = time.monotonic()
         print(f"{time.strftime('%X')} {name}")
         step()
         self.load.wait_until_served()

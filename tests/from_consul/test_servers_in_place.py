@@ -87,7 +87,8 @@ def test_a_single_server(
     tmp_path: Path, successor: Successor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with ConsulAgent(tmp_path) as consul:
-        session, before = hold_lock(consul), voters(consul)
+        session = hold_lock(consul)
+        before = voters(consul)
         index = consul.client.get("/v1/kv/lock/test-node").json()[0]["ModifyIndex"]
         if consul_version() >= (1, 22):  # from then on, the entry gets a virtual IP
             wait_until(lambda: "virtual IP" in consul.log_tail(), consul.log_tail)
@@ -147,7 +148,8 @@ def test_three_servers_of_which_one_lags_and_comes_first(
         token=MASTER_TOKEN,
     ) as old:
         client = old.clients[0]
-        sessions, before = set(map(hold_lock, old.servers)), voters(client)
+        sessions = set(map(hold_lock, old.servers))
+        before = voters(client)
         leader = client.client.get("/v1/status/leader").json()
         servers = sorted(old.servers, key=lambda each: leader.startswith(f"{each.address}:"))
         ours = [successor(each, "-bootstrap-expect=3", BRIDGE_FLAG) for each in servers]

@@ -123,9 +123,11 @@ def calls(server: AgentProcess, method: str) -> float:
 
 
 async def test_thousands_of_streams_wait_on_one_connection(fleet: Fleet) -> None:
-    server, client = fleet.server, fleet.client
+    server = fleet.server
+    client = fleet.client
     server.client.kv_put("watched", b"before")
-    index, before = server.client.get("/v1/kv/watched").index, calls(server, "KVS.Get")
+    index = server.client.get("/v1/kv/watched").index
+    before = calls(server, "KVS.Get")
     request = f"GET /v1/kv/watched?raw&index={index} HTTP/1.0\r\n\r\n".encode()
     with ExitStack() as stack:
         readers = []

@@ -48,7 +48,8 @@ class SamePorts:
     """One server of ours, and further agents with the same ports."""
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
-        self._root, self._stack = root, stack
+        self._root = root
+        self._stack = stack
         self.security = FleetSecurity(root / "tls")
         self.ours = AgentProcess(root / "ours", name="ours", address=loopback_address())
         stack.callback(self.ours.kill)

@@ -42,7 +42,8 @@ def process(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsulAgent]:
 
 @pytest.fixture
 async def consul(process: ConsulAgent) -> AsyncIterator[httpx.AsyncClient]:
-    url, headers = f"http://{process.http_address}", {"X-Consul-Token": MASTER_TOKEN}
+    url = f"http://{process.http_address}"
+    headers = {"X-Consul-Token": MASTER_TOKEN}
     async with httpx.AsyncClient(base_url=url, headers=headers, timeout=60) as client:
         yield client
 
@@ -139,7 +140,8 @@ PROBES: list[tuple[str, str, Any]] = [
 
 
 async def allowed(http: httpx.AsyncClient, secret: str) -> set[str]:
-    found, headers = set(), {"X-Consul-Token": secret}
+    found = set()
+    headers = {"X-Consul-Token": secret}
     for verb, path, body in PROBES:
         answer = await http.request(verb, f"/v1/{path}", json=body, headers=headers)
         assert answer.status_code in (200, 403, 404), answer.text
@@ -213,7 +215,8 @@ async def test_no_record_fails_the_restore(
 
 @pytest.mark.parametrize("seed", range(3))
 def test_consul_restores_random_states(process: ConsulAgent, seed: int) -> None:
-    replica, commands = newest_replica(), RandomCommands(Random(seed), 1)
+    replica = newest_replica()
+    commands = RandomCommands(Random(seed), 1)
     for _ in range(4):
         for _ in range(300):
             replica.apply(commands.draw(replica.index + 1))

@@ -57,7 +57,8 @@ def test_the_schedule_survives_changes_of_leader_and_restarts(tmp_path: Path) ->
     arguments = [f"-plugin-dir={PLUGINS / 'registry-backup'}"]
     with AgentCluster(tmp_path, config=section(3600), arguments=arguments) as cluster:
         wait_until(lambda: status_of(cluster.leader()).get("Last"), cluster.leader().log_tail)
-        first, files = status_of(cluster.leader()), sorted(directory.iterdir())
+        first = status_of(cluster.leader())
+        files = sorted(directory.iterdir())
         assert Path(first["Last"]["File"]) in files
 
         deposed = cluster.leader()
@@ -76,7 +77,8 @@ def test_the_schedule_survives_changes_of_leader_and_restarts(tmp_path: Path) ->
         follower = cluster.followers()[0]
 
         def has_replaced_the_files() -> bool:
-            last, now = status_of(follower).get("Last"), list(directory.iterdir())
+            last = status_of(follower).get("Last")
+            now = list(directory.iterdir())
             is_new = len(now) == 2 and all(path.suffix == ".snap" for path in now)
             return is_new and not {*files} & {*now} and bool(last) and last["Node"] != killed.name
 

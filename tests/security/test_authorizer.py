@@ -221,7 +221,8 @@ async def test_a_blocking_read_ends_with_its_permission(
 ) -> None:
     issued = await server.issue(rules(key=":read"), ExpirationTTL="60s")
     (lock,) = await server.ok("GET kv/open-node/lock")
-    session, watch = lock["Session"], f"GET kv/open-node/lock?index={lock['ModifyIndex']}"
+    session = lock["Session"]
+    watch = f"GET kv/open-node/lock?index={lock['ModifyIndex']}"
     if end == "expiry":
         monkeypatch.setattr(authorizer, "time", SimpleNamespace(time=lambda: time.time() + 59.7))
     async with asyncio.timeout(10), asyncio.TaskGroup() as group:
@@ -273,7 +274,8 @@ async def test_a_stream_follows_the_permissions_of_its_token(server: Guarded) ->
 
 
 async def test_a_restored_snapshot_brings_its_own_tokens(server: Guarded) -> None:
-    http, as_root = server.agent.http, {"token": ROOT}
+    http = server.agent.http
+    as_root = {"token": ROOT}
     saved = await http.get("/v1/snapshot", params=as_root)
     later = await server.token(key=":read")
     await server.ok("GET kv/Covert/2", later)

@@ -54,7 +54,8 @@ class Asked(Permissions):
         return True
 
     def may_write(self, owner: Owner) -> bool:
-        resource, name = owner[0], owner[1].lower()
+        resource = owner[0]
+        name = owner[1].lower()
         if resource == "config":
             keys = f"config/{name}/rollback", f"approvals/{name}"
             return any(self.may_write(("key", each)) for each in keys)
@@ -66,10 +67,12 @@ class Asked(Permissions):
 
 def random_history(seed: int, checked: set[type[Command]]) -> Iterator[str]:
     """Yield each fault. The types of the commands that a token has sent are added to `checked`."""
-    machine, commands = newest_replica().machine, RandomCommands(Random(seed), START_MS)
+    machine = newest_replica().machine
+    commands = RandomCommands(Random(seed), START_MS)
     old = rows_of(machine.reader)
     for index in range(machine.applied_index + 1, 500):
-        command, token = commands.draw(index), Asked()
+        command = commands.draw(index)
+        token = Asked()
         if index % 20 == 0:
             check = Check(check_id="c1", name="check", node="n1", service_id="s1")
             command = FailCheck(node="n1", check=check, now_ms=command.now_ms)
@@ -121,7 +124,8 @@ def random_proposal(rng: Random, team: str) -> dict[str, Any]:
     def text() -> str:
         return rng.choice(("a: 1", "a: 2", "a: 3", "a: 4", "a: ["))
 
-    repository, apps = rng.choice((team, team, *TEAMS, "default")), {application(), application()}
+    repository = rng.choice((team, team, *TEAMS, "default"))
+    apps = {application(), application()}
     claims = rng.choice((sorted(apps), [f"{team}*"], [f"{team}-*"], ["*"]))
     folders = {f"{app}/default.yaml": text() for app in sorted(apps)}
     spring = {f"{app}.yml": text() for app in sorted(apps)}
@@ -139,8 +143,11 @@ def random_proposal(rng: Random, team: str) -> dict[str, Any]:
 
 async def first_fault_of_releases(seed: int, monkeypatch: pytest.MonkeyPatch) -> str:
     """Two teams send random proposals. Returns "" if each has changed only its own applications."""
-    rng, store_release = Random(seed), ApplyRelease.apply
-    faults, accepted, team = list[str](), 0, ""
+    rng = Random(seed)
+    store_release = ApplyRelease.apply
+    faults = list[str]()
+    accepted = 0
+    team = ""
 
     def is_own(team: str, owner: Owner) -> bool:
         return owner[0] == "config" and owner[1].startswith(team)
@@ -151,7 +158,8 @@ async def first_fault_of_releases(seed: int, monkeypatch: pytest.MonkeyPatch) ->
         return [revision_of(tx, current_of(tx, app)) for app in others]
 
     def watched(command: ApplyRelease, tx: Transaction) -> Any:
-        old, before = rows_of(tx), served(tx)
+        old = rows_of(tx)
+        before = served(tx)
         result = store_release(command, tx)
         faults.extend(foreign_changes(old, rows_of(tx), partial(is_own, team)))
         faults.extend(["the result of another team has changed"] * (served(tx) != before))

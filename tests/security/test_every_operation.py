@@ -31,7 +31,8 @@ LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/
 def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None:
     with guarded_cluster(tmp_path, stabilization="1ms") as (_, follower, _):
         errors = [f"no row for {each}" for each in operations_without_row(follower)]
-        random, token_with = Random(1), cache(lambda text: follower.issue(text).secret)
+        random = Random(1)
+        token_with = cache(lambda text: follower.issue(text).secret)
         site = planted(follower, random)
         walk_own_token(follower, site)
         wait_until(lambda: follower.send("GET /v1/status/ready").status == 200, "its vote")

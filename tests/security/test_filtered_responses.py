@@ -13,7 +13,8 @@ from registry.testing.command_line import Outcome
 from registry.testing.process import wait_until
 from support.access.guarded import ROOT, GuardedThread, guarded_thread, rules
 
-FILTERED, MAYBE = "x-consul-results-filtered-by-acls", "x-registry-results-may-be-filtered"
+FILTERED = "x-consul-results-filtered-by-acls"
+MAYBE = "x-registry-results-may-be-filtered"
 
 Agents = dict[str, GuardedThread]
 
@@ -109,7 +110,8 @@ def test_the_header_does_not_tell_whether_a_hidden_name_exists(
 
 
 def test_no_header_tells_whether_a_hidden_node_has_an_id(agents: Agents) -> None:
-    server, node_id = agents["server"], "abcdef01-0000-4000-8000-000000000001"
+    server = agents["server"]
+    node_id = "abcdef01-0000-4000-8000-000000000001"
     server.ok(
         "PUT /v1/catalog/register", body={"Node": "vault", "ID": node_id, "Address": "192.0.2.1"}
     )
@@ -126,7 +128,8 @@ def test_a_transaction_that_reads_says_so(agents: Agents, weak: str) -> None:
 
 
 def test_the_first_hidden_key_changes_cached_and_blocking_responses(agents: Agents) -> None:
-    server, line = agents["server"], "GET /v1/kv/late/?recurse"
+    server = agents["server"]
+    line = "GET /v1/kv/late/?recurse"
     token = server.token(key="late/:read late/hidden:deny")
     server.ok("PUT /v1/kv/late/a", body="1")
     assert told(server, line, token) == told(server, line, token) == []
@@ -184,7 +187,8 @@ def test_an_import_with_one_denied_key_writes_nothing(
 
 
 def test_usage_needs_operator_read_and_counts_everything(agents: Agents, weak: str) -> None:
-    line, token = "GET /v1/operator/usage", agents["server"].issue('operator = "read"').secret
+    line = "GET /v1/operator/usage"
+    token = agents["server"].issue('operator = "read"').secret
     for agent in agents.values():
         assert [agent.send(line, each).status for each in ("", weak)] == [403, 403]
         assert told(agent, line, token) == []

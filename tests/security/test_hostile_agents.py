@@ -33,7 +33,8 @@ ALONE = ("-server", "-bootstrap")
 @pytest.fixture
 def servers(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """The servers that the test has started."""
-    started, run = [], Server.run
+    started = []
+    run = Server.run
 
     async def record(server: Server) -> None:
         started.append(server)
@@ -62,7 +63,8 @@ def test_half_a_tls_message_does_not_make_the_sender_fail(tmp_path: Path) -> Non
     assert isinstance(rules.dialling, ssl.SSLContext)
     assert isinstance(rules.accepting, ssl.SSLContext)
     rules.dialling.keylog_filename = str(tmp_path / "keys")
-    caller, acceptor = TlsLayer(rules.dialling), TlsLayer(rules.accepting)
+    caller = TlsLayer(rules.dialling)
+    acceptor = TlsLayer(rules.accepting)
     for _ in range(2):
         acceptor.receive(caller.send(b""))
         caller.receive(acceptor.send(b""))
@@ -96,7 +98,8 @@ def test_a_former_secondary_datacenter_allows_no_bootstrap() -> None:
 
 async def test_forged_gossip_cannot_prevent_a_revocation(servers: list[Any]) -> None:
     async with guarded_agent() as agent:
-        stolen, server = await agent.issue('operator = "read"'), servers[0]
+        stolen = await agent.issue('operator = "read"')
+        server = servers[0]
         (real,) = server.members.pool.members()
         forged = replace(real, tags={**real.tags, "ft_level": "0"})
         server.members.pool.members = lambda: [forged]

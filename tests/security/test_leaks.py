@@ -66,12 +66,14 @@ def test_weak_tokens_learn_and_change_nothing(search: LeakSearch, root: Path) ->
 def test_a_name_that_starts_in_the_own_prefix_reaches_nothing_else(
     search: LeakSearch, detour: str
 ) -> None:
-    agent, site = search.agents[0], search.sites[0][0]
+    agent = search.agents[0]
+    site = search.sites[0][0]
     kinds = ("key", "service", "node", "session", "query", "event")
     token = agent.issue(
         "\n".join(f'{each}_prefix "own" {{ policy = "write" }}' for each in kinds)
     ).secret
-    before, names = search.state(), "|".join(SHOWN_BY)
+    before = search.state()
+    names = "|".join(SHOWN_BY)
     for row in ALL_ROWS:
         line, found = re.subn(rf"(?<=[/:=])(?=<({names})>)", detour, row.line, count=1)
         # These would create objects in the own prefix.
@@ -88,7 +90,8 @@ def _is_last_handler(search: LeakSearch) -> bool:
 
 
 def test_the_live_log_hides_names_from_a_weak_token(search: LeakSearch) -> None:
-    agent, key = search.agents[0], search.sites[0][0]["key"]
+    agent = search.agents[0]
+    key = search.sites[0][0]["key"]
     for token in (agent.issue('agent_prefix "" { policy = "read" }').secret, ROOT):
         with closing(HTTPConnection(agent.address, timeout=30)) as connection:
             connection.request("GET", f"/v1/agent/monitor?loglevel=debug&token={token}")

@@ -50,7 +50,8 @@ def test_a_right_guess_costs_the_same_as_a_wrong_one(
 ) -> None:
     replica = newest_replica()
     for name in ("hunter2", "own"):
-        service, checks = Service(id=name, name=name, tags=(name,)), (Check(check_id=name),)
+        service = Service(id=name, name=name, tags=(name,))
+        checks = (Check(check_id=name),)
         node = Register(node=name, address=name, service=service, checks=checks)
         replica.apply_all([KvSet(key=name.encode(), value=name.encode()), node])
     assert right.run(replica.machine.reader)[1] != wrong.run(replica.machine.reader)[1]

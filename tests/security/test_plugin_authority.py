@@ -27,7 +27,8 @@ class Agents:
     """Agents in this process that deny by default, each with a plugin."""
 
     def __init__(self, stack: AsyncExitStack, root: Path) -> None:
-        self._stack, self._root = stack, root
+        self._stack = stack
+        self._root = root
         self._seeds: list[str] = []
 
     async def start(
@@ -140,7 +141,9 @@ async def test_a_client_agent_has_the_declared_permissions_that_its_token_has(
 
 async def test_the_store_needs_a_permission_only_on_a_client_agent(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
-        agents, on_server, on_client = Agents(stack, tmp_path), ActingPlugin(), ActingPlugin()
+        agents = Agents(stack, tmp_path)
+        on_server = ActingPlugin()
+        on_client = ActingPlugin()
         leader, _ = await agents.start("s1", on_server, "-server", "-bootstrap", master=ROOT)
         await leader.until("/v1/catalog/nodes")
         assert await (await on_server.context()).store.put("a", b"1")

@@ -116,7 +116,8 @@ async def test_a_document_for_two_profiles_needs_approval_if_they_are_listed(
 async def test_an_author_who_logs_out_during_the_release_cannot_approve_it(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    issuer, policy = Issuer(), await agent.issue(rules(key=":write"))
+    issuer = Issuer()
+    policy = await agent.issue(rules(key=":write"))
     method = {"Name": "sso", "Type": "jwt", "Config": issuer.config}
     await agent.ok("PUT acl/auth-method", body=method)
     rule = {"AuthMethod": "sso", "BindType": "policy", "BindName": policy.policy_name}
@@ -250,5 +251,6 @@ def test_one_huge_release_removes_none_of_another_team() -> None:
 
 
 def test_the_applications_that_a_release_names_take_room() -> None:
-    replica, claims = newest_replica(), tuple(f"a{at}" for at in range(30_000))
+    replica = newest_replica()
+    claims = tuple(f"a{at}" for at in range(30_000))
     assert [store(replica, "loud", held_claims=claims) for _ in range(3)] == [[1], [1, 2], [2, 3]]

@@ -89,7 +89,9 @@ def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG, "registry")
-    secret, plain, answers = os.urandom(12).hex(), os.urandom(12).hex(), []
+    secret = os.urandom(12).hex()
+    plain = os.urandom(12).hex()
+    answers = []
     for agent in world.agents:
         release_files, body = with_secrets("pay", f"url: {plain}", password=secret)
         release_files["Files"]["pay/schema.json"] = '{"properties": {"pin": {"maxLength": 1}}}'
@@ -110,7 +112,9 @@ def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(
 
 
 def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
-    old, new, path = new_key(), new_key(), tmp_path / "keys"
+    old = new_key()
+    new = new_key()
+    path = tmp_path / "keys"
     first = {f"s{n}": f"{TEXT}{n}" for n in range(30)}
     with guarded_thread(
         tmp_path, "a", *SERVER, secrets={"key_file": write_keys(path, old)}
@@ -138,7 +142,9 @@ def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
 def test_a_release_that_a_rotation_overtakes_gets_the_new_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    encrypt, path, later = Encryptor.encrypt, tmp_path / "keys", [new_key()]
+    encrypt = Encryptor.encrypt
+    path = tmp_path / "keys"
+    later = [new_key()]
 
     async def overtaken(encryptor: Encryptor, key: bytes, plain: bytes) -> bytes:
         sealed = await encrypt(encryptor, key, plain)
@@ -156,7 +162,9 @@ def test_a_release_that_a_rotation_overtakes_gets_the_new_key(
 
 
 def test_reencrypt_is_no_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    old, new, path = new_key(), new_key(), tmp_path / "keys"
+    old = new_key()
+    new = new_key()
+    path = tmp_path / "keys"
     monkeypatch.setattr(reencryption, "ROWS_MAX", 3)
     settings = {"key_file": write_keys(path, old)}
     with guarded_thread(tmp_path, "a", *SERVER, secrets=settings) as agent:
@@ -173,7 +181,9 @@ def test_reencrypt_is_no_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.slow
 def test_rotation_and_a_missing_key(tmp_path: Path) -> None:
-    old, new, path = new_key(), new_key(), tmp_path / "keys"
+    old = new_key()
+    new = new_key()
+    path = tmp_path / "keys"
     with guarded_thread(
         tmp_path, "a", *SERVER, secrets={"key_file": write_keys(path, old)}
     ) as agent:
@@ -212,7 +222,8 @@ class ReversingKeys:
 
 
 def test_registry_key_services(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    keys, settings = ReversingKeys(), {"key_service": "reverse"}
+    keys = ReversingKeys()
+    settings = {"key_service": "reverse"}
     with guarded_thread(tmp_path, "a", *SERVER, plugins={"keys": keys}, secrets=settings) as agent:
         reply = agent.send("PUT /v1/release/apply", body=with_secrets("pay", password=TEXT)[1])
         assert "cannot encrypt" in reply.text

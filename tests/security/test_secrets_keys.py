@@ -19,7 +19,8 @@ from support.access.guarded import ROOT, GuardedThread, guarded_thread
 from support.access.secrets import with_secrets
 from support.leaks.cluster import new_key, write_keys
 
-OLD, NEW = new_key(), new_key()
+OLD = new_key()
+NEW = new_key()
 OLD_ID, NEW_ID = (hashlib.sha256(b64decode(key)).hexdigest()[:16] for key in (OLD, NEW))
 
 

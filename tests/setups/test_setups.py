@@ -64,7 +64,9 @@ def test_ui_config_switches_the_ui(tmp_path: Path, name: str, served: int) -> No
 @pytest.mark.slow
 def test_only_the_port_between_agents_asks_for_a_certificate(tmp_path: Path) -> None:
     files = FileAuthority(tmp_path / "ca").issue()
-    ca, certificate, key = files["ca_file"], files["cert_file"], files["key_file"]
+    ca = files["ca_file"]
+    certificate = files["cert_file"]
+    key = files["key_file"]
     agent = agent_with(tmp_path, "tls-per-listener.hcl", CA=ca, CERT=certificate, KEY=key)
     (https,) = free_ports(1)
     agent.write_config("20-port.json", {"ports": {"https": https}})

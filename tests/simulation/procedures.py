@@ -61,7 +61,8 @@ class _SimulatedMachines:
         if host not in self._agents:
             self._agents[host] = _AgentFromFiles(self._cluster, host.name, host.address, {})
         agent = self._agents[host]
-        agent.wall_offset_s, agent.clock_rate = self._cluster.tester.host.wall_offset_s, 1
+        agent.wall_offset_s = self._cluster.tester.host.wall_offset_s
+        agent.clock_rate = 1
         agent.arguments = [*arguments, *_SETTINGS]
         agent.start()
 

@@ -117,7 +117,8 @@ def _workloads(cluster: Cluster, options: Options) -> list[Workload]:
 
 class Scenario:
     def __init__(self, scheduler: Scheduler, options: Options) -> None:
-        self._options, self._scheduler = options, scheduler
+        self._options = options
+        self._scheduler = scheduler
         self._rng = rng = scheduler.rng("scenario")
         servers = options.servers or rng.choices((1, 2, 3, 5), (1, 1, 16, 2))[0]
         keys = _server_keys(rng, options)
@@ -180,7 +181,8 @@ class Scenario:
         return self._rng.choices(list(STARTS), list(STARTS.values()))[0]
 
     async def _load(self, group: asyncio.TaskGroup) -> None:
-        stirred, rng = self.cluster.stirred, self._scheduler.rng("load")
+        stirred = self.cluster.stirred
+        rng = self._scheduler.rng("load")
         weights = [each.weight for each in self._workloads]
         while True:
             steps = _BURST_STEPS if await is_set_within(stirred, rng.uniform(0, 5)) else 1
@@ -190,7 +192,8 @@ class Scenario:
                 await asyncio.sleep(rng.random() * rng.choice((0.002, 0.02, 0.2)))
 
     async def _break(self, group: asyncio.TaskGroup) -> None:
-        rng, weights = self._rng, [FAULTS[fault] for fault in self._faults]
+        rng = self._rng
+        weights = [FAULTS[fault] for fault in self._faults]
         while True:
             await asyncio.sleep(rng.expovariate(1 / 6) % self._options.seconds)
             self.cluster.stirred.set()
@@ -253,12 +256,14 @@ def simulate(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
 
 def _begin(scheduler: Scheduler, options: Options, script: Fault | None) -> None:
     if options.fleet == "state":
-        cluster, limit_s = Cluster(scheduler, 0, {}), 86_400
+        cluster = Cluster(scheduler, 0, {})
+        limit_s = 86_400
         scheduler.note("runs")
         cluster.tester.spawn(StateSite(cluster.tester).run())
     else:
         scenario = Scenario(scheduler, options)
-        cluster, limit_s = scenario.cluster, options.seconds + _OVERTIME_S
+        cluster = scenario.cluster
+        limit_s = options.seconds + _OVERTIME_S
         cluster.tester.spawn(scenario.play(script) if script else scenario.run())
     logging.root.handlers = [_LogReader(cluster)]
     scheduler.at(limit_s, scheduler.fail, "stuck", "the run does not end")

@@ -84,7 +84,8 @@ def test_a_late_vote_elects_a_leader_without_an_entry(
     server: Any, committed_in: int, rule: str
 ) -> None:
     check = Leaders(server.cluster)
-    server.driver.term, server.driver.last_index = committed_in, 4
+    server.driver.term = committed_in
+    server.driver.last_index = 4
     check.applied(server, log_of(2, first=5))
     check.role_changed(server, RoleChange(RaftRole.LEADER, 3, "a", ""))
     assert broken_rule(server) == rule

@@ -48,7 +48,8 @@ def test_a_killed_process_runs_no_further_callback_and_no_finally(process: Proce
 
 
 def test_timers_follow_the_clock_of_the_host_and_wait_in_a_pause(process: Process) -> None:
-    scheduler, times = process.scheduler, []
+    scheduler = process.scheduler
+    times = []
     for delay_s in (2, 6):
         process.call_later(delay_s, lambda: times.append(scheduler.now_s))
     scheduler.at(2, process.pause)
@@ -67,7 +68,8 @@ def test_an_exception_fails_the_run(process: Process) -> None:
 def test_a_connection_keeps_its_order_and_only_a_live_host_ends_it(
     process: Process, has_power: bool, end: bytes
 ) -> None:
-    network, received = process.host.network, bytearray()
+    network = process.host.network
+    received = bytearray()
     sender = Process(Host(network, "b", "10.0.0.2"))
 
     class Receiver(asyncio.Protocol):

@@ -28,7 +28,8 @@ CALLS = {"read": 147, "write": 411, "dns": 54}
 
 _REQUESTS = 30
 _PACKAGE = str(Path(registry.__file__).parent)
-_MASTER, _TOKEN = "11111111-1111-1111-1111-111111111111", "22222222-2222-2222-2222-222222222222"
+_MASTER = "11111111-1111-1111-1111-111111111111"
+_TOKEN = "22222222-2222-2222-2222-222222222222"
 _RULES = """
 key_prefix "app/" { policy = "write" }
 node_prefix "" { policy = "read" }
@@ -88,7 +89,8 @@ async def _counted(connection: socket.socket, request: bytes) -> tuple[Counter[s
 @pytest.mark.parametrize("kind", CALLS)
 async def test_a_request_makes_no_more_calls_than_before(agent: InProcessAgent, kind: str) -> None:
     """Each read is the first of its key, so no cache has it. The DNS question is repeated."""
-    ports, numbers = agent.node.config.ports, range(_REQUESTS)
+    ports = agent.node.config.ports
+    numbers = range(_REQUESTS)
     question = dns.message.make_query("web.service.consul", "A").to_wire()
     requests, expected = {
         "read": ([_http("GET", f"app/{n}") for n in numbers], b'"Value":"MQ=="'),

@@ -335,7 +335,8 @@ def certificate(directory: Path, *names: str) -> tuple[Path, Path]:
         .add_extension(x509.SubjectAlternativeName([_general_name(name) for name in names]), False)
         .sign(key, hashes.SHA256())
     )
-    certificate_path, key_path = directory / f"{names[0]}.pem", directory / f"{names[0]}-key.pem"
+    certificate_path = directory / f"{names[0]}.pem"
+    key_path = directory / f"{names[0]}-key.pem"
     certificate_path.write_bytes(made.public_bytes(serialization.Encoding.PEM))
     key_path.write_bytes(
         key.private_bytes(
@@ -497,7 +498,8 @@ async def test_a_file_as_body() -> None:
 
 def test_follow_retries_after_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     """The agent is unreachable, has no leader, and returns with an older state."""
-    gone, no_leader = AgentUnreachable("GET", "/v1/x", "refused"), ApiError(500, "No leader")
+    gone = AgentUnreachable("GET", "/v1/x", "refused")
+    no_leader = ApiError(500, "No leader")
     told = [_answer(7), _answer(7), gone, no_leader, _answer(3), _answer(9), _answer(2), _answer(2)]
     asked: list[int | None] = []
 

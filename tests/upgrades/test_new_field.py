@@ -30,7 +30,8 @@ def keepers(agent: AgentProcess, service: str) -> list[str | None]:
 
 
 def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Path) -> None:
-    old, new = present_version(tmp_path / "old"), next_version(tmp_path / "new")
+    old = present_version(tmp_path / "old")
+    new = next_version(tmp_path / "new")
     with cluster_of(tmp_path, [new, old, old, new], {}) as cluster:
         first, *others, client = cluster.agents
         assert all(map(old.is_run_by, others))

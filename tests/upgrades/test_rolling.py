@@ -65,7 +65,8 @@ class Upgrade:
     """Restarts agents, and checks after each restart that nothing is lost."""
 
     def __init__(self, cluster: AgentCluster) -> None:
-        self.cluster, self.rng = cluster, random.Random(SEED)
+        self.cluster = cluster
+        self.rng = random.Random(SEED)
         self.load = HistoryLoad(cluster.agents, "load/", self.rng)
         self.client = client = cluster.clients[0].client
         self.restarts = 0
@@ -85,7 +86,8 @@ class Upgrade:
     async def roll(self, version: Version) -> None:
         for agent in self.rng.sample(self.cluster.agents, len(self.cluster.agents)):
             self.restarts += 1
-            index, value = self.client.get("/v1/kv/watched").index, b"%d" % self.restarts
+            index = self.client.get("/v1/kv/watched").index
+            value = b"%d" % self.restarts
             async with asyncio.TaskGroup() as group:
                 for each in self.cluster.agents:
                     for mode in ("", "&stale"):
@@ -125,7 +127,8 @@ class Upgrade:
         wait_until(is_healthy, lambda: f"healthy servers; log:\n{agent.log_tail()}")
 
     def _check(self, agent: AgentProcess) -> None:
-        client, names = agent.client, self.services[agent.name]
+        client = agent.client
+        names = self.services[agent.name]
         assert set(client.get("/v1/agent/services").json()) == names
 
         def is_in_catalog() -> bool:
@@ -155,7 +158,8 @@ class Upgrade:
 
 
 async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
-    old, new = present_version(tmp_path / "old"), next_version(tmp_path / "new")
+    old = present_version(tmp_path / "old")
+    new = next_version(tmp_path / "new")
     held = new.held_at(old.level)
     route = [held, old] * ROUNDS + [held] * IS_LONG + [new]
     config = CONFIG | config_for(tmp_path)

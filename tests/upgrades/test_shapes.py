@@ -22,7 +22,8 @@ def test_what_differs_from_the_last_release_has_a_level() -> None:
         pytest.fail("\n".join([*map(": ".join, found.items()), GUIDE]), pytrace=False)
 
 
-NAME, PORT = ("name", str), ("port", int, 0)
+NAME = ("name", str)
+PORT = ("port", int, 0)
 NEW = ("owner", Annotated[str, Since(4)], "")
 
 
@@ -39,7 +40,8 @@ def tagged(tag: str, **namespace: int) -> Any:
 
 
 OLD = struct(NAME, PORT)
-ARRAY, FULL = {"array_like": True}, {"omit_defaults": False}
+ARRAY = {"array_like": True}
+FULL = {"omit_defaults": False}
 
 CASES: dict[str, tuple[str, Any, Any, str]] = {
     "renamed and moved": ("table", OLD, struct(NAME, PORT, name="Other", module="there"), ""),

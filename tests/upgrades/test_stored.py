@@ -80,7 +80,8 @@ def test_a_snapshot(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.slow
 def test_a_data_directory_of_a_higher_level_is_refused(tmp_path: Path) -> None:
-    agent, level = AgentProcess(tmp_path), NEXT_LEVEL
+    agent = AgentProcess(tmp_path)
+    level = NEXT_LEVEL
     row = {"sfeature-level%00%00state": "%00" * 7 + f"%{level:02X}"}
     replace(NEWEST, store=NEWEST.store | row, store_files={}).write_directory(agent.data_dir)
     printed = agent.run("agent", "-server", f"-config-dir={agent.config_dir}", status=1)

@@ -104,7 +104,8 @@ def test_all_pages_work_without_a_leader(
 
     for agent in survivor, client:
         page = open_window(agent)
-        running, main = unanswered(page), page.get_by_role("main")
+        running = unanswered(page)
+        main = page.get_by_role("main")
         page.goto("overview")
         expect(main).to_contain_text("Sign in with a token that has node:read", timeout=60_000)
         expect(main).not_to_contain_text("server2")

@@ -27,7 +27,8 @@ def callback_of(agent: AgentProcess) -> str:
 @pytest.fixture(scope="module")
 def issuer(agent: AgentProcess) -> Iterator[str]:
     """Members of the group `ada-team` may sign in, and read the catalog."""
-    admin, redirect = client_of(agent), callback_of(agent)
+    admin = client_of(agent)
+    redirect = callback_of(agent)
     with running_provider(redirect) as issuer:
         config = {
             "OIDCDiscoveryURL": issuer,

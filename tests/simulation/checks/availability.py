@@ -53,8 +53,10 @@ class Availability(Check):
         self._pruned: set[str] = set()
         #: Since when each majority has existed without a write, and the processes that form it.
         self._waiting: dict[tuple[Group, tuple[object, ...]], float] = {}
-        self._moves, self._moved_until_s = 0, 0.0
-        self._failovers, self._failover_at_s = 0, 0.0
+        self._moves = 0
+        self._moved_until_s = 0.0
+        self._failovers = 0
+        self._failover_at_s = 0.0
         self._last_reply = ""
 
     def pruned(self, leader: Agent, server_id: str) -> None:
@@ -87,13 +89,15 @@ class Availability(Check):
             self._waiting.clear()
 
     def _look(self) -> None:
-        cluster, now_s = self.cluster, self.cluster.scheduler.now_s
+        cluster = self.cluster
+        now_s = self.cluster.scheduler.now_s
         keys = [(each, tuple(server.process for server in each)) for each in self._majorities()]
         self._waiting = {key: self._waiting.get(key, now_s) for key in keys}
         if (moves := cluster.scheduler.counts["address changed"]) > self._moves:
             self._moves, self._moved_until_s = moves, now_s + MOVED_S
         if (failovers := cluster.scheduler.counts["database promoted"]) > self._failovers:
-            self._failovers, self._failover_at_s = failovers, now_s
+            self._failovers = failovers
+            self._failover_at_s = now_s
         timeout_s = cluster.servers[0].keys["performance"]["raft_multiplier"]
         bound_s = _ELECTION_TIMEOUTS * timeout_s + _EXTRA_S
         for (servers, _), since_s in self._waiting.items():

@@ -20,7 +20,8 @@ class Entries(Check):
     def appended(self, server: Agent, entries: Sequence[Entry], previous_term: int) -> None:
         """By induction, two logs that share an entry also share all earlier ones."""
         for entry in entries:
-            key, found = (server.driver.cluster_id, entry.index, entry.term), (entry, previous_term)
+            key = (server.driver.cluster_id, entry.index, entry.term)
+            found = (entry, previous_term)
             if (first := self._written.setdefault(key, found)) != found:
                 self.cluster.fail("log matching", f"{server.name} writes {found}, not {first}")
             previous_term = entry.term

@@ -36,11 +36,13 @@ class _RowMeter:
         return self._rows * _ROW_S
 
     def _count(self) -> None:
-        cluster, process = self._cluster, running.process
+        cluster = self._cluster
+        process = running.process
         if self._is_exempt or process is None or process is cluster.tester:
             return
         if self._iteration_s != cluster.scheduler.now_s:
-            self._iteration_s, self._iteration_rows = cluster.scheduler.now_s, 0
+            self._iteration_s = cluster.scheduler.now_s
+            self._iteration_rows = 0
         self._rows += 1
         self._iteration_rows += 1
         if self._iteration_rows > ITERATION_ROWS_MAX:

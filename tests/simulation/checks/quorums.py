@@ -55,7 +55,8 @@ class Quorums(Check):
 
     def _validate_commit(self, server: Agent, before: CoreState, after: CoreState) -> None:
         self.cluster.scheduler.counts["commits checked"] += 1
-        own_id, index = server.driver.server_id, after.commit_index
+        own_id = server.driver.server_id
+        index = after.commit_index
         ids = {each for each, match in self._matches[own_id, after.term].items() if match >= index}
         if has_synced(server, index):
             ids.add(own_id)

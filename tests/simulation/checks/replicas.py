@@ -24,7 +24,8 @@ class Replicas(Check):
         for entry in entries:
             if (first := self._entries.setdefault(entry.index, entry)) != entry:
                 self.cluster.fail("equal entries", f"{server.name} applied {entry}, not {first}")
-        index, state_hash = entries[-1].index, server.store.state_hash
+        index = entries[-1].index
+        state_hash = server.store.state_hash
         self.cluster.scheduler.counts["states compared"] += index in self._hashes
         if self._hashes.setdefault(index, state_hash) != state_hash:
             self.cluster.fail("equal state", f"{server.name} differs at index {index}")

@@ -21,7 +21,8 @@ _SETTLE_S = 300
 class _Verdicts(Check):
     def __init__(self, cluster: Cluster, agents: Sequence[Agent], index: int) -> None:
         super().__init__(cluster)
-        self._agents, self._index = agents, index
+        self._agents = agents
+        self._index = index
 
     def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
         if entries[0].index <= self._index:

@@ -24,8 +24,10 @@ class Voters(Check):
     def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
         for entry in entries:
             if entry.kind is EntryKind.CONFIGURATION and entry.index > self._index:
-                before, after = self._voters, set(voter_ids(decode_configuration(entry)))
-                self._index, self._voters = entry.index, after
+                before = self._voters
+                after = set(voter_ids(decode_configuration(entry)))
+                self._index = entry.index
+                self._voters = after
                 is_new = not before or (self.cluster.has_lost_all_servers and not before & after)
                 if not after or (not is_new and len(before ^ after) > 1):
                     self.cluster.fail("voters", f"from {sorted(before)} to {sorted(after)}")

@@ -89,7 +89,8 @@ class Agent(Host):
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
         rate = 1 + cluster.rng.uniform(-_DRIFT_MAX, _DRIFT_MAX)
         super().__init__(cluster.network, name, ip, rate)
-        self.cluster, self.disk = cluster, StoreDisk()
+        self.cluster = cluster
+        self.disk = StoreDisk()
         #: A server outside the cluster's history has none.
         self.checks = cluster.checks
         #: The configuration of the next start.
@@ -131,7 +132,8 @@ class Agent(Host):
         return any(each.id == server_id and each.status is MemberStatus.ALIVE for each in members)
 
     def start(self) -> None:
-        self.has_power, self._has_node = True, False
+        self.has_power = True
+        self._has_node = False
         self.process = Process(self)
         self.task = self.process.spawn(self._supervise())
 
@@ -161,7 +163,8 @@ class Agent(Host):
 
     async def _run(self) -> None:
         self.node = _ObservedNode(self.read_startup(), front_ends(), LogTap())
-        self.node.agent, self._has_node = self, True
+        self.node.agent = self
+        self._has_node = True
         # The garbage collector cannot see the cycle through cached responses and their metrics.
         metrics = self.node.resources.metrics
 
@@ -183,10 +186,13 @@ class Agent(Host):
 
     def observe(self, driver: Any) -> None:
         """Call the checks after these methods."""
-        self.driver, machine = driver, driver._parts.machine
+        self.driver = driver
+        machine = driver._parts.machine
         loop = driver._loop
-        apply_now, change_role = loop.applier._apply_now, loop.transitions.change_role
-        send, install = loop.transport.send, machine.install
+        apply_now = loop.applier._apply_now
+        change_role = loop.transitions.change_role
+        send = loop.transport.send
+        install = machine.install
 
         def sent(messages: Sequence[AnyMessage]) -> None:
             for check in self._observers:
@@ -212,13 +218,16 @@ class Agent(Host):
             install(prepared)
             self.scheduler.note("snapshot installed", self.name)
 
-        loop.applier._apply_now, loop.transitions.change_role = applied, role_changed
-        loop.transport.send, machine.install = sent, installed
+        loop.applier._apply_now = applied
+        loop.transitions.change_role = role_changed
+        loop.transport.send = sent
+        machine.install = installed
         self._observe_core(driver)
 
     def _observe_core(self, driver: Any) -> None:
         self._driver_process = process = self.process
-        step, save = driver._loop.step, driver._log.save
+        step = driver._loop.step
+        save = driver._log.save
         core, state = driver._state.core, core_state(driver)
         last_mark: object = None
 
@@ -232,7 +241,8 @@ class Agent(Host):
         def stepped() -> None:
             nonlocal core, state, last_mark
             step()
-            new, log = driver._state.core, driver._state.core._log
+            new = driver._state.core
+            log = driver._state.core._log
             # Most steps only handle a heartbeat, and must stay cheap.
             positions = log.last_index, log.last_term, log.commit_index, log.applied_index
             mark = new, new.role, new._replica.hard_state, positions
@@ -240,15 +250,20 @@ class Agent(Host):
                 before, state = state, core_state(driver)
                 for check in self._observers if new is core else ():
                     check.stepped(self, before, state)
-                core, last_mark = new, mark
+                core = new
+                last_mark = mark
 
-        driver._loop.step, driver._log.save = stepped, saved
+        driver._loop.step = stepped
+        driver._log.save = saved
 
     def observe_leader_tasks(self, server: Any) -> None:
         """Call the checks before the proposals of a leader."""
         self.server, self.feature_level = server, server.settings.facts.feature_level
-        driver, autopilot = server.driver, server.autopilot
-        submit, propose, remove = driver.submit, driver.change_configuration, autopilot._remove
+        driver = server.driver
+        autopilot = server.autopilot
+        submit = driver.submit
+        propose = driver.change_configuration
+        remove = autopilot._remove
 
         def submitted(data: bytes, kind: EntryKind = EntryKind.COMMAND) -> Any:
             if driver.is_leader and kind is EntryKind.COMMAND:
@@ -268,7 +283,9 @@ class Agent(Host):
                 check.pruned(self, removal.server.id)
             return remove(removal)
 
-        driver.submit, driver.change_configuration, autopilot._remove = submitted, decided, pruned
+        driver.submit = submitted
+        driver.change_configuration = decided
+        autopilot._remove = pruned
 
 
 class _ObservedNode(AgentNode):

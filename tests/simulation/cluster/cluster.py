@@ -24,7 +24,9 @@ class Cluster:
     def __init__(
         self, scheduler: Scheduler, servers: int, server_keys: dict[str, Any], clients: int = 1
     ) -> None:
-        self.scheduler, self.note, self.fail = scheduler, scheduler.note, scheduler.fail
+        self.scheduler = scheduler
+        self.note = scheduler.note
+        self.fail = scheduler.fail
         self.rng = scheduler.rng("cluster")
         self.network = Network(scheduler)
         self.engines = Engines(Host(self.network, "engines", "10.0.2.1"))

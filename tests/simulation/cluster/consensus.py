@@ -24,7 +24,8 @@ class CoreState(NamedTuple):
 
 
 def core_state(driver: RaftDriver) -> CoreState:
-    core, log = driver._state.core, driver._state.core._log
+    core = driver._state.core
+    log = driver._state.core._log
     return CoreState(
         core.term,
         core.role is RaftRole.LEADER,
@@ -43,7 +44,8 @@ def is_on_raft(driver: RaftDriver) -> bool:
 
 def has_lease(driver: RaftDriver, clock_s: float) -> bool:
     """Whether the core has a lease at this time of its own clock, even if its process is paused."""
-    replica, late_s = driver._state.core._replica, clock_s - driver._loop.ticks.next_at_s
+    replica = driver._state.core._replica
+    late_s = clock_s - driver._loop.ticks.next_at_s
     due_ticks = 0 if late_s < 0 else 1 + int(late_s / driver._loop.ticks._tick_s)
     replica.now += due_ticks
     index = driver._state.core.lease_read_index()

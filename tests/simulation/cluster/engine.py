@@ -68,7 +68,9 @@ class Engines:
     """All logs of a run. In "etcd", a holder cannot renew a lease that has expired."""
 
     def __init__(self, host: Host) -> None:
-        self.process, self._scheduler, self._rng = Process(host), host.scheduler, host.rng
+        self.process = Process(host)
+        self._scheduler = host.scheduler
+        self._rng = host.rng
         self.primary = Database("db1", 1)
         #: Whether a database has lost entries, or a server was led to a wrong one.
         self.has_misled = False
@@ -103,7 +105,8 @@ class Engines:
     @contextmanager
     def detoured(self, callers: Sequence[Host], database: Database) -> Iterator[None]:
         """Lead the calls of these hosts to another database than the primary."""
-        self._detours, self.has_misled = dict.fromkeys(callers, database), True
+        self._detours = dict.fromkeys(callers, database)
+        self.has_misled = True
         self._end_connections()
         try:
             yield
@@ -125,7 +128,8 @@ class Engines:
     async def call(self, key: tuple[str, str], method: str, *arguments: Any) -> Any:
         """Runs in the caller's process. A request that was sent outlives its caller."""
         caller = current_process()
-        mishap, answer = self._mishap(caller.host, method), caller.create_future()
+        mishap = self._mishap(caller.host, method)
+        answer = caller.create_future()
         if mishap is Mishap.LOST:
             await answer
         if mishap is not Mishap.REFUSED:
@@ -202,7 +206,8 @@ class RemoteLog:
     """Implements `registry.hooks.ExternalLog`."""
 
     def __init__(self, engines: Engines, engine: str, name: str) -> None:
-        self._call, self._key = engines.call, (engine, name)
+        self._call = engines.call
+        self._key = (engine, name)
 
     async def claim(self, holder: str, ttl_s: float) -> int:
         return int(await self._call(self._key, "claim", holder, ttl_s))

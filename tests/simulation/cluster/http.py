@@ -33,7 +33,8 @@ class _Connection(asyncio.Protocol):
 
     def __init__(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
-        self._reply, self._ended = Reply(), asyncio.Event()
+        self._reply = Reply()
+        self._ended = asyncio.Event()
 
     async def exchange(self, request: bytes) -> Reply:
         self._reply = Reply()
@@ -73,7 +74,8 @@ class HttpClient:
     async def __call__(
         self, agent: Host, method: str, path: str, body: str | bytes = "", limit_s: float = 10
     ) -> Reply:
-        ip, began_s = agent.ip, agent.scheduler.now_s
+        ip = agent.ip
+        began_s = agent.scheduler.now_s
         content = body.encode() if isinstance(body, str) else body
         head = f"{method} {path} HTTP/1.1\r\nHost: {ip}\r\nContent-Length: {len(content)}\r\n\r\n"
         try:

@@ -59,9 +59,13 @@ def _answer(reply: Reply) -> Answer:
 
 class Caller:
     def __init__(self, site: Site, oracle: Oracle, agent: Agent, service: str) -> None:
-        self._site, self._oracle, self._agent, self._service = site, oracle, agent, service
+        self._site = site
+        self._oracle = oracle
+        self._agent = agent
+        self._service = service
         self._rng = site.scheduler.rng(f"caller {agent.name}")
-        self._http, self._news = HttpClient(), asyncio.Event()
+        self._http = HttpClient()
+        self._news = asyncio.Event()
         self._has_begun = False
         self._process: object = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -109,7 +113,8 @@ class Caller:
             task.cancel()
         for _, duty in self._duties():  # the last second may not have reached the disk
             duty.binds_early -= {(self._agent, each) for each in (*_QUESTIONS, *_WATCHES)}
-        self._http, self._tasks = HttpClient(), []
+        self._http = HttpClient()
+        self._tasks = []
         if self._process:
             if not self._oracle.has_stored_answers(self._ran_until_s):
                 self._answered.clear()
@@ -121,7 +126,8 @@ class Caller:
             self._news.clear()
             for question in _QUESTIONS:
                 ask = self._get if question.startswith("/") else self._resolve
-                is_defined, may_deny = self._site.has_queries, self._oracle.may_deny(self._agent)
+                is_defined = self._site.has_queries
+                may_deny = self._oracle.may_deny(self._agent)
                 answer = await ask(question.format(self._service))
                 if may_deny and not answer:
                     continue  # the warm-up may have held the reply, after the catalog was read
@@ -176,7 +182,8 @@ class Caller:
     def _keep(self, question: str, answer: set[int]) -> None:
         self._site.note("answers changed", f"{self._agent.name} {question} {sorted(answer)}")
         # A first answer shows no start: it may list a program whose death is still unreported.
-        added, self._answers[question] = answer - self._answers.get(question, answer), answer
+        added = answer - self._answers.get(question, answer)
+        self._answers[question] = answer
         for program, duty in self._duties():
             if program.number in added and duty.state is State.WORKS and not duty.is_return:
                 duty.binds_early.add((self._agent, question))
@@ -194,7 +201,8 @@ class Caller:
         return None
 
     def _must_answer(self, question: str) -> bool:
-        agent, oracle = self._agent, self._oracle
+        agent = self._agent
+        oracle = self._oracle
         outlasts = question in _QUESTIONS or ("cached" in question and "server" not in agent.keys)
         is_kept = outlasts and question in self._answered
         if not (is_kept or oracle.has_steady_leader(agent)):
@@ -202,6 +210,7 @@ class Caller:
         return agent.process is self._process and is_up(agent) and not oracle.may_fail(agent)
 
     def _describe(self, question: str, program: Program) -> str:
-        duty, asked = self._oracle.duties[program], question.format(self._service)
+        duty = self._oracle.duties[program]
+        asked = question.format(self._service)
         fact = f"{program} {duty.state.value} since {duty.since_s:.1f} s"
         return f"{asked} at {self._agent.name}, but {fact}"

@@ -33,7 +33,8 @@ def _between(some: Sequence[Agent], others: Sequence[Agent]) -> list[tuple[Agent
 
 async def _terminate(site: Site, agent: Agent, *, is_restart: bool = False) -> None:
     """Send SIGUSR2 for a restart, or else SIGTERM to a client agent. Wait for the agent's end."""
-    node, process = agent.node, agent.process
+    node = agent.node
+    process = agent.process
 
     async def error() -> str:
         return f"{agent.name} does not stop" if process.is_alive else ""

@@ -158,7 +158,8 @@ class Oracle:
 
     def look(self) -> None:
         """Compare the facts with those of the last call."""
-        site, now_s = self._site, self._site.scheduler.now_s
+        site = self._site
+        now_s = self._site.scheduler.now_s
         agents = [each.agent for each in site.programs]
         down = {
             each
@@ -175,7 +176,8 @@ class Oracle:
         has_lost_state = site.state_lost_at_s >= self._looked_s
         for program in site.instances:
             program.update_port()
-            old, state = self.duties.get(program), self._state(program, down)
+            old = self.duties.get(program)
+            state = self._state(program, down)
             may_return = has_lost_state and _lacks_witness(program, state)
             if old is None or state is not old.state or may_return:
                 self.duties[program] = self._new_duty(program, old, state)
@@ -206,7 +208,8 @@ class Oracle:
 
     def _reported_s(self, program: Program) -> float:
         """Since when the leader can learn the program's state."""
-        state, connected_s = self.duties[program].state, self._connected_s
+        state = self.duties[program].state
+        connected_s = self._connected_s
         if state in (*_WITHOUT_AGENT, State.STEERED):
             return 0
         if isinstance(program, Local):
@@ -322,7 +325,8 @@ class Oracle:
 
     def _follow_partition(self) -> None:
         """When it heals, only an agent that was taken for dead keeps its last answers."""
-        site, alive_s = self._site, self._isolated_alive_s
+        site = self._site
+        alive_s = self._isolated_alive_s
         now_s = site.scheduler.now_s
         for agent in site.isolated:
             if agent not in alive_s or agent.keys["node_name"] in self._alive:
@@ -376,7 +380,8 @@ class Oracle:
         return 2 * len(witnesses) <= len(servers)
 
     def _follow_connections(self, down: set[Agent]) -> None:
-        site, leader = self._site, self._leader()
+        site = self._site
+        leader = self._leader()
         leadership = leader and (leader.process, leader.driver.term)
         before = self._connected_s if leadership == self._leadership else {}
         self._leadership = leadership

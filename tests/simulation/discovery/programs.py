@@ -134,7 +134,8 @@ class Leased(Program):
             )
 
     async def _renew(self, agents: list[Agent]) -> None:
-        http, limit_s = self.cluster.http, TTL_S / 9
+        http = self.cluster.http
+        limit_s = TTL_S / 9
         path = f"/v1/lease/renew?service={self.service}&id={self.id}"
         for agent in agents:
             if self.is_killed:

@@ -102,7 +102,8 @@ class DiscoveryRun:
         site.scheduler.has_ended = True
 
     async def disturb(self) -> None:
-        site, rng = self.site, self._rng
+        site = self.site
+        rng = self._rng
         for fault in self._faults():
             await asyncio.sleep(rng.uniform(0.1, rng.choice((1, 8))))
             site.note(f"fault {fault.__name__}")
@@ -124,7 +125,8 @@ class DiscoveryRun:
 
     async def _with_operator(self, fault: SiteFault) -> None:
         """Run a fault. In half of them the operator sets or ends a drain."""
-        site, rng = self.site, self._rng
+        site = self.site
+        rng = self._rng
 
         async def steer() -> None:
             site.operator.look()  # the fault may have set a clock, for less than `_LOOK_S`

@@ -67,7 +67,8 @@ class Site(Cluster):
         service = self.rng.choice(SERVICES[:-1])
         program = Local(self, len(self.programs), service, agent=agent, is_killed=True)
         self.programs.append(program)
-        path, body = f"/v1/agent/service/register?token={token}", json.dumps(program.definition())
+        path = f"/v1/agent/service/register?token={token}"
+        body = json.dumps(program.definition())
         while (await self.http(agent, "PUT", path, body)).status != 200:  # noqa: ASYNC110
             await asyncio.sleep(1)
         self.set_killed(program, False)

@@ -26,7 +26,8 @@ def _node_of(program: Program) -> str:
 
 class Operator:
     def __init__(self, site: Site) -> None:
-        self._site, self._rng = site, site.scheduler.rng("operator")
+        self._site = site
+        self._rng = site.scheduler.rng("operator")
         #: The programs whose drains are without an expiry.
         self.drained: list[Program] = []
         #: The programs that have had the other kind, and its end by the wall clock.
@@ -34,7 +35,8 @@ class Operator:
 
     async def begin(self, among: list[Local], expires_in_s: float) -> None:
         """Make two lasting drains `among` these programs, and one that expires."""
-        site, rng = self._site, self._rng
+        site = self._site
+        rng = self._rng
         await self.define_all()
         for program in rng.sample(among, 2):
             self.drained.append(program)

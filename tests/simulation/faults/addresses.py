@@ -22,7 +22,8 @@ def change_addresses(cluster: Cluster, servers: list[Agent], ips: list[str]) -> 
         del cluster.network.hosts[server.ip]
     for server, ip in zip(servers, ips, strict=True):
         cluster.note("address changed", f"{server.name} from {server.ip} to {ip}")
-        server.ip, cluster.network.hosts[ip] = ip, server
+        server.ip = ip
+        cluster.network.hosts[ip] = server
     if known.isdisjoint(each.ip for each in cluster.servers):
         ends_s = cluster.scheduler.now_s + MOVED_S
         cluster.searches_until_s |= dict.fromkeys(cluster.clients, ends_s)

@@ -54,9 +54,11 @@ async def lost_tail(cluster: Cluster) -> None:
     change of the leader.
     """
     await move_to_engine(cluster)
-    rng, ledger = cluster.rng, Ledger(cluster)
+    rng = cluster.rng
+    ledger = Ledger(cluster)
     await ledger.fill(cluster.servers, 1)
-    holders, stopped = leader_first(cluster), []
+    holders = leader_first(cluster)
+    stopped = []
     if len(holders) > 1 and rng.random() < 0.7:
         stopped.append(holders.pop())
         stopped[0].crash(loses_power=False)
@@ -88,7 +90,9 @@ async def diverged_server(cluster: Cluster) -> None:
     if len(cluster.servers) < 3:
         return
     await move_to_engine(cluster)
-    rng, ledger, engines = cluster.rng, Ledger(cluster), cluster.engines
+    rng = cluster.rng
+    ledger = Ledger(cluster)
+    engines = cluster.engines
     await ledger.fill(cluster.servers, 1)
     leader, *others = leader_first(cluster)
     lost = json.dumps({"Node": "lost", "Address": "10.9.9.7", "Service": {"Service": "lost"}})
@@ -136,7 +140,9 @@ async def _watch_diverged(cluster: Cluster, server: Agent, ledger: Ledger) -> No
 async def former_primary(cluster: Cluster) -> None:
     """After a correct failover, the old primary boots again, and some or all servers reach it."""
     await move_to_engine(cluster, "postgres")
-    rng, ledger, engines = cluster.rng, Ledger(cluster), cluster.engines
+    rng = cluster.rng
+    ledger = Ledger(cluster)
+    engines = cluster.engines
     await ledger.fill(cluster.servers, 1)
     former = engines.primary
     engines.promote(engines.standby())

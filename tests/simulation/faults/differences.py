@@ -16,7 +16,8 @@ async def planted_difference(cluster: Cluster) -> None:
     if len(cluster.servers) < 3:
         return
     await Recovery(cluster).verify()
-    archive, victim = await cluster.read("/v1/snapshot"), cluster.rng.choice(cluster.servers)
+    archive = await cluster.read("/v1/snapshot")
+    victim = cluster.rng.choice(cluster.servers)
     batch = Batch()
     batch.put(STATE + encode_parts("planted", "row"), b"")
     cluster.has_planted_difference = True

@@ -21,10 +21,12 @@ from simulation.world.files import FileSystem
 
 async def failing_disk(cluster: Cluster) -> None:
     """Writes or syncs of the store fail. The server must end, and work after a restart."""
-    server, choice = cluster.victim(), cluster.rng.choice
+    server = cluster.victim()
+    choice = cluster.rng.choice
     if server not in cluster.servers or not server.is_running or server.store.failing:
         return
-    process, store = server.process, server.store
+    process = server.process
+    store = server.store
     error = choice((DiskFull("no room left"), StorageError("input/output error")))
     store.failing = choice(("write", "sync")), error
     await cluster.linger()
@@ -54,11 +56,14 @@ async def older_disk(cluster: Cluster) -> None:
     """A server returns from a backup, without its later votes and entries."""
     if not (server := _dispensable_server(cluster)):
         return
-    original, disk, inodes = server.disk, server.disk.copy(), copy.deepcopy(server.files.inodes)
+    original = server.disk
+    disk = server.disk.copy()
+    inodes = copy.deepcopy(server.files.inodes)
     await cluster.linger()
     if _dispensable_server(cluster) and server.disk is original:
         async with _losing_disk(cluster, server):
-            server.disk, server.files.inodes = disk, inodes
+            server.disk = disk
+            server.files.inodes = inodes
             for inode in inodes.values():
                 inode.born_s = server.wall()
             server.older_disk_ip = server.ip
@@ -81,7 +86,8 @@ async def damaged_table(cluster: Cluster) -> None:
     """A drill. The server ends at a read, refuses to start, and returns without its store."""
     if not (server := _dispensable_server(cluster)):
         return
-    process, table = server.process, f"{DATA_DIR}/store/000012.sst"
+    process = server.process
+    table = f"{DATA_DIR}/store/000012.sst"
     server.disk.damage = DamagedStore(table, "block checksum mismatch")
     requests = (("PUT", "/v1/kv/disks"), ("GET", "/v1/kv/a?stale"), ("GET", "/v1/catalog/nodes"))
 
@@ -123,7 +129,8 @@ async def cloned_server(cluster: Cluster) -> None:
     name = cluster.rng.choice((original.name, "clone"))
     clone = Agent(cluster, "clone", "10.0.9.1", original.keys | {"node_name": name})
     copy_data(original, clone)
-    refused, removed = asyncio.Event(), cluster.scheduler.counts["voter removed"]
+    refused = asyncio.Event()
+    removed = cluster.scheduler.counts["voter removed"]
     clone.remedies[f"same id as {original.name} at {original.ip}:"] = refused.set
     clone.start()
     with cluster.network.disturbed([(clone, original)], CUT):

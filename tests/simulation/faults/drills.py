@@ -53,7 +53,8 @@ async def missed_seal(cluster: Cluster) -> None:
 
 async def restore(cluster: Cluster) -> None:
     """Restore a snapshot during another fault. The saved value returns, and indexes rise."""
-    rng, path = cluster.rng, "/v1/kv/drill"
+    rng = cluster.rng
+    path = "/v1/kv/drill"
     saved = rng.randbytes(rng.choice((1, 512 << 10)))
     await cluster.put(path, saved)
     archive = await cluster.read("/v1/snapshot")

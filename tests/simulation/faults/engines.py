@@ -70,12 +70,14 @@ async def revoked_lease(cluster: Cluster) -> None:
 async def failover(cluster: Cluster) -> None:
     """A standby of PostgreSQL takes over. It lacks entries only if each server has them."""
     engines = cluster.engines
-    primary, lagging = engines.primary, engines.standby()
+    primary = engines.primary
+    lagging = engines.standby()
     await cluster.linger()
     standby = engines.standby()
     if engines.primary is primary and (key := _log_that_all_have(cluster)) in lagging.logs:
         cluster.note("lagging standby promoted")
-        standby.logs[key], engines.has_misled = lagging.logs[key], True
+        standby.logs[key] = lagging.logs[key]
+        engines.has_misled = True
         # It has also missed the renewals of the lease.
         cluster.leases_void_until_s = max(cluster.leases_void_until_s, cluster.scheduler.now_s + 5)
     engines.promote(standby)

@@ -29,7 +29,8 @@ _GOSSIP = f"{DATA_DIR}/serf/local.snapshot"
 @contextmanager
 def _hooked(agent: Agent, paths: str, hook: FileHook) -> Iterator[None]:
     """Call `hook` for matching paths, but only while the agent's present process is running."""
-    process, hooks = agent.process, agent.files.hooks
+    process = agent.process
+    hooks = agent.files.hooks
 
     def filtered(call: str, path: str, inode: Inode) -> None:
         if process.is_alive and agent.is_running and re.search(paths, path):
@@ -77,7 +78,8 @@ async def torn_write(cluster: Cluster) -> None:
 
 
 async def _tear(cluster: Cluster, agent: Agent, paths: str) -> None:
-    inodes, torn = agent.files.inodes, asyncio.Event()
+    inodes = agent.files.inodes
+    torn = asyncio.Event()
 
     def put_back(image: dict[str, Inode]) -> None:
         inodes.clear()
@@ -100,7 +102,8 @@ async def _tear(cluster: Cluster, agent: Agent, paths: str) -> None:
 
 async def damaged_file(cluster: Cluster) -> None:
     """A file of a stopped agent gets a flipped bit, or cannot be read."""
-    agent, rng = cluster.any_agent(), cluster.rng
+    agent = cluster.any_agent()
+    rng = cluster.rng
     if not agent.is_running:
         return
     agent.crash(loses_power=True)
@@ -108,7 +111,8 @@ async def damaged_file(cluster: Cluster) -> None:
     name_the_others(cluster, agent)  # the gossip state may lose an address
     agent.start()
     path = rng.choice((_NODE_ID, _GOSSIP, _REGISTRATIONS, _REGISTRATIONS))
-    inode, process = agent.files.inodes.get(path), agent.process
+    inode = agent.files.inodes.get(path)
+    process = agent.process
     if inode is None or not (places := _places(agent, path, inode)):
         return
     intact = bytes(inode.content)
@@ -142,7 +146,8 @@ def _places(agent: Agent, path: str, inode: Inode) -> list[int]:
 
 async def broken_snapshot(cluster: Cluster) -> None:
     """A follower falls behind the leader's log, and its snapshot meets a fault."""
-    leader, follower = cluster.leader(), cluster.rng.choice(cluster.servers)
+    leader = cluster.leader()
+    follower = cluster.rng.choice(cluster.servers)
     if not leader or leader is follower or not follower.is_running:
         return
     if "raft_snapshot_threshold" not in leader.keys:

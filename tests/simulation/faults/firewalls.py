@@ -25,7 +25,9 @@ async def firewalled_leader(cluster: Cluster) -> None:
         return
     await move_to_engine(cluster)
     await settle(cluster)
-    rng, ledger, servers = cluster.rng, Ledger(cluster), leader_first(cluster)
+    rng = cluster.rng
+    ledger = Ledger(cluster)
+    servers = leader_first(cluster)
     minority = servers[: rng.randint(1, (len(servers) - 1) // 2)]
     others = [each for each in cluster.agents if each not in minority]
     outward = list(itertools.product(minority, others))
@@ -48,7 +50,9 @@ async def follower_without_engine(cluster: Cluster) -> None:
         return
     await move_to_engine(cluster)
     await settle(cluster)
-    rng, ledger, path = cluster.rng, Ledger(cluster), "/v1/kv/password"
+    rng = cluster.rng
+    ledger = Ledger(cluster)
+    path = "/v1/kv/password"
     await cluster.put(path, "old")
     *others, follower = leader_first(cluster)
     await asyncio.sleep(1)

@@ -23,7 +23,9 @@ from simulation.cluster.lookups import look_up
 from simulation.world.process import running
 
 _CAPACITY = 20  # transactions a second; four times as many stay within an address's connections
-_SECONDS, _PATIENCE_S, _RECOVERY_S = 16, 2, 2
+_SECONDS = 16
+_PATIENCE_S = 2
+_RECOVERY_S = 2
 
 
 async def flood(cluster: Cluster) -> None:
@@ -31,7 +33,8 @@ async def flood(cluster: Cluster) -> None:
     await Recovery(cluster).verify()
     leader = cluster.leader()
     assert leader is not None
-    followers, term = [each for each in cluster.servers if each is not leader], leader.driver.term
+    followers = [each for each in cluster.servers if each is not leader]
+    term = leader.driver.term
     with _costly_transactions(leader):
         for front in (leader, *followers[:1], *cluster.clients):
             await _Flood(cluster, front).run()
@@ -74,7 +77,8 @@ async def _closed_loop(cluster: Cluster, front: Agent) -> None:
 
 class _Flood:
     def __init__(self, cluster: Cluster, front: Agent) -> None:
-        self._cluster, self._front = cluster, front
+        self._cluster = cluster
+        self._front = front
         self._folder = f"flood/{front.name}/"
         self._statuses: dict[str, int] = {}
 

@@ -21,7 +21,8 @@ class _ForeignServer(Agent):
 
 async def foreign_cluster(cluster: Cluster) -> None:
     """Joins fail in both directions, and a new client that is told of both enters only one."""
-    rng, own = cluster.rng, cluster.any_agent()
+    rng = cluster.rng
+    own = cluster.any_agent()
     keys = cluster.clients[0].keys_for_another_host()
     server = _ForeignServer(cluster, "f1", "10.0.8.1", keys | _SERVER)
     joining = {"retry_join": rng.sample([server.ip, own.ip], 2)}
@@ -50,7 +51,8 @@ async def foreign_cluster(cluster: Cluster) -> None:
     await asyncio.sleep(rng.uniform(5, 40))
     ours = {each.name for each in cluster.agents}
     for path, field in (("/v1/agent/members", "Name"), ("/v1/catalog/nodes?stale", "Node")):
-        there, here = await names(server, path, field), await names(own, path, field)
+        there = await names(server, path, field)
+        here = await names(own, path, field)
         if there & ours or "f1" in here or "f2" in there & here:
             cluster.fail("foreign cluster", f"{path} has {sorted(here)} and {sorted(there)}")
     for agent in (client, server):

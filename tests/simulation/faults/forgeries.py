@@ -16,7 +16,8 @@ from simulation.cluster.cluster import Cluster
 from simulation.world.sockets import Socket
 from support.strangers.gossip import INCARNATIONS, tags
 
-_SERVER, _GOSSIP = 8300, 8301
+_SERVER = 8300
+_GOSSIP = 8301
 _FORGED_ID = "00000000-0000-4000-8000-000000000000"
 
 
@@ -30,19 +31,24 @@ async def _send(cluster: Cluster, agent: Agent, packets: Iterable[bytes]) -> Non
 
 async def false_accusation(cluster: Cluster) -> None:
     """Tell a server that another one has failed. The accused server must refute that."""
-    hearer, accused = cluster.victim(), cluster.rng.choice(cluster.servers)
+    hearer = cluster.victim()
+    accused = cluster.rng.choice(cluster.servers)
     if hearer not in cluster.servers or not (hearer.is_running and accused.is_running):
         return
     was_alive = hearer.sees_alive(accused.driver.server_id)
-    kind, incarnation = cluster.rng.choice((Suspect, Dead)), int(cluster.scheduler.now_s) + 1
+    kind = cluster.rng.choice((Suspect, Dead))
+    incarnation = int(cluster.scheduler.now_s) + 1
     await _send(cluster, hearer, [encode(kind(incarnation, accused.name, "stranger"))])
     if was_alive and not hearer.sees_alive(accused.driver.server_id):
         cluster.note("false accusation believed", f"by {hearer.name} about {accused.name}")
 
 
 def _lie(cluster: Cluster, server: Agent) -> list[bytes]:
-    choice, name, server_id = cluster.rng.choice, server.name, server.driver.server_id
-    number, here = choice(INCARNATIONS[2:]), (cluster.tester.host.ip, _GOSSIP)
+    choice = cluster.rng.choice
+    name = server.name
+    server_id = server.driver.server_id
+    number = choice(INCARNATIONS[2:])
+    here = (cluster.tester.host.ip, _GOSSIP)
     left = encode(Dead(number, name, name))
     intent = messages.LeaveIntent(choice((1000, 2**63)), name, choice((False, True)))
 

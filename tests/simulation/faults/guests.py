@@ -21,7 +21,8 @@ async def further_server(cluster: Cluster) -> None:
     if cluster.lacks_disk or cluster.removals or len(cluster.guests) == _GUESTS_MAX:
         return
     cluster.removals += 1
-    number, keys = len(cluster.guests) + 1, cluster.servers[0].keys_for_another_host()
+    number = len(cluster.guests) + 1
+    keys = cluster.servers[0].keys_for_another_host()
     for key in ("bootstrap_expect", "feature_level_max"):
         keys.pop(key, None)
     cluster.guests.append(guest := Agent(cluster, f"g{number}", f"10.0.7.{number}", keys))

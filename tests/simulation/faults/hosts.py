@@ -8,7 +8,8 @@ from simulation.cluster.cluster import Cluster
 
 
 async def slow_disk(cluster: Cluster) -> None:
-    agent, added_s = cluster.victim(), cluster.rng.choice((0.05, 0.5, 2))
+    agent = cluster.victim()
+    added_s = cluster.rng.choice((0.05, 0.5, 2))
     cluster.note("disk slowed", f"{agent.name} by {added_s} s")
     agent.job_s_max += added_s
     await cluster.linger()
@@ -17,7 +18,8 @@ async def slow_disk(cluster: Cluster) -> None:
 
 async def hanging_disk(cluster: Cluster) -> None:
     """Syncs and file operations stand still, and a read follows a write that waits for them."""
-    agent, seconds = cluster.victim(), cluster.rng.uniform(1, 9)
+    agent = cluster.victim()
+    seconds = cluster.rng.uniform(1, 9)
     if not agent.is_running or agent.process.blocked_until_s > cluster.scheduler.now_s:
         return
     if agent in cluster.servers and agent.store.failing:
@@ -32,7 +34,8 @@ async def hanging_disk(cluster: Cluster) -> None:
 
 
 async def wall_clock_jump(cluster: Cluster) -> None:
-    agent, jump_s = cluster.victim(), cluster.rng.randint(-3600, 3600)
+    agent = cluster.victim()
+    jump_s = cluster.rng.randint(-3600, 3600)
     cluster.note("wall clock set", f"{agent.name} by {jump_s} s")
     agent.wall_offset_s += jump_s
     await cluster.linger()

@@ -23,11 +23,13 @@ from simulation.workloads.ledger import Ledger
 async def copied_cluster(cluster: Cluster) -> None:
     """Copies of the data directories start in another network. They must never write."""
     await move_to_engine(cluster)
-    rng, ledger = cluster.rng, Ledger(cluster)
+    rng = cluster.rng
+    ledger = Ledger(cluster)
     await ledger.fill(cluster.servers, 1)
     originals = rng.sample(cluster.servers, rng.choice((1, len(cluster.servers))))
     joining = {"retry_join": [f"copy-{each.name}" for each in originals]}
-    copies, is_cloned = [], rng.random() < 0.4
+    copies = []
+    is_cloned = rng.random() < 0.4
     for number, original in enumerate(originals, 1):
         twin = Agent(cluster, f"copy-{original.name}", f"10.0.9.{number}", original.keys | joining)
         twin.checks = []
@@ -59,13 +61,16 @@ async def blank_servers(cluster: Cluster) -> None:
     """All servers die under load, and blank ones replace them. Keys and locks must survive."""
     await move_to_engine(cluster)
     await settle(cluster)
-    rng, ledger, client = cluster.rng, Ledger(cluster), cluster.clients[0]
+    rng = cluster.rng
+    ledger = Ledger(cluster)
+    client = cluster.clients[0]
     await cluster.put("/v1/session/create", json.dumps({"Node": client.name, "Name": "survivor"}))
     sessions = (await cluster.read(f"/v1/session/node/{client.name}?consistent")).json()
     session = next(each["ID"] for each in sessions if each["Name"] == "survivor")
     await cluster.put(f"/v1/kv/survivor?acquire={session}")
     await ledger.fill(cluster.servers, rng.choice((1, 20)))
-    moves, has_new_names = rng.random() < 0.7, rng.random() < 0.5
+    moves = rng.random() < 0.7
+    has_new_names = rng.random() < 0.5
     async with staying_alive(cluster, [client]):
         async with ledger.in_use():
             await asyncio.sleep(rng.random() * rng.choice((0.02, 3)))
@@ -91,7 +96,9 @@ async def early_replacements(cluster: Cluster) -> None:
     """All servers stop, or are cut off from everything, while their replacements are joining."""
     await move_to_engine(cluster)
     await settle(cluster)
-    rng, ledger, former = cluster.rng, Ledger(cluster), list(cluster.servers)
+    rng = cluster.rng
+    ledger = Ledger(cluster)
+    former = list(cluster.servers)
     await ledger.fill(former, 1)
     new = _replacements(cluster)
     others = new + cluster.clients
@@ -128,7 +135,8 @@ async def early_replacements(cluster: Cluster) -> None:
 
 def _replacements(cluster: Cluster) -> list[Agent]:
     """A blank server for each present one. They find each other and the present agents."""
-    model, names = cluster.servers[0], [f"new-{each.name}" for each in cluster.servers]
+    model = cluster.servers[0]
+    names = [f"new-{each.name}" for each in cluster.servers]
     keys = model.keys_for_another_host()
     keys["log_engine"] = model.driver.configuration.segment.engine
     keys["retry_join"] = [*(each.name for each in cluster.agents), *names]

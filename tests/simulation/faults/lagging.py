@@ -13,7 +13,8 @@ from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import Mishap
 from simulation.faults.links import CUT
 
-_PATH, _QUERY = "/v1/kv/lagging", KvGet(key=b"lagging")
+_PATH = "/v1/kv/lagging"
+_QUERY = KvGet(key=b"lagging")
 
 #: Long enough for the agent to try every server, and for the lagging one to miss its leader.
 _CUT_S = 30
@@ -23,7 +24,8 @@ async def lagging_server(cluster: Cluster) -> None:
     """A view keeps its newer result at that server, tells its age, and resumes afterwards."""
     if len(cluster.servers) < 3:
         return
-    client, lagging = cluster.clients[0], cluster.rng.choice(cluster.servers)
+    client = cluster.clients[0]
+    lagging = cluster.rng.choice(cluster.servers)
     others = [each for each in cluster.servers if each is not lagging]
     seen: list[tuple[bytes, float]] = []  # the view's value and age, twice a second
 

@@ -19,8 +19,10 @@ def links_of(cluster: Cluster, agent: Agent) -> list[tuple[Agent, Agent]]:
 
 
 async def partition(cluster: Cluster) -> None:
-    agent, other = cluster.victim(), cluster.any_agent()
-    links, side = links_of(cluster, agent), (agent, other)
+    agent = cluster.victim()
+    other = cluster.any_agent()
+    links = links_of(cluster, agent)
+    side = (agent, other)
     pairs = itertools.permutations(cluster.agents + cluster.guests, 2)
     shapes = {
         "isolated": links,
@@ -44,7 +46,8 @@ async def long_partition(cluster: Cluster) -> None:
 
 
 async def bad_links(cluster: Cluster) -> None:
-    agent, choice = cluster.victim(), cluster.rng.choice
+    agent = cluster.victim()
+    choice = cluster.rng.choice
     fault = LinkFault(choice((0, 0.1, 0.4)), duplication=0.1, delay_s_max=choice((0.02, 0.3, 2)))
     cluster.note("links disturbed", f"{agent.name} {fault}")
     with cluster.network.disturbed(links_of(cluster, agent), fault):

@@ -22,7 +22,9 @@ async def cut_off_server(cluster: Cluster) -> None:
     """A server reaches only the client agent. A watch through both must see the next change."""
     if len(cluster.servers) < 3:
         return
-    client, path, seen = cluster.clients[0], "/v1/kv/cut-off", asyncio.Event()
+    client = cluster.clients[0]
+    path = "/v1/kv/cut-off"
+    seen = asyncio.Event()
     await cluster.put(path, "before")
     index = int((await cluster.read(path)).headers[b"x-consul-index"])
 

@@ -18,8 +18,10 @@ async def bad_messages(cluster: Cluster) -> None:
     A delayed message waits in the receiver's process. So it never reaches a later process, just as
     the bytes of a connection do not.
     """
-    rng, counts = cluster.rng, cluster.scheduler.counts
-    loss, delay_s_max = rng.choice((0, 0.1, 0.4)), rng.choice((0.005, 0.2, 2))
+    rng = cluster.rng
+    counts = cluster.scheduler.counts
+    loss = rng.choice((0, 0.1, 0.4))
+    delay_s_max = rng.choice((0.005, 0.2, 2))
 
     def disturb(receive: Callable[[AnyMessage], None], message: AnyMessage) -> None:
         fates = ("dropped", "duplicated", "delayed", "passed")

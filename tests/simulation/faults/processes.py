@@ -13,7 +13,8 @@ from simulation.cluster.cluster import Cluster
 
 async def _interrupt(cluster: Cluster, agent: Agent, action: Callable[[], object]) -> bool:
     """Call `action` in the middle of the agent's work. False if another fault came first."""
-    process, done = agent.process, asyncio.Event()
+    process = agent.process
+    done = asyncio.Event()
     if process.is_paused:
         return False
 
@@ -66,7 +67,8 @@ async def stop_and_start(
     cluster: Cluster, agent: Agent, *, leave: bool = False, away_s: float = 0
 ) -> None:
     """Stop an agent as SIGTERM does."""
-    process, task = agent.process, agent.task
+    process = agent.process
+    task = agent.task
     if not agent.is_running:
         return
 

@@ -65,7 +65,8 @@ async def deposed_renewal(cluster: Cluster) -> None:
 
 async def last_moment_renewal(cluster: Cluster) -> None:
     """A renewal arrives just before or after the leader proposes the expiry."""
-    session, leader = await _create(cluster), cluster.leader()
+    session = await _create(cluster)
+    leader = cluster.leader()
     if leader is None or not (deadline_s := leader.server.sessions.timers._deadlines.get(session)):
         return
     ends = ExpiryTimes(cluster)

@@ -16,7 +16,10 @@ from support.strangers.dns import MALFORMED
 from support.strangers.http import SMUGGLED
 from support.strangers.server_port import GARBAGE, TERMS, raft_messages
 
-_SERVER, _GOSSIP, _HTTP, _DNS = 8300, 8301, 8500, 8600
+_SERVER = 8300
+_GOSSIP = 8301
+_HTTP = 8500
+_DNS = 8600
 
 
 async def impostor(cluster: Cluster) -> None:
@@ -29,10 +32,12 @@ async def impostor(cluster: Cluster) -> None:
 
 
 async def _greet_servers(cluster: Cluster, own_address: str) -> None:
-    choice, servers = cluster.rng.choice, [each for each in cluster.servers if each.is_running]
+    choice = cluster.rng.choice
+    servers = [each for each in cluster.servers if each.is_running]
     for server in servers:
         other = choice(servers)
-        sender, address = other.driver.server_id, choice((f"{other.ip}:{_SERVER}", own_address))
+        sender = other.driver.server_id
+        address = choice((f"{other.ip}:{_SERVER}", own_address))
         stream = Stream(Side.DIALLER, Hello("dc1", other.name, sender, address))
         envelope = {
             "sender": sender,
@@ -57,7 +62,8 @@ async def _greet_servers(cluster: Cluster, own_address: str) -> None:
 
 
 async def garbage(cluster: Cluster) -> None:
-    agent, rng = cluster.victim(), cluster.rng
+    agent = cluster.victim()
+    rng = cluster.rng
     samples = (*GARBAGE, *MALFORMED, *SMUGGLED)
     for port in (_GOSSIP, _DNS):
         with Socket(cluster.tester, socket.SOCK_DGRAM) as sock:

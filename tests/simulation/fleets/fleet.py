@@ -10,7 +10,8 @@ from simulation.fleets.programs import EXITS, FAILS, HANGS, KINDS, SYMPTOMS, Hab
 from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, Site, Tags
 from simulation.fleets.week import EVENTS, end_events
 
-SIZE_MAX, ORDINARY_SIZE_MAX = 200, 20
+SIZE_MAX = 200
+ORDINARY_SIZE_MAX = 20
 _FLAPPING_SHARE = 0.02
 _STEPS = {("1", "25%", "all"): 6, ("2", "all"): 1, ("10%", "50%", "all"): 2, ("all",): 1}
 #: No rollout takes this long under one leader.
@@ -22,7 +23,8 @@ class Fleet:
 
     def __init__(self, site: Site, size_max: int, *, is_ordinary: bool = False) -> None:
         self._is_ordinary = is_ordinary
-        self.site, self._note = site, site.scheduler.note
+        self.site = site
+        self._note = site.scheduler.note
         self.rng = rng = site.scheduler.rng("fleet")
         self.programs: list[Program] = []
         self.poisons: dict[int, Poison] = {}
@@ -40,7 +42,8 @@ class Fleet:
     def _new_habits(self) -> Habits:
         """A restart has to fit into the grace time, together with the next run of the check."""
         rng = self.rng
-        start_s, has_agent = rng.choice((0, 0, 3, GRACE_S - CHECK_S - 2)), rng.random() < 0.9
+        start_s = rng.choice((0, 0, 3, GRACE_S - CHECK_S - 2))
+        has_agent = rng.random() < 0.9
         look = rng.choice((FAILS, FAILS, EXITS, HANGS if has_agent else FAILS))
         return Habits(rng.choices(KINDS, (8, 6, 4, 1))[0], start_s, look, has_agent)
 
@@ -135,7 +138,9 @@ class Fleet:
 
         A hurried one is fatal. It may replace a good one, and further ones with its value follow.
         """
-        rng, site, tag = self.rng, self.site, self._next_tag()
+        rng = self.rng
+        site = self.site
+        tag = self._next_tag()
         profiles = list(self._tags) if rng.random() < 0.7 else [rng.choice(self.living).profile]
         (steps,) = rng.choices(list(_STEPS), list(_STEPS.values()))
         steps = next(iter(_STEPS)) if self._is_ordinary else steps
@@ -164,7 +169,8 @@ class Fleet:
             scaling.cancel()
         await self._await_answers()
         self.oracle.close()
-        has_stayed, self.oracle = bool(self.oracle.holders), Oracle(site, self.programs)
+        has_stayed = bool(self.oracle.holders)
+        self.oracle = Oracle(site, self.programs)
         self._set_overloaded(False)
         end_events(self)
         if has_stayed and fate == "good":
@@ -192,7 +198,8 @@ class Fleet:
             await self.site.steer("promote", number)  # by a colleague who has not heard of it
 
     async def _await_end(self) -> None:
-        site, began_s = self.site, self.site.now_s
+        site = self.site
+        began_s = self.site.now_s
         while await site.is_rolling():
             if site.now_s > max(began_s, site.calm_s) + _ROLLOUT_S_MAX:
                 site.scheduler.fail("endless rollout", f"tag {self.oracle.tag}")
@@ -201,7 +208,8 @@ class Fleet:
 
     async def _await_answers(self) -> None:
         """A restore may bring the rollout back."""
-        site, ended_s = self.site, self.site.now_s
+        site = self.site
+        ended_s = self.site.now_s
         while site.now_s < max(ended_s, site.calm_s) + SLACK_S:
             await site.sleep(5)
             self.oracle.look()

@@ -22,7 +22,8 @@ class AgentSite(Site):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster.tester)
-        self._cluster, self._agents = cluster, cluster.agents
+        self._cluster = cluster
+        self._agents = cluster.agents
         self._indexes: dict[Program, int] = {}
         self._tags: dict[int, Tags] = {}
 
@@ -37,14 +38,17 @@ class AgentSite(Site):
     def sees(self, program: Program) -> bool:
         if self.now_s > self.calm_s or (leader := self._cluster.leader()) is None:
             return True
-        reader, node = leader.server.machine.reader, self._agent(program).name
+        reader = leader.server.machine.reader
+        node = self._agent(program).name
         own = get_check(reader, node, f"service:{program.name}")
         has_report = not program.follows or STORED_REPORTS.get(reader, APP, node, program.name)
         alive = get_check(reader, node, SERF_CHECK_ID)
         return bool(alive and alive.status == PASSING and (program.looks or (own and has_report)))
 
     async def attend(self, program: Program) -> None:
-        agent, name, is_registered = self._agent(program), program.name, False
+        agent = self._agent(program)
+        name = program.name
+        is_registered = False
         reporting = self.spawn(self._report(program, news := asyncio.Event()))
         while is_registered or not program.is_removed:
             program.changed.clear()
@@ -68,21 +72,25 @@ class AgentSite(Site):
 
     async def _report(self, program: Program, news: asyncio.Event) -> None:
         """As the client library does, it repeats its report now and then."""
-        told, again_s = None, 0.0
+        told = None
+        again_s = 0.0
         while program.habits.kind == REPORTS:
             await news.wait()
             news.clear()
-            got, runs = program.got, program.runs
+            got = program.got
+            runs = program.runs
             if program.looks == EXITS:
                 told = None
             elif got != told or self.now_s > again_s:
                 body: dict[str, Any] = {"Instance": program.name, "Profiles": [program.profile]}
                 body |= {"Release": runs.release, "Error": f"tag {got.tag}" * (got != runs)}
                 reply = await self._put(self._agent(program), f"appconfig/{APP}/running", **body)
-                told, again_s = got if reply.status == 200 else None, self.now_s + TIMEOUT_S
+                told = got if reply.status == 200 else None
+                again_s = self.now_s + TIMEOUT_S
 
     async def fetch(self, program: Program, known: Answer | None) -> Answer:
-        kind, path = program.habits.kind, f"/v1/appconfig/{APP}?profile={program.profile}"
+        kind = program.habits.kind
+        path = f"/v1/appconfig/{APP}?profile={program.profile}"
         path += f"&instance={program.name}" * (kind != SILENT) + "&report=false" * (kind == REPORTS)
         while True:
             index = self._indexes.pop(program, 0)

@@ -44,7 +44,8 @@ _MAINTENANCE = "_node_maintenance"
 class StateSite(Site):
     def __init__(self, process: Process) -> None:
         super().__init__(process)
-        self._rng, self._replica = self.scheduler.rng("site"), newest_replica()
+        self._rng = self.scheduler.rng("site")
+        self._replica = newest_replica()
         self._machine = self._replica.machine
         self._has_leader, self._written, self._news = (asyncio.Event() for _ in range(3))
         self._attesting: set[str] = set()
@@ -104,19 +105,22 @@ class StateSite(Site):
     def _restore(self) -> None:
         self.scheduler.note("restores during a rollout")
         self._replica.restore(self._backup)
-        self.stale_s, self._backup = self.now_s + _RECONNECT_S, b""
+        self.stale_s = self.now_s + _RECONNECT_S
+        self._backup = b""
         self._reported.clear()
         self._announce()
         for each in self._fleet.programs:
             each.changed.set()
 
     async def _lead(self) -> None:
-        watch, number = Stopwatch(), 0
+        watch = Stopwatch()
+        number = 0
         while True:
             self._written.clear()
             rollout = storage.attended_rollout(self._machine.reader, APP)
             if rollout is None or rollout.number != number:
-                watch, number = Stopwatch(), rollout.number if rollout else 0
+                watch = Stopwatch()
+                number = rollout.number if rollout else 0
             if rollout and (command := self._decide(rollout, watch)):
                 await self.sleep(self._rng.choice((0.005, 0.5)))  # evidence may overtake it
                 self._write(command)
@@ -127,7 +131,8 @@ class StateSite(Site):
             await is_set_within(self._written, watch.due_ms and watch.due_ms / 1000 - self.now_s)
 
     def _decide(self, rollout: Rollout, watch: Stopwatch) -> LeaderCommand | None:
-        reader, at_ms = self._machine.reader, round(self.now_s * 1000)
+        reader = self._machine.reader
+        at_ms = round(self.now_s * 1000)
         return leader.next_command(reader, rollout, self._attesting, Judgement(), watch, at_ms)
 
     # Agents. Each program has a node, and a check, of its own name.
@@ -136,7 +141,9 @@ class StateSite(Site):
         return not program.is_dead
 
     async def attend(self, program: Program) -> None:
-        name, due_s, asked = program.name, math.inf, 0
+        name = program.name
+        due_s = math.inf
+        asked = 0
         if program.habits.has_agent:
             self._attesting.add(name)
         while True:
@@ -166,7 +173,9 @@ class StateSite(Site):
         return "" if status == self._status(program) else status
 
     def _register(self, program: Program) -> None:
-        name, kind, is_registered = program.name, program.habits.kind, bool(self._status(program))
+        name = program.name
+        kind = program.habits.kind
+        is_registered = bool(self._status(program))
         if program.looks == EXITS:
             if is_registered:
                 self._write(Deregister(node=name, service_id=name))

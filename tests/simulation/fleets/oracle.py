@@ -21,7 +21,8 @@ BOUND_S = 2 * (BAKE_S + GRACE_S) + TIMEOUT_S + CHECK_S + RETURN_S
 #: An answer may have been on its way for this long.
 _IN_FLIGHT_S = 1
 
-GOOD, COMPLETED = "good releases in an ordinary week", "good releases in an ordinary week completed"
+GOOD = "good releases in an ordinary week"
+COMPLETED = "good releases in an ordinary week completed"
 
 
 def shortfall(counts: Counter[str]) -> str:
@@ -81,7 +82,8 @@ class Oracle:
 
         If they exit, they may have been scaled in. Without any that follows, nobody awaits a check.
         """
-        witnesses, symptom = self._witnesses, self.poison and self.poison.symptom
+        witnesses = self._witnesses
+        symptom = self.poison and self.poison.symptom
         silent = sum(each.habits.kind == SILENT for each in self._members)
         if any(each.follows for each in witnesses):
             return True
@@ -170,7 +172,8 @@ class Oracle:
 
     def close(self) -> None:
         """The rollout has ended, and each program has had the time to hear of it."""
-        note, holders = self.site.scheduler.note, self.holders
+        note = self.site.scheduler.note
+        holders = self.holders
         if holders and (lacking := [each for each in self._lasting if each not in holders]):
             self._fail("half a rollout", f"{holders[:5]} have it, but not {lacking[:5]}")
         if holders and (self._must_go_back or self.withdrawn_s < math.inf):
@@ -192,7 +195,8 @@ class Oracle:
         living = (it for it in self.programs if not it.is_dead and it.habits.kind != ONCE)
         if not any(each.profile in self.profiles for each in living):
             return  # no program would show that it has stayed
-        note, kind = self.site.scheduler.note, GOOD if self.event else "good releases"
+        note = self.site.scheduler.note
+        kind = GOOD if self.event else "good releases"
         note(kind)
         if is_completed:
             note(f"{kind} completed")

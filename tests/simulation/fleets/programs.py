@@ -39,12 +39,19 @@ class Habits:
 
 class Program:
     def __init__(self, fleet: Fleet, name: str, profile: str, habits: Habits, flaps: bool) -> None:
-        self._fleet, self._site, self._rng = fleet, fleet.site, fleet.rng
-        self.name, self.profile, self.habits, self.flaps = name, profile, habits, flaps
+        self._fleet = fleet
+        self._site = fleet.site
+        self._rng = fleet.rng
+        self.name = name
+        self.profile = profile
+        self.habits = habits
+        self.flaps = flaps
         self.follows = habits.kind in (REPORTS, FETCHES)
         #: What it has got last, and what it runs. They differ after a refusal.
         self.got = self.runs = Answer(0, 0)
-        self.is_starting, self.is_removed, self.symptom = True, False, ""
+        self.is_starting = True
+        self.is_removed = False
+        self.symptom = ""
         self.is_stopped = self.is_dead = False
         #: Only `on_state` shows these three.
         self.is_in_maintenance = self.has_warning = False
@@ -80,7 +87,9 @@ class Program:
 
     def stop(self) -> None:
         """End it for good. Unless it is removed, it stays registered."""
-        self.is_stopped, self.is_dead, self.is_starting = True, True, False
+        self.is_stopped = True
+        self.is_dead = True
+        self.is_starting = False
         for task in filter(None, (*self._tasks, self._life)):
             task.cancel()
         self.changed.set()
@@ -95,7 +104,8 @@ class Program:
 
     def _take(self, answer: Answer) -> None:
         poison = self._fleet.poison_for(self, answer.tag)
-        before, self.got = self.runs, answer
+        before = self.runs
+        self.got = answer
         if poison and poison.symptom == REJECTS and self.habits.kind == REPORTS and before.tag:
             self._fleet.oracle.harmed(self)
         else:
@@ -103,7 +113,8 @@ class Program:
         if self.runs.tag != before.tag:
             if self._life:
                 self._life.cancel()
-            self.is_starting, self.symptom = bool(self.habits.start_s), ""
+            self.is_starting = bool(self.habits.start_s)
+            self.symptom = ""
             self._life = self._site.spawn(self._live(poison))
         self._fleet.note_answer(self)
         self.changed.set()
@@ -128,7 +139,8 @@ class Program:
 
     async def _flap(self) -> None:
         """Some flap so rarely that the catalog does not call it flapping."""
-        up_s, down_s = self._rng.choice((30, 100, 400)), self._rng.choice((15, 30, 60))
+        up_s = self._rng.choice((30, 100, 400))
+        down_s = self._rng.choice((15, 30, 60))
         while self.flaps:
             await self._site.sleep(self._rng.uniform(5, down_s if self._is_flapped else up_s))
             self._is_flapped = not self._is_flapped

@@ -29,7 +29,8 @@ class Site(ABC):
     speed = 1
 
     def __init__(self, process: Process) -> None:
-        self.scheduler, self.spawn = process.scheduler, process.spawn
+        self.scheduler = process.scheduler
+        self.spawn = process.spawn
         #: From then on, there has been a leader that all agents reach. It may be in the future.
         self.calm_s = 0.0
         #: Until then, an answer may come from an earlier state.

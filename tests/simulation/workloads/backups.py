@@ -40,7 +40,9 @@ class Backups(Workload):
     async def step(self) -> None:
         action = self.rng.choices((self._put, self._save, self._restore), (4, 1, 3))[0]
         await (action() if self._saved else self._save())
-        start, newest, mode = self._now_us(), self._newest, self.rng.choice(("", "&consistent"))
+        start = self._now_us()
+        newest = self._newest
+        mode = self.rng.choice(("", "&consistent"))
         reply = await self.cluster.http(self.cluster.any_agent(), "GET", _LISTING + mode)
         if reply.status in (200, 404) and (mode or self._trusts_lease(start)):
             self._add_listing(reply, start, newest)
@@ -67,7 +69,8 @@ class Backups(Workload):
             self._add_read([key.removeprefix(ENTRIES).decode() for key in folder], start)
 
     async def _restore(self) -> None:
-        key, choice = f"{_FOLDER}restored{next(self._numbers)}", self.rng.choice
+        key = f"{_FOLDER}restored{next(self._numbers)}"
+        choice = self.rng.choice
         row = key_row(key, index=choice((1, 1, _FOREIGN_INDEX + self._now_us())))
         status = await self._write(key, "/v1/snapshot", archive_of(choice(self._saved) | row))
         self.cluster.note(f"restore under load {status}")

@@ -17,7 +17,8 @@ class Inserts(Workload):
         self._acknowledged: list[str] = []
 
     async def step(self) -> None:
-        cluster, key = self.cluster, f"inserts/{next(self._numbers)}"
+        cluster = self.cluster
+        key = f"inserts/{next(self._numbers)}"
         reply = await cluster.http(cluster.any_agent(), "PUT", f"/v1/kv/{key}?cas=0")
         if reply.status == 200:
             self._acknowledged.append(key)

@@ -14,7 +14,8 @@ from simulation.cluster.cluster import Cluster
 
 class Ledger:
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._numbers = cluster, itertools.count()
+        self._cluster = cluster
+        self._numbers = itertools.count()
         self._acknowledged: list[str] = []
 
     async def write(self, agent: Agent) -> str:
@@ -34,7 +35,8 @@ class Ledger:
 
     async def read(self, agent: Agent) -> str:
         """Like `write`, for a consistent read. It fails the run if an acknowledged key is gone."""
-        cluster, expected = self._cluster, list(self._acknowledged)
+        cluster = self._cluster
+        expected = list(self._acknowledged)
         reply = await cluster.http(agent, "GET", "/v1/kv/ledger/?keys&consistent")
         if reply.status not in (200, 404):
             return f"{agent.name} answers {reply.status} {reply.body!r}"

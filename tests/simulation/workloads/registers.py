@@ -22,7 +22,8 @@ class Registers(Workload):
         return int(self.cluster.scheduler.now_s * 1e6)
 
     async def step(self) -> None:
-        cluster, key = self.cluster, self.rng.choice(list(self._histories))
+        cluster = self.cluster
+        key = self.rng.choice(list(self._histories))
         await self._write(cluster.victim(), key)
         # A server that wrongly takes itself for the leader is the most likely to be stale.
         leaders = [each for each in cluster.servers if each.driver.is_leader]
@@ -30,13 +31,15 @@ class Registers(Workload):
         await self._read(self.rng.choice(deposed or cluster.agents), key)
 
     async def _write(self, agent: Agent, key: str) -> None:
-        value, start = f"v{next(self._values)}", self._now_us()
+        value = f"v{next(self._values)}"
+        start = self._now_us()
         reply = await self.cluster.http(agent, "PUT", f"/v1/kv/{key}", value)
         end = self._now_us() if reply.status == 200 else NEVER
         self._histories[key].append(Operation(True, value, start, end))
 
     async def _read(self, agent: Agent, key: str) -> None:
-        start, mode = self._now_us(), self.rng.choice(("", "", "&consistent"))
+        start = self._now_us()
+        mode = self.rng.choice(("", "", "&consistent"))
         reply = await self.cluster.http(agent, "GET", f"/v1/kv/{key}?raw{mode}")
         if reply.status in (200, 404) and (mode or start > self.cluster.leases_void_until_s * 1e6):
             self._add_read(key, reply.body, start)

@@ -110,7 +110,8 @@ class Releases(Workload):
     async def configuration(self, agent: Agent, options: str) -> Reply:
         reply = await self.cluster.http(agent, "GET", _PATH + options)
         if reply.status == 200:
-            values, source = reply.json(), f"{agent.name} {_PATH}{options}"
+            values = reply.json()
+            source = f"{agent.name} {_PATH}{options}"
             tag = int(values.get("tag", 0))
             if values != _values(tag):
                 self.cluster.fail("half a release", f"{source}: {values}")

@@ -24,7 +24,8 @@ class Services(Workload):
         self._files: dict[str, object] = {}  # of the agent, when it was asked
 
     async def step(self) -> None:
-        agent, name = self.cluster.any_agent(), f"web{next(self._numbers)}"
+        agent = self.cluster.any_agent()
+        name = f"web{next(self._numbers)}"
         body = json.dumps({"Name": name, "Port": 80})
         self._files[name], ip = agent.files.inodes, agent.ip
         reply = await self.cluster.http(agent, "PUT", "/v1/agent/service/register", body)

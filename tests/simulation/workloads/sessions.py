@@ -99,7 +99,8 @@ class SessionLives(Workload):
         return str(reply.json()["ID"]) if reply.status == 200 else ""
 
     async def step(self) -> None:
-        cluster, began_s = self.cluster, self._now_s
+        cluster = self.cluster
+        began_s = self._now_s
         if not (life := await self._renew_or_create()):
             return
         if life.acquired_s == math.inf:
@@ -185,7 +186,8 @@ class SessionLives(Workload):
 
     async def _verify_lock_delay(self) -> None:
         """The delay is measured on the leaders' wall clocks, so it needs a time without jumps."""
-        first, second = await self._create("60s"), await self._create()
+        first = await self._create("60s")
+        second = await self._create()
         term = self._term()
         if first and second and await self._acquire("delayed", first):
             await self._put(f"session/destroy/{first}")

@@ -9,7 +9,8 @@ class StaleReads(Workload):
     survives_restores = True
 
     async def step(self) -> None:
-        cluster, limit_ms = self.cluster, self.rng.choice((0, 0, 50, 1000))
+        cluster = self.cluster
+        limit_ms = self.rng.choice((0, 0, 50, 1000))
         lost = [each for each in cluster.servers if each.is_running and not each.driver.leader_id]
         path = "/v1/kv/a?stale" + (f"&max_stale={limit_ms}ms" if limit_ms else "")
         agent = self.rng.choice(lost or cluster.agents)

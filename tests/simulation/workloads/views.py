@@ -57,7 +57,8 @@ class Views(Workload):
         self._token, self._policies = _TOKEN, dict(enumerate(ids[:_FOLDERS]))
 
     async def _create(self, kind: str, **fields: object) -> str:
-        cluster, ids = self.cluster, list[str]()
+        cluster = self.cluster
+        ids = list[str]()
 
         async def error() -> str:
             body = json.dumps({"Name": f"views{next(self._numbers)}", **fields})
@@ -73,7 +74,8 @@ class Views(Workload):
 
     async def step(self) -> None:
         self._keep_reading()
-        number, folder = next(self._numbers), self.rng.randrange(_FOLDERS)
+        number = next(self._numbers)
+        folder = self.rng.randrange(_FOLDERS)
         service = {"ID": f"viewed{folder}", "Service": "viewed", "Port": number}
         node = {"Node": "viewed", "Address": "10.9.9.8", "Service": service}
         requests = [
@@ -103,12 +105,15 @@ class Views(Workload):
         """Start the readers in the client's process, if that is a new one."""
         client = self._client
         if client.is_running and client.process is not self._reading_in:
-            self._reading_in, self._views = client.process, {}
+            self._reading_in = client.process
+            self._views = {}
             for query in (*_RISING, _LISTING):
                 client.process.spawn(self._read(query))
 
     async def _read(self, query: Query[Any]) -> None:
-        views, known, index = self._client.views, None, 0
+        views = self._client.views
+        known = None
+        index = 0
         while not self._is_judged:
             with suppress(RegistryError):
                 view = self._views[type(query)] = await views.open(query, self._token)
@@ -140,7 +145,8 @@ class Views(Workload):
         self._keep_reading()
         if (leader := self.cluster.leader()) is None:
             return "there is no leader"
-        reader, authorizer = leader.server.machine.reader, leader.server.authorizer
+        reader = leader.server.machine.reader
+        authorizer = leader.server.authorizer
         for query in (*_RISING, _LISTING):
             if authorizer is None:
                 _, value = query.run(reader)

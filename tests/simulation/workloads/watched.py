@@ -39,12 +39,14 @@ def _node(slot: int, number: int) -> list[_Request]:
 
 
 def _proxy(slot: int, number: int) -> list[_Request]:
-    name, proxy = f"proxy{slot}", {"DestinationServiceName": "watched"}
+    name = f"proxy{slot}"
+    proxy = {"DestinationServiceName": "watched"}
     service = {"Service": name, "Kind": "connect-proxy", "Port": number, "Proxy": proxy}
     return [_register(Service=service) if number else _deregister(name)]
 
 
-CATALOG, HEALTH = "/v1/catalog/service/watched?", "/v1/health/service/watched?"
+CATALOG = "/v1/catalog/service/watched?"
+HEALTH = "/v1/health/service/watched?"
 
 CHANGES: dict[str, _Changer] = {
     "/v1/kv/watched/a?": _key,

@@ -66,14 +66,17 @@ class BlockingReads(Workload):
         while True:
             index, body = await self._read(watcher.path, watcher.mode, watcher.index)
             if index > watcher.index:
-                watcher.index, watcher.body = index, body
+                watcher.index = index
+                watcher.body = body
                 self.cluster.note(f"{watcher.mode} watches answered")
             else:
                 await asyncio.sleep(2)
 
     async def _read(self, path: str, mode: str, after: int = 0) -> tuple[int, bytes]:
         """Read, and compare with all earlier answers. The index is 0 if the read fails."""
-        cluster, began_s, least = self.cluster, self.cluster.scheduler.now_s, self._highest[path]
+        cluster = self.cluster
+        began_s = self.cluster.scheduler.now_s
+        least = self._highest[path]
         if after:
             reply = await self._block(f"{path}{mode}&index={after}&wait=10m")
         else:
@@ -92,7 +95,8 @@ class BlockingReads(Workload):
 
     async def _block(self, path: str) -> Reply:
         agent = self.cluster.any_agent()
-        process, ip = agent.process, agent.ip
+        process = agent.process
+        ip = agent.ip
         async with asyncio.TaskGroup() as group:
             task = group.create_task(self._clients[process](agent, "GET", path, limit_s=700))
             # A host that loses power closes no connection. This stands for TCP keep-alive.

@@ -51,7 +51,8 @@ class _Socket(io.RawIOBase):
     """What `http.client` uses of a socket, for one request."""
 
     def __init__(self, address: Address, limit_s: float | None, *_: object) -> None:
-        self._limit_s, self._has_file = limit_s, False
+        self._limit_s = limit_s
+        self._has_file = False
         self._reader, self._writer = wait_for(asyncio.open_connection(*address), limit_s)
 
     def setsockopt(self, *option: int) -> None:

@@ -44,9 +44,13 @@ def _error(number: int, path: object) -> OSError:
 
 class _OpenFile(io.RawIOBase):
     def __init__(self, files: FileSystem, name: str, descriptor: int, appends: bool) -> None:
-        self._files, inode = files, files._find(descriptor)
-        self.name, self._content, self._descriptor = name, inode.content, descriptor
-        self._appends, self._at = appends, len(inode.content) if appends else 0
+        self._files = files
+        inode = files._find(descriptor)
+        self.name = name
+        self._content = inode.content
+        self._descriptor = descriptor
+        self._appends = appends
+        self._at = len(inode.content) if appends else 0
 
     def readable(self) -> bool:
         return True
@@ -198,4 +202,6 @@ class FileSystem:
     def disk_usage(self, path: object) -> SimpleNamespace:
         return SimpleNamespace(used=0, free=1 << 40)
 
-    fstat, replace, unlink = stat, rename, rmtree
+    fstat = stat
+    replace = rename
+    unlink = rmtree

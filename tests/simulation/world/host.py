@@ -14,8 +14,10 @@ class Host:
     """Has an address, files and two clocks. Faults change its public attributes."""
 
     def __init__(self, network: Network, name: str, ip: str, clock_rate: float = 1.0) -> None:
-        self.network, self.scheduler = network, network.scheduler
-        self.name, self.ip = name, ip
+        self.network = network
+        self.scheduler = network.scheduler
+        self.name = name
+        self.ip = ip
         self.rng = self.scheduler.rng(f"host {name}")
         self.files = FileSystem(self.wall)
         #: Without power, the host does not even refuse connections.

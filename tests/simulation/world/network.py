@@ -57,8 +57,10 @@ class Network:
 
     def arrivals(self, source: Address, target: Address) -> list[float]:
         """The times at which a packet arrives that is sent now: none if it is lost."""
-        random, counts = self._random, self.scheduler.counts
-        sender, receiver = source[0], target[0]
+        random = self._random
+        counts = self.scheduler.counts
+        sender = source[0]
+        receiver = target[0]
         if receiver not in self.hosts or not self.hosts[receiver].has_power:
             return []
         times = [self.scheduler.now_s + _LATENCY_S * (0.5 + random())]

@@ -31,7 +31,8 @@ class Callback:
     when_s: float
 
     def cancel(self) -> None:
-        self.function, self.arguments = None, ()
+        self.function = None
+        self.arguments = ()
 
     def cancelled(self) -> bool:
         return self.function is None
@@ -56,9 +57,11 @@ class Process(SocketCalls):
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
-        self.scheduler, self.time = host.scheduler, host.monotonic
+        self.scheduler = host.scheduler
+        self.time = host.monotonic
         self.loop = cast("asyncio.AbstractEventLoop", self)
-        self.is_alive, self.is_paused = True, False
+        self.is_alive = True
+        self.is_paused = False
         self._ready: deque[Callback] = deque()
         self._is_runnable = False
         # The tasks of a killed process must stay referenced, or Python would run their `finally`.
@@ -75,7 +78,8 @@ class Process(SocketCalls):
 
     def iterate(self) -> None:
         """Run the callbacks that are ready now."""
-        ready, running.process = self._ready, self
+        ready = self._ready
+        running.process = self
         cpu_s = self.host.cpu_s
         for _ in range(len(ready)):
             if self.is_paused:
@@ -103,7 +107,8 @@ class Process(SocketCalls):
 
     def interrupt_after(self, callbacks: int, action: Callable[[], object]) -> None:
         """Call `action` after this many callbacks. It replaces an earlier action."""
-        self._countdown, self._interruption = callbacks, action
+        self._countdown = callbacks
+        self._interruption = action
 
     def pause(self) -> None:
         self.is_paused = True
@@ -121,7 +126,8 @@ class Process(SocketCalls):
 
     def kill(self) -> None:
         """Run no further code of this process, and close its sockets."""
-        self.is_alive, self.is_paused = False, True
+        self.is_alive = False
+        self.is_paused = True
         for each in list(self.descriptors):
             each.abort()
 
@@ -149,7 +155,8 @@ class Process(SocketCalls):
 
     def call_soon(self, function: Any, *arguments: Any, context: Context | None = None) -> Callback:
         callback = Callback()
-        callback.function, callback.arguments = function, arguments
+        callback.function = function
+        callback.arguments = arguments
         callback.context = copy_context() if context is None else context
         self._enqueue(callback)
         return callback
@@ -162,8 +169,10 @@ class Process(SocketCalls):
         return self.call_later(when_s - self.time(), function, *arguments)
 
     def _call_at_true_time(self, true_s: float, function: Any, arguments: Any) -> Callback:
-        callback, host = Callback(), self.host
-        callback.function, callback.arguments = function, arguments
+        callback = Callback()
+        host = self.host
+        callback.function = function
+        callback.arguments = arguments
         callback.context = copy_context()
         callback.when_s = host.first_uptime_s + true_s * host.clock_rate
         self.scheduler.at(true_s, self._enqueue, callback)

@@ -26,7 +26,8 @@ class Scheduler:
     """Runs the events of the kernel in the order of their times, and the processes in turns."""
 
     def __init__(self, seed: int, show: Callable[[str], None] | None = None) -> None:
-        self.seed, self.show = seed, show
+        self.seed = seed
+        self.show = show
         self.now_s = 0.0
         self.counts: Counter[str] = Counter()
         self.failure = ""
@@ -69,15 +70,20 @@ class Scheduler:
     def fail(self, rule: str, detail: str) -> None:
         """End the run. An exception would not do: the agent's code might catch it."""
         if not self.has_ended:
-            self.failure, self.has_ended = f"{rule}: at {self.now_s:.4f} s, {detail}", True
+            self.failure = f"{rule}: at {self.now_s:.4f} s, {detail}"
+            self.has_ended = True
 
     def run(self) -> None:
         """Run until `has_ended`, or until nothing is left to do."""
-        events, runnable, running, busy = self._events, self.runnable, None, 0
+        events = self._events
+        runnable = self.runnable
+        running = None
+        busy = 0
         try:
             while not self.has_ended and (events or runnable):
                 if not runnable:
-                    self.now_s, busy = max(self.now_s, events[0][0]), 0
+                    self.now_s = max(self.now_s, events[0][0])
+                    busy = 0
                 while events and events[0][0] <= self.now_s:
                     _, _, event, arguments = heappop(events)
                     event(*arguments)

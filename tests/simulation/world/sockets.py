@@ -30,7 +30,9 @@ class Socket:
     peer: Address  # of a connected UDP socket
 
     def __init__(self, process: Process, kind: int) -> None:
-        self.process, self.type, self._network = process, kind, process.host.network
+        self.process = process
+        self.type = kind
+        self._network = process.host.network
         self._address = process.host.ip, 0
         #: Datagrams or new connections, each with the address of its sender.
         self.waiting: deque[tuple[Any, Address]] = deque()
@@ -163,7 +165,8 @@ class SocketCalls:
         return stream, protocol
 
     async def _connect(self, remote: Address) -> Stream:
-        network, wait_s = self.host.network, _SYN_AGAIN_S
+        network = self.host.network
+        wait_s = _SYN_AGAIN_S
         local = self.host.ip, self.next_port()
         while not (
             (there := network.arrivals(local, remote)) and (back := network.arrivals(remote, local))

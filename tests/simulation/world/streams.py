@@ -14,7 +14,8 @@ from simulation.world.network import Address
 if TYPE_CHECKING:
     from simulation.world.process import Process
 
-_RESEND_S, _RESEND_S_MAX = 0.2, 6.4
+_RESEND_S = 0.2
+_RESEND_S_MAX = 6.4
 
 #: Unread bytes that the two kernels hold before the sender's own buffer grows.
 _WINDOW_BYTES = 256 << 10
@@ -32,13 +33,15 @@ class Stream(asyncio.Transport):
 
     def __init__(self, process: Process, local: Address, remote: Address) -> None:
         super().__init__({"sockname": local, "peername": remote, "socket": self})
-        self._process, self._scheduler = process, process.scheduler
+        self._process = process
+        self._scheduler = process.scheduler
         self._link = local, remote
         self._protocol: Any = None
         self._unsent: deque[bytes | _Flag] = deque()
         self._received: deque[bytes | _Flag] = deque()
         self._arrives_s = 0.0  # of the last segment that was sent
-        self._unread_bytes, self._high_bytes = 0, 64 << 10
+        self._unread_bytes = 0
+        self._high_bytes = 64 << 10
         self._is_closed = self._is_reading = self._is_full = self._has_sent_end = False
         process.descriptors[self] = None
 
@@ -99,7 +102,8 @@ class Stream(asyncio.Transport):
             self._transmit(_RESEND_S)
 
     def _transmit(self, wait_s: float) -> None:
-        scheduler, host = self._scheduler, self._process.host
+        scheduler = self._scheduler
+        host = self._process.host
         if not host.has_power:
             self._unsent.clear()
         elif times := host.network.arrivals(*self._link):
@@ -125,7 +129,8 @@ class Stream(asyncio.Transport):
             self._send(_Flag.RESET)
 
     def _read(self) -> None:
-        received, peer = self._received, self.peer
+        received = self._received
+        peer = self.peer
         if self._is_closed or not (self._is_reading and received):
             return
         segment = received.popleft()

@@ -101,7 +101,8 @@ def _file_call(real: Any, method: str) -> Any:
 
 
 def _replacements(scheduler: Scheduler) -> Iterator[tuple[Any, str, Any]]:
-    rng, seed = scheduler.rng("entropy"), random.Random.seed
+    rng = scheduler.rng("entropy")
+    seed = random.Random.seed
     numbers: dict[int, tuple[int, object]] = {}  # holds each object, so that its id is not reused
 
     def seed_from_run(self: random.Random, given: Any = None) -> None:

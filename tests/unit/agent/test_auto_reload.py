@@ -28,8 +28,12 @@ async def test_a_certificate_and_its_key_are_renewed_one_by_one(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "registry.agent")
-    first, second, third = new_pair(), new_pair(), new_pair()
-    certificate, key, moved = tmp_path / "cert.pem", tmp_path / "key.pem", tmp_path / "moved.pem"
+    first = new_pair()
+    second = new_pair()
+    third = new_pair()
+    certificate = tmp_path / "cert.pem"
+    key = tmp_path / "key.pem"
+    moved = tmp_path / "moved.pem"
     certificate.write_text(first[0])
     key.write_text(first[1])
     ports = dict(zip((*PORT_NAMES, "https"), free_ports(len(PORT_NAMES) + 1), strict=True))
@@ -62,7 +66,8 @@ async def test_edits_within_the_interval_are_one_reload(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "registry.agent")
-    pauses, pause_ends = list[float](), asyncio.Event()
+    pauses = list[float]()
+    pause_ends = asyncio.Event()
 
     async def pause(seconds: float) -> None:
         pauses.append(seconds)

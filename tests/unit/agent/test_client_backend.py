@@ -139,7 +139,8 @@ async def test_a_client_changes_to_the_leader_if_most_requests_need_it(
 
 
 async def test_a_client_receives_a_dump_of_the_state(cluster: LocalCluster) -> None:
-    follower, leader = await cluster.follower(), await cluster.leader()
+    follower = await cluster.follower()
+    leader = await cluster.leader()
     await leader.server.write(KvSet(key=b"a", value=bytes(400_000)))
     async with client_of([follower.address]) as client:
         is_compared = False
@@ -213,7 +214,8 @@ async def test_a_blocking_read_keeps_its_deadline_on_another_server(
 async def test_cancelling_a_read_ends_it_on_all_servers(
     cluster: LocalCluster,
 ) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     async with client_of([follower.address]) as client:
         await client.write(KvSet(key=b"a", value=b"1"))
         index = (await client.read(KvGet(key=b"a"), ReadOptions())).index

@@ -25,7 +25,8 @@ async def test_nothing_is_stored_before_the_agent_has_entered_the_cluster(
     """An agent that is leaving never enters it, and a file without an id would stop its start."""
     written: list[bytes] = []
     monkeypatch.setattr(cluster_file, "write_checksummed", lambda _, data: written.append(data))
-    file, complete = ClusterFile("c1", tmp_path), f"{CLUSTER}\n10.0.0.1:8301 s1\n".encode()
+    file = ClusterFile("c1", tmp_path)
+    complete = f"{CLUSTER}\n10.0.0.1:8301 s1\n".encode()
     async with asyncio.TaskGroup() as group:
         file.member_changed(SERVER)
         storing = group.create_task(file.run())
@@ -39,7 +40,8 @@ async def test_nothing_is_stored_before_the_agent_has_entered_the_cluster(
 
 def test_the_former_servers_stay_until_a_new_one_is_seen() -> None:
     """Otherwise an agent is stranded if blank servers lose their disks again before that."""
-    file, new = ClusterFile("c1", None), CLUSTER.replace("a", "b")
+    file = ClusterFile("c1", None)
+    new = CLUSTER.replace("a", "b")
     for member in (CLIENT, SERVER, replace(CLIENT, tags=with_cluster({}, new))):
         file.member_changed(member)
     assert (file.id, list(file.servers)) == (new, ["s1"])

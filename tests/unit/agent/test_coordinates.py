@@ -39,7 +39,8 @@ async def stored(backend: InstantBackend) -> list[Coordinate]:
 
 
 async def test_a_changed_coordinate_is_written_once_the_node_exists() -> None:
-    backend, places = CountingBackend(), [Coordinate()]
+    backend = CountingBackend()
+    places = [Coordinate()]
     sync = sync_of(backend, places)
     assert await sync.send() is False, "the catalog does not know the node yet"
     await backend.write(Register(node="node1", address="127.0.0.1"))

@@ -9,7 +9,8 @@ import pytest
 from registry.agent.identity import node_id, server_id
 from registry.errors import ConfigError
 
-ONE, OTHER = "11111111-2222-3333-4444-555555555555", "aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee"
+ONE = "11111111-2222-3333-4444-555555555555"
+OTHER = "aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee"
 
 
 def test_a_client_agent_stores_its_id_in_the_file(tmp_path: Path) -> None:

@@ -202,7 +202,8 @@ async def test_an_agent_joins_again_while_it_misses_servers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("registry.agent.gossip.joining.REJOIN_PAUSE_S", 0)
-    pool, missing = Pool("a"), MissingServers("s0", lambda: False)
+    pool = Pool("a")
+    missing = MissingServers("s0", lambda: False)
     async with asyncio.TaskGroup() as group:
         joining = group.create_task(stay_joined(pool, plan("a", most=1), missing))
         await until(lambda: len(pool.asked) == 1)
@@ -231,7 +232,8 @@ async def test_an_agent_joins_again_while_it_misses_servers(
 def test_who_searches_for_servers(
     changes: str, without_connection: bool, with_connection: bool
 ) -> None:
-    alone, served = MissingServers("s0", lambda: False), MissingServers("s0", lambda: True)
+    alone = MissingServers("s0", lambda: False)
+    served = MissingServers("s0", lambda: True)
     for change in map(member, changes.split()):
         alone.member_changed(change)
         served.member_changed(change)
@@ -239,7 +241,8 @@ def test_who_searches_for_servers(
 
 
 def test_a_blank_server_searches_until_it_has_state() -> None:
-    missing, own = MissingServers("s0", lambda: False), member("s0:alive")
+    missing = MissingServers("s0", lambda: False)
+    own = member("s0:alive")
     missing.member_changed(own)
     missing.member_changed(member("s1:alive"))
     assert missing.must_search()

@@ -71,14 +71,17 @@ class Greeter:
 
 
 async def test_registry_calls(tmp_path: Path) -> None:
-    on_server, on_client = Greeter(), Greeter()
+    on_server = Greeter()
+    on_client = Greeter()
     no_agent_token = {**ACL, "tokens": {"master": ROOT}}
     async with guarded_agent({"mine": on_server}, acl=no_agent_token) as server:
         await on_server.context.call(on_server.manage, "as the server")
         join = (f"-join=127.0.0.1:{server.ports.serf_lan}", "-node=client")
         acl = {"enabled": True, "tokens": {"agent": await server.token(node="client:write")}}
         async with guarded_agent({"mine": on_client}, join, tmp_path, acl=acl):
-            call, greet, manage = on_client.context.call, on_client.greet, on_client.manage
+            call = on_client.context.call
+            greet = on_client.greet
+            manage = on_client.manage
             assert await call(greet, "hello") == Greeting("hello from client at test-node")
             with pytest.raises(PermissionDenied, match=r"acl.tokens.plugins\) lacks acl:write"):
                 await call(manage, "as the agent")

@@ -18,7 +18,8 @@ from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.access.guarded import AS_ROOT, Guarded
 from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
 
-READ, WRITE = KvGet(key=b"a"), KvSet(key=b"a", value=b"1")
+READ = KvGet(key=b"a")
+WRITE = KvSet(key=b"a", value=b"1")
 STALE = ReadOptions(mode="stale")
 ELSEWHERE = "rate limit exceeded, try again later or against a different server"
 LATER = (
@@ -131,7 +132,8 @@ async def test_the_leader_counts_what_a_follower_forwards() -> None:
 
 async def test_a_client_agent_repeats_a_refused_write() -> None:
     async with cluster_of(1) as cluster:
-        leader, refusals = await cluster.leader(), [LeaderRateLimited()]
+        leader = await cluster.leader()
+        refusals = [LeaderRateLimited()]
 
         def refuse_once(request: object, consistency: str, is_leader: bool) -> None:
             if refusals:

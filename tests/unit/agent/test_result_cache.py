@@ -33,7 +33,8 @@ async def source() -> Source:
     """It has a result that is 65 s old."""
     source = Source()
     assert await source.get() == ("first", None)
-    source.now_s, source.outcome = 65, "second"
+    source.now_s = 65
+    source.outcome = "second"
     return source
 
 

@@ -341,7 +341,8 @@ async def test_servers_must_have_the_same_validators(tmp_path: Path) -> None:
         member(tmp_path / "a", first, None, {"ports": Ports()}) as a,
         member(tmp_path / "b", {"server": True}, a, {"ports": Ports()}),
     ):
-        agent, servers = Guarded(a), "operator/raft/configuration"
+        agent = Guarded(a)
+        servers = "operator/raft/configuration"
         await agent.until(servers, lambda it: len(it["Servers"]) == 2)
         await agent.until(PATH, lambda it: it == [])
         async with member(tmp_path / "c", {"server": True}, a):
@@ -358,7 +359,8 @@ def test_keys_are_compared_without_being_shown() -> None:
             AgentConfig(), Mock(lan_keys=lambda: keys, rules=Mock(dialling=None))
         )
 
-    old, new = b"old key", b"new key"
+    old = b"old key"
+    new = b"new key"
     (primary,) = differences({"a": using(old, new), "b": using(new, old), "silent": {}})
     (ring,) = differences({"a": using(old, new), "b": using(old)})
     digests = r"digest \w{8} on a; digest \w{8} on b\."
@@ -385,7 +387,8 @@ async def test_a_server_that_could_not_start_again_must_not_stop(tmp_path: Path)
         member(tmp_path / "a", first | files, None) as voter,
         member(tmp_path / "b", second | files, voter) as learner,
     ):
-        agent, question = Guarded(voter), f"operator/ok-to-stop?node={learner.node.node_id}"
+        agent = Guarded(voter)
+        question = f"operator/ok-to-stop?node={learner.node.node_id}"
         await agent.until("status/leader", bool)
         await agent.until("operator/raft/configuration", lambda it: len(it["Servers"]) == 2)
         for path, key in ((Path(files["key_file"]), "key_file"), (pages, "ui_config.dir")):
@@ -401,8 +404,10 @@ async def test_a_server_that_could_not_start_again_must_not_stop(tmp_path: Path)
 async def test_a_certificate_that_peers_would_reject(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    authority, minutes = FileAuthority(tmp_path, days=900), 99 * 24 * 60
-    used, good = authority.issue(minutes=minutes), authority.issue(minutes=minutes)
+    authority = FileAuthority(tmp_path, days=900)
+    minutes = 99 * 24 * 60
+    used = authority.issue(minutes=minutes)
+    good = authority.issue(minutes=minutes)
     bad = {"is not for server.dc1": authority.issue("other", minutes)}
     bad["issuer"] = FileAuthority(tmp_path / "foreign").issue(minutes=minutes)
     monkeypatch.setattr("registry.runtime.certificates.CLOCK_SKEW", timedelta(hours=-2))

@@ -16,7 +16,9 @@ from support.timing.waiting import until
 
 
 async def test_the_dump_is_closed_if_the_caller_is_cancelled_before_a_thread_is_free() -> None:
-    backend, close, may_end = InstantBackend(), Mock(), threading.Event()
+    backend = InstantBackend()
+    close = Mock()
+    may_end = threading.Event()
     backend.answers[DumpCall] = opened = Mock(return_value=StateDump(1, 1, iter(()), close))
     async with asyncio.TaskGroup() as group:
         for _ in range(WORKERS):
@@ -31,7 +33,8 @@ async def test_the_dump_is_closed_if_the_caller_is_cancelled_before_a_thread_is_
 
 async def test_a_file_that_nobody_begins_to_read_is_closed() -> None:
     """As when a client disconnects, or a plugin is cancelled while the result changes threads."""
-    backend, file = InstantBackend(), io.BytesIO(b"archive")
+    backend = InstantBackend()
+    file = io.BytesIO(b"archive")
     backend.answers[DumpCall] = Mock(return_value=StateDump(1, 1, iter(()), Mock()))
     await save_archive(backend, lambda *_: file)
     assert file.closed

@@ -31,16 +31,19 @@ from registry.values.encryption.gossip_keys import KeyOperation
 
 COMMAND = b"\xc4\x1d\x83\xa4type\xa6kv-set\xa3key\xc4\x01k\xa5value\xc4\x01v"
 QUERY = b"\xc4\x14\x82\xa4type\xa6kv-get\xa3key\xc4\x01k"
-KV_SET, KV_GET = KvSet(key=b"k", value=b"v"), KvGet(key=b"k")
+KV_SET = KvSet(key=b"k", value=b"v")
+KV_GET = KvGet(key=b"k")
 
 
 class Recorder:
     """Implements `CallTarget`. It records the message and never answers."""
 
-    method, body = "", b""
+    method = ""
+    body = b""
 
     async def call(self, method: str, body: bytes) -> bytes:
-        self.method, self.body = method, body
+        self.method = method
+        self.body = body
         raise ConnectionLost("x", "recorded")
 
 
@@ -148,7 +151,8 @@ def test_calls_without_all_fields_are_refused(kind: type[Call[Any]], body: bytes
 async def test_the_file_of_a_dump_is_closed_if_the_last_call_is_cancelled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    file, target = io.BytesIO(), AsyncMock()
+    file = io.BytesIO()
+    target = AsyncMock()
     monkeypatch.setattr(tempfile, "SpooledTemporaryFile", lambda size: file)
     opened = encode(DumpOpened(1, 1, 1))
     target.call.side_effect = [opened, b"piece", b"", asyncio.CancelledError]

@@ -203,7 +203,10 @@ def cache(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPa
 @pytest.fixture
 def server(cache: Path) -> Iterator[Any]:
     server: Any = HTTPServer(("127.0.0.1", 0), Answers)
-    server.answers, server.asked, server.headers, server.sends_release = [], [], {}, False
+    server.answers = []
+    server.asked = []
+    server.headers = {}
+    server.sends_release = False
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
     thread.start()
     yield server
@@ -235,7 +238,9 @@ def taken(events: SimpleQueue[Any]) -> Mapping[str, str]:
 @contextmanager
 def following(server: Any) -> Iterator[tuple[Events, Mock]]:
     """Follow the variable A after its first value, 1. Yields the changes and the reporter."""
-    call, events, reporter = arguments(server), Events(), Mock(reporting.Reporter)
+    call = arguments(server)
+    events = Events()
+    reporter = Mock(reporting.Reporter)
     target = options.target_of(call, VariableRules(["A"], "", {}), print, starts_program=True)
     source = Source(call.client, "web", target.parts)
     follower = sidecar.Sidecar(source, target, None, reporter, print)
@@ -322,8 +327,10 @@ def test_all_files_are_of_one_release(server: Any, tmp_path: Path) -> None:
     assert [each.read_text() for each in tmp_path.iterdir()] == ["6", "6"]
 
 
-AWAY, DENIED = (500, 0, "", "No cluster leader"), (403, 0, "", "Permission denied")
-SECRETS, CANARY = {"X-Registry-Secrets": "true"}, {"X-Registry-Canary": "true"}
+AWAY = (500, 0, "", "No cluster leader")
+DENIED = (403, 0, "", "Permission denied")
+SECRETS = {"X-Registry-Secrets": "true"}
+CANARY = {"X-Registry-Canary": "true"}
 
 
 def test_it_waits_for_the_agent(server: Any) -> None:

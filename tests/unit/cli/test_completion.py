@@ -72,7 +72,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_install_and_uninstall(cli: RunCommand, home: Path) -> None:
-    bash, zsh = home / ".bashrc", home / ".zshrc"
+    bash = home / ".bashrc"
+    zsh = home / ".zshrc"
     bash.write_bytes(b"alias l=ls\n# caf\xe9\n")
     zsh.write_bytes(b"")
     installed = cli("-autocomplete-install")

@@ -102,7 +102,8 @@ def test_data_directories_of_a_command_line() -> None:
 @needs_root
 def test_the_owner_of_volumes_is_changed(tmp_path: Path) -> None:
     """The owner changes for everything inside, but not for the target of a link."""
-    volume, outside = tmp_path / "data", tmp_path / "outside"
+    volume = tmp_path / "data"
+    outside = tmp_path / "outside"
     (volume / "store").mkdir(parents=True)
     for path in (volume / "store" / "log", outside):
         path.write_text("x")

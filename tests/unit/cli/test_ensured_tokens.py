@@ -132,7 +132,8 @@ def test_a_declared_token_gets_its_rules(cli: RunCommand, admin: Client) -> None
 
 
 def test_a_new_secret_ends_the_former_one(cli: RunCommand, admin: Client) -> None:
-    leaked, fresh = new_secret(), new_secret().upper()
+    leaked = new_secret()
+    fresh = new_secret().upper()
     declare("leaky", "a", leaked)
     cli(*ENSURE, "tokens.json")
     snapshot = admin.get("/v1/snapshot").body
@@ -220,7 +221,8 @@ def test_each_name_needs_its_own_secret(cli: RunCommand, admin: Client) -> None:
         Path("tokens.json").write_text(json.dumps(pair))
         return cli(*ENSURE, "tokens.json").err
 
-    one, two = new_secret(), new_secret()
+    one = new_secret()
+    two = new_secret()
     assert ensure_pair(one, one) == "x and y hold the same secret. Give each token its own\n"
     for secrets in ((one, two), (two, one)):
         assert ensure_pair(*secrets) == ""

@@ -181,7 +181,8 @@ def test_locks(registry: RunCommand, agent: AgentProcess) -> None:
     first, second = (
         agent.client.put("/v1/session/create", json_body={}).json()["ID"] for _ in range(2)
     )
-    take, give = ("kv", "put", "-acquire"), ("kv", "put", "-release")
+    take = ("kv", "put", "-acquire")
+    give = ("kv", "put", "-release")
     assert registry(*take, f"-session={first}", "k/l").out == "Success! Lock acquired on: k/l\n"
     assert registry(*take, f"-session={second}", "k/l").err == "Error! Did not acquire lock\n"
     assert registry(*give, f"-session={second}", "k/l").err == "Error! Did not release lock\n"

@@ -65,7 +65,8 @@ def plugin_dir(tmp_path: Path) -> Path:
 
 
 def test_keygen(cli: RunCommand) -> None:
-    first, second = cli("keygen").out, cli("keygen").out
+    first = cli("keygen").out
+    second = cli("keygen").out
     assert len(base64.b64decode(first)) == 32
     assert first != second
 
@@ -522,7 +523,8 @@ def test_watch_starts_from_index_0_after_a_failure(
 def test_blocking_reads_return_when_an_item_is_deleted(
     agent: AgentProcess, path: str, gone: dict[str, str], answer: object
 ) -> None:
-    client, name = agent.client, f"gone-{'-'.join(gone) or 'node'}-{len(path)}".lower()
+    client = agent.client
+    name = f"gone-{'-'.join(gone) or 'node'}-{len(path)}".lower()
     node = {"Node": name, "Address": "10.0.0.1"}
     check = {"CheckID": "c", "Name": "c", "ServiceID": "s", "Status": "passing"}
     for more in (

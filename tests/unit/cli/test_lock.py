@@ -178,7 +178,8 @@ def test_it_waits_for_the_lock(agent: AgentProcess) -> None:
 @pytest.mark.slow
 def test_the_wait_outlasts_a_restart_and_the_session(tmp_path: Path) -> None:
     with AgentProcess(tmp_path) as agent:
-        client, holder = agent.client, session(agent.client, Checks=[])
+        client = agent.client
+        holder = session(agent.client, Checks=[])
         client.put("/v1/kv/one/.lock", {"acquire": holder, "flags": LOCK_FLAGS})
         holders = [holder, session(client, Checks=[])]
         for each in holders:
@@ -218,7 +219,8 @@ def test_only_a_refusal_ends_the_wait_before_the_timeout(
 
 def test_a_slower_client_waits_for_the_next_release(monkeypatch: pytest.MonkeyPatch) -> None:
     """A refusal because of another client is not a lock delay, so there must be no pause."""
-    free, taken = {"Flags": LOCK_FLAGS}, {"Flags": LOCK_FLAGS, "Session": "rival"}
+    free = {"Flags": LOCK_FLAGS}
+    taken = {"Flags": LOCK_FLAGS, "Session": "rival"}
     reads = iter([(5, free), (6, taken), (7, free)])
     writes = iter([b"false", b"true"])
     asked: list[object] = []
@@ -328,7 +330,8 @@ def test_a_semaphore_has_a_limited_number_of_places(agent: AgentProcess) -> None
 
 def test_the_place_of_a_dead_holder_can_be_taken(agent: AgentProcess) -> None:
     client = agent.client
-    dead, alive = session(client), session(client)
+    dead = session(client)
+    alive = session(client)
     assert SemaphoreHolder(client, "dead", dead, limit=2).acquire(1)
     client.put(f"/v1/session/destroy/{dead}")
     holder = SemaphoreHolder(client, "dead", alive, limit=2)
@@ -362,7 +365,8 @@ def test_each_holder_gets_a_greater_fencing_number(registry: RunCommand, limit: 
 
 def test_the_end_of_its_session_is_no_refusal_of_a_contender(agent: AgentProcess) -> None:
     """`lock` tries again with a new session after `SessionEnded`, and gives up after `Rejected`."""
-    client, ending = agent.client, session(agent.client, LockDelay="15s")
+    client = agent.client
+    ending = session(agent.client, LockDelay="15s")
     lock = LockHolder(client, "ending-lock", ending)
     semaphore = SemaphoreHolder(client, "ending-semaphore", ending, limit=2)
     assert lock.acquire(1)
@@ -384,7 +388,8 @@ def test_a_corrupt_semaphore_is_refused(agent: AgentProcess) -> None:
 
 
 def test_a_lock_in_use_is_not_cleaned_up(agent: AgentProcess) -> None:
-    mine, other = session(agent.client), session(agent.client)
+    mine = session(agent.client)
+    other = session(agent.client)
     holder = LockHolder(agent.client, "use", mine)
     assert holder.acquire(1)
     assert holder.still_held(0)[0]

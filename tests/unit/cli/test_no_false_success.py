@@ -54,7 +54,8 @@ def test_an_import_with_one_refused_key_writes_nothing(
 
 
 def test_a_dry_run_reports_a_conflict_and_never_writes(validating: AgentThread) -> None:
-    client, dry = validating.client, {"dry-run": True}
+    client = validating.client
+    dry = {"dry-run": True}
     client.put("/v1/kv/dry", dry, body=b"1", accept=(204,))
     stale = [{"KV": {"Verb": "cas", "Key": "dry", "Index": 5}}]
     client.put("/v1/txn", dry, json_body=stale, accept=(409,))

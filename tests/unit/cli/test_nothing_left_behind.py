@@ -17,7 +17,10 @@ from registry.testing.process import AgentProcess, wait_until
 from support.agents.stubborn import family
 from support.platforms.linux import needs_linux
 
-HUP, QUIT, TERM, KILL = signal.SIGHUP, signal.SIGQUIT, signal.SIGTERM, signal.SIGKILL
+HUP = signal.SIGHUP
+QUIT = signal.SIGQUIT
+TERM = signal.SIGTERM
+KILL = signal.SIGKILL
 
 
 def words_of(command: str, name: str) -> list[str]:

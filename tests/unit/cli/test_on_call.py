@@ -81,7 +81,8 @@ class Incident:
     """An agent with `INSTANCES`. Tests do not change which of them fail."""
 
     def __init__(self, address: str, dns_port: int) -> None:
-        self.address, self.dns_port = address, dns_port
+        self.address = address
+        self.dns_port = dns_port
         self.root = root = Client(Settings(address, token="root"))
         known = partial(root.get, "/v1/catalog/service/consul", accept=(200, 403, 500))
         wait_until(lambda: b"ServiceID" in known().body, "the server in the catalog")
@@ -592,7 +593,8 @@ def test_compare_and_status_show_the_same_comparison(
     stub.answer("GET /v1/status/leader", "s1:8300")
     for path in ("internal/ui/instances", "health/state/any", "agent/members"):
         stub.answer(f"GET /v1/{path}", [])
-    compared, shown = cli("operator", "compare"), cli("status")
+    compared = cli("operator", "compare")
+    shown = cli("status")
     assert (compared.status, shown.status) == statuses
     assert (text in compared.out, text in shown.out) == (True, True)
     assert compared.err == "Comparing: the slowest server has read 1,500 rows...\n"

@@ -57,7 +57,8 @@ def test_files_are_sent_once_and_exported_byte_for_byte(
         "bytes/test.json": '\ufeff{"a": null,\r\n"b": 1}',
         "bytes/logback.xml": "<configuration/>",
     }
-    sent, send = [], making._send
+    sent = []
+    send = making._send
     monkeypatch.setattr(making, "_send", lambda *it: sent.extend(it[2]["Binary"]) or send(*it))
     registry("release", "apply", str(directory(files)), "-m=first")
     sent.clear()
@@ -282,7 +283,8 @@ def test_a_terminal_gets_one_live_line(monkeypatch: pytest.MonkeyPatch) -> None:
         listed = [{"Step": 1, "Name": "1", "Count": 1, "State": each} for each in steps]
         return standing("web", "running", Held="why", Steps=listed)
 
-    first, last = held("current", "pending"), standing("web", "aborted")
+    first = held("current", "pending")
+    last = standing("web", "aborted")
     answers = [release_of(first), first, held("done", "current"), last]
     answers.append(release_of(last))
     monkeypatch.setattr(outcomes.Follower, "_read", lambda *_, **__: (answers.pop(0), 1))

@@ -28,7 +28,8 @@ def archive(path: Path, members: dict[str, bytes], *, kind: bytes = tarfile.REGT
     with tarfile.open(path, "w:gz") as tar:
         for name, content in members.items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.type = len(content), kind
+            entry.size = len(content)
+            entry.type = kind
             tar.addfile(entry, io.BytesIO(content))
     return path
 

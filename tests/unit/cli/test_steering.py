@@ -237,7 +237,8 @@ def test_the_agent_shows_a_drain_as_maintenance(run: RunCommand, client: Client)
 
 def test_a_restore_names_the_drains_that_it_changes(cli: RunCommand, tmp_path: Path) -> None:
     with agent_thread() as agent:
-        address, file = f"-http-addr={agent.client.settings.address}", str(tmp_path / "a.snap")
+        address = f"-http-addr={agent.client.settings.address}"
+        file = str(tmp_path / "a.snap")
         cli("drain", address, "same")
         cli("drain", address, "old")
         cli("snapshot", "save", address, file)

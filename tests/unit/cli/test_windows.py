@@ -83,7 +83,8 @@ def test_commands_and_the_client_work(tmp_path: Path, monkeypatch: pytest.Monkey
     with AgentProcess(tmp_path / "agent", arguments=("-dev",)) as agent:
         monkeypatch.setenv("REGISTRY_HTTP_ADDR", f"127.0.0.1:{agent.ports['http']}")
         monkeypatch.setenv("REGISTRY_CACHE_DIR", str(tmp_path / "cache"))
-        commands, client = like_windows(COMMAND_LINE, *WORKING, *FAILING), like_windows(CLIENT)
+        commands = like_windows(COMMAND_LINE, *WORKING, *FAILING)
+        client = like_windows(CLIENT)
     errors = commands.stderr
     assert "Traceback" not in errors, errors
     assert re.findall("(?m)^failed: (.*)", errors) == FAILING, errors

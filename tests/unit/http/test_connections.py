@@ -533,7 +533,8 @@ async def test_a_client_that_reads_slowly_gets_the_whole_response(serve: Any) ->
         value = b"x" * 500_000
         head = PUT + b"Content-Length: %d\r\n\r\n" % len(value)
         assert (await wire.request(head + value)).body == b"true"
-    loop, received = asyncio.get_running_loop(), 0
+    loop = asyncio.get_running_loop()
+    received = 0
     started_s = now_s = loop.time()
     with socket.create_connection(("127.0.0.1", server.port)) as slow:
         slow.setblocking(False)
@@ -632,7 +633,8 @@ def test_every_configured_address_is_listened_on() -> None:
 @pytest.fixture
 def certificate(tmp_path: Path) -> Path:
     """A self-signed certificate for 127.0.0.1. Its key is `key.pem` in the same directory."""
-    key, path = tmp_path / "key.pem", tmp_path / "cert.pem"
+    key = tmp_path / "key.pem"
+    path = tmp_path / "cert.pem"
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
     subject = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
     files = ["-keyout", str(key), "-out", str(path)]

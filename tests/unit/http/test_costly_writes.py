@@ -41,7 +41,9 @@ async def test_the_excess_waits_before_its_effect(
     is_outage: bool,
     at_work: int,
 ) -> None:
-    started, end, local = [], asyncio.Event(), make_local(ManualClock())
+    started = []
+    end = asyncio.Event()
+    local = make_local(ManualClock())
     parts: dict[type, Any] = {}
 
     async def hang(*given: object) -> bool:
@@ -73,7 +75,8 @@ async def test_the_excess_waits_before_its_effect(
 
 
 async def test_a_change_keeps_its_slot_for_the_sync_when_its_client_leaves() -> None:
-    slots, held = Slots(4), []
+    slots = Slots(4)
+    held = []
 
     async def sync() -> None:
         held.append(bool(slots.working))

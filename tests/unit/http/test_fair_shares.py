@@ -117,9 +117,11 @@ async def test_accept_pauses_while_the_process_has_no_files(
 ) -> None:
     server = await started(clients, tmp_path, ListenAddress("127.0.0.1", 0, tls=True))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     failed_at_s: list[float] = []
-    accept, loop = socket.socket.accept, asyncio.get_running_loop()
+    accept = socket.socket.accept
+    loop = asyncio.get_running_loop()
 
     def fail_thrice(sock: socket.socket) -> Any:
         if len(failed_at_s) == 3:
@@ -164,7 +166,8 @@ async def test_slow_readers_share_a_memory_limit(
     """Clients that read the same body from the response cache hold it only once."""
     monkeypatch.setattr(memory, "RESPONSE_BYTES_MAX", 1_600_000)
     server = await started(clients, tmp_path, ListenAddress("127.0.0.1", 0, tls))
-    routes, body = Routes(), bytes(400_000)
+    routes = Routes()
+    body = bytes(400_000)
 
     @routes.get("/v1/kv/a")
     async def large(request: ApiRequest) -> ApiResponse:
@@ -176,7 +179,8 @@ async def test_slow_readers_share_a_memory_limit(
     sock = port._socket if isinstance(port, listener.Listener) else port.sockets[0]
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     fast = await clients.open(server.port, ssl=context if tls else None)
 
     def ask_without_reading() -> socket.socket:

@@ -279,7 +279,8 @@ WORDS = st.sampled_from(
 @example("\ud800 == x")
 def test_any_text_compiles_or_raises_http_error(expression: str) -> None:
     for selectors in (ServiceNodeObject, NodeServiceObject):
-        refusal, keeps = None, None
+        refusal = None
+        keeps = None
         try:
             keeps = compile_filter(expression, selectors)
         except HttpError as refused:

@@ -29,7 +29,8 @@ from support.timing.waiting import until
 
 SEED = seed_from("REGISTRY_CACHE_SEED")
 
-SERVICES, NODES = ("web", "db"), ("n0", "n1", "n2")
+SERVICES = ("web", "db")
+NODES = ("n0", "n1", "n2")
 #: The keys whose rules also guard these scopes of the configuration.
 KEYS = ("config/web/default/host", "config/web/profile/prod/host")
 SCOPES = ({}, {"Profile": "prod"})
@@ -90,7 +91,9 @@ async def answer(agent: Guarded, question: Question, token: str, *, is_plain: bo
 
 class Scene:
     def __init__(self, server: Guarded, client: Guarded, plain: Guarded) -> None:
-        self.server, self.client, self.plain = server, client, plain
+        self.server = server
+        self.client = client
+        self.plain = plain
         self.rng = random.Random(SEED)
         self.name = ""
         self._policies: dict[str, str] = {}
@@ -134,7 +137,8 @@ class Scene:
     # Changes
 
     async def change_catalog(self) -> None:
-        node, service = self.rng.choice(NODES), self.rng.choice(SERVICES)
+        node = self.rng.choice(NODES)
+        service = self.rng.choice(SERVICES)
         if status := self.rng.choice(("passing", "passing", "critical", "")):
             await self.register(node, service, status)
         else:
@@ -240,7 +244,9 @@ async def test_a_default_read_of_a_configuration_waits_once_for_a_silent_leader(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await scene.fill()
-    read, now_s, is_silent = Reads.read, asyncio.get_running_loop().time, False
+    read = Reads.read
+    now_s = asyncio.get_running_loop().time
+    is_silent = False
 
     async def held(reads: Reads, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         if is_silent and query.kept and query.kept.outlasts_servers:
@@ -275,7 +281,8 @@ async def test_the_view_of_a_query_follows_the_token_of_that_query(scene: Scene)
     await scene.fill()
     query = {"Name": "own", "Service": {"Service": "web"}}
     path = "query/" + (await scene.server.ok("POST query", body=query))["ID"]
-    question, seen = Question("query/own/execute?", "cached"), []
+    question = Question("query/own/execute?", "cached")
+    seen = []
     for change in (
         partial(scene.hide, TOKENS[0], 'service "web"'),
         partial(scene.server.send, f"PUT {path}", body={**query, "Token": TOKENS[1]}),

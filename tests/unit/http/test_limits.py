@@ -24,7 +24,9 @@ from support.access.guarded import Guarded
 from support.inputs.largest_requests import Shape, send, tiny_chunks
 
 REGISTER = "/v1/agent/service/register"
-NAME, KEY, LIST = limits.NAME.maximum, limits.KEY.maximum, limits.LIST.maximum
+NAME = limits.NAME.maximum
+KEY = limits.KEY.maximum
+LIST = limits.LIST.maximum
 
 pytestmark = pytest.mark.agent(acl={})
 
@@ -97,7 +99,8 @@ async def test_a_service_with_hundreds_of_tags_and_checks(agent: Guarded) -> Non
 async def test_longer_names_from_a_snapshot_of_consul_stay_usable(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    name, http = "n" * 30_000, agent.http
+    name = "n" * 30_000
+    http = agent.http
     with monkeypatch.context() as imported:
         imported.setattr("registry.server.routing.validate_command", lambda command: None)
         keys = [{"KV": {"Verb": "set", "Key": key, "Value": "dg=="}} for key in (name, name * 10)]
@@ -161,7 +164,8 @@ async def test_a_denied_caller_s_checks_are_not_read(monkeypatch: pytest.MonkeyP
 def test_values_and_levels_are_counted_outside_of_texts() -> None:
     marks = json.dumps({"a": '[{,\\"' * 100_000, "b": "\\", "c": "[" * 200})
     assert decode_json(marks.encode()) == json.loads(marks)
-    most, depth = limits.JSON_VALUES.maximum, limits.NESTING.maximum
+    most = limits.JSON_VALUES.maximum
+    depth = limits.NESTING.maximum
     rows = [[{}] * (LIST - 1)] * (most // LIST)  # with the outer list, one value too many
     with pytest.raises(TooLarge, match="JSON body"):
         decode_json(json.dumps(rows).encode())

@@ -59,7 +59,8 @@ def _config(path: Path, port: int) -> AgentConfig:
 
 
 async def test_a_client_that_connects_before_the_start_gets_a_response(tmp_path: Path) -> None:
-    path, port = tmp_path / "http.sock", free_ports(1)[0]
+    path = tmp_path / "http.sock"
+    port = free_ports(1)[0]
     config = _config(path, port)
     with early_sockets(config) as sockets:
         clients = _connected(path, port)
@@ -77,7 +78,8 @@ async def test_a_client_that_connects_before_the_start_gets_a_response(tmp_path:
 
 
 def test_a_failed_start_disconnects_waiting_clients(tmp_path: Path) -> None:
-    path, port = tmp_path / "http.sock", free_ports(1)[0]
+    path = tmp_path / "http.sock"
+    port = free_ports(1)[0]
     with early_sockets(_config(path, port)):
         clients = _connected(path, port)
     for client in clients:

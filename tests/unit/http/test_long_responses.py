@@ -99,7 +99,8 @@ async def test_a_long_response_is_the_same_as_a_short_one(
         for url in URLS:
             backend.pages = False
             whole = await answer(client, url)
-            backend.pages, backend.given = True, 0
+            backend.pages = True
+            backend.given = 0
             assert await answer(client, url) == whole
             assert backend.given or url == "/v1/catalog/services", "it was no long answer"
 

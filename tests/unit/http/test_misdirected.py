@@ -7,7 +7,8 @@ import pytest
 from registry.http.endpoints import misdirected
 from support.access.guarded import guarded_agent
 
-SERVICE, CHECK = "PUT agent/service/deregister/web", "PUT agent/check/deregister/web-check"
+SERVICE = "PUT agent/service/deregister/web"
+CHECK = "PUT agent/check/deregister/web-check"
 
 
 @pytest.fixture(autouse=True)

@@ -233,7 +233,8 @@ class Recording(Parameters):
 
 @pytest.fixture
 async def handlers() -> Handlers:
-    clock, backend = ManualClock(), InstantBackend()
+    clock = ManualClock()
+    backend = InstantBackend()
     local = make_local(clock, backend=backend)
     sync = make_sync(local, backend)
     facade = make_facade(local=local, sync_local=sync.flush, backend=backend)

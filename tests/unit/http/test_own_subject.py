@@ -61,7 +61,8 @@ async def indexes(http: httpx.AsyncClient, paths: list[str]) -> dict[str, int]:
 
 async def test_only_a_write_to_the_subject_raises_the_index() -> None:
     async with agent_in_process(config=ACL) as agent, asyncio.timeout(60):
-        http, paths = agent.http, BY_NAME.format("mine").split()
+        http = agent.http
+        paths = BY_NAME.format("mine").split()
         http.headers["X-Consul-Token"] = SECRET
         await http.put("/v1/kv/first")  # waits for a leader
 

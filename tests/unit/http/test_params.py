@@ -32,7 +32,8 @@ def request(
 
     given_headers = {name.replace("_", "-"): value for name, value in headers.items()}
     facade = make_facade(config=config)
-    given, usual = parse_query(query), ReadOptions(datacenter=facade.datacenter)
+    given = parse_query(query)
+    usual = ReadOptions(datacenter=facade.datacenter)
     return ApiRequest(facade, "GET", path, "", given, given_headers, no_body, options=usual)
 
 

@@ -339,7 +339,8 @@ async def test_a_body_has_a_limit(serve: Serve, plugins: Plugins, is_chunked: bo
 
 @pytest.mark.parametrize("has_begun", [False, True])
 async def test_a_disconnect_cancels_the_route(serve: Serve, has_begun: bool) -> None:
-    waits, ended = threading.Event(), threading.Event()
+    waits = threading.Event()
+    ended = threading.Event()
 
     class Waiting:
         async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -360,7 +361,8 @@ async def test_a_disconnect_cancels_the_route(serve: Serve, has_begun: bool) -> 
 
 
 async def test_a_background_task_outlives_its_request(serve: Serve) -> None:
-    may_end, ended = threading.Event(), threading.Event()
+    may_end = threading.Event()
+    ended = threading.Event()
 
     async def later() -> None:
         await until(may_end.is_set)

@@ -92,7 +92,8 @@ async def test_the_requests_of_a_client_share_a_slice_of_each_iteration(
             request = RelayedRequest("GET", "/v1/unknown", client=client)
             return tasks.create_task(keeper.context.http.send(request))
 
-        flood, other = [send(CLIENT) for _ in range(20)], send("192.0.2.8")
+        flood = [send(CLIENT) for _ in range(20)]
+        other = send("192.0.2.8")
         await other
         assert not flood[-1].done()
         assert {each.status for each in await asyncio.gather(*flood)} == {404}

@@ -109,7 +109,8 @@ async def test_cached_responses_equal_plain_ones_while_data_changes(
             for target in rng.sample(TARGETS.split(), 12):
                 packet = get(target, rng.choice(("A: b", "A: c", "Accept-Encoding: gzip")))
                 index = single.machine.index
-                found, expected = await cached.request(packet), await plain.request(packet)
+                found = await cached.request(packet)
+                expected = await plain.request(packet)
                 if single.machine.index == index:  # the leader has tasks of its own
                     assert undated(found) == undated(expected), (f"{SEED=}", target, command)
         assert table_of(api).hits > 100
@@ -414,7 +415,8 @@ async def test_a_leader_without_a_quorum_repeats_nothing() -> None:
 
 async def test_a_follower_updates_the_last_contact_and_forwards_default_reads() -> None:
     async with cluster_of(3) as cluster:
-        leader, follower = (await cluster.leader()).server, (await cluster.follower()).server
+        leader = (await cluster.leader()).server
+        follower = (await cluster.follower()).server
         async with api_of(follower) as (_, wire):
             for value in (b"1", b"2"):
                 await leader.write(KvSet(key=b"a", value=value))

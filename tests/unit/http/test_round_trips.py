@@ -296,7 +296,8 @@ async def test_a_configuration_entry(client: httpx.AsyncClient, kind: str) -> No
     await call(client, "PUT /v1/config", entry | splits)
     shown = await call(client, f"GET /v1/config/{kind}/global")
     assert_has(shown, entry)
-    delete, index = f"DELETE /v1/config/{kind}/global", shown["ModifyIndex"]
+    delete = f"DELETE /v1/config/{kind}/global"
+    index = shown["ModifyIndex"]
     assert await call(client, delete, cas=str(index + 1)) is False
     assert await call(client, f"GET /v1/config/{kind}") == [shown]
     assert await call(client, delete, cas=str(index)) is True

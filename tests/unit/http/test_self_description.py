@@ -48,7 +48,8 @@ def test_only_open_ports_are_shown(
     arguments: list[str], for_clients: str, for_agents: str, closed: str
 ) -> None:
     config = load_config(arguments).config
-    banner, shown = start_banner(config, "id"), debug_config(config)
+    banner = start_banner(config, "id")
+    shown = debug_config(config)
     assert f"Client Addr: [127.0.0.1] ({for_clients})\n" in banner
     assert f"Cluster Addr: 127.0.0.1 ({for_agents})\n" in banner
     found = [name for name, value in shown.items() if "Port" in name and value == -1]
@@ -82,7 +83,8 @@ def test_a_version_that_clients_could_misread_is_refused(version: str) -> None:
 def test_the_reported_version_and_the_default_policy_are_everywhere() -> None:
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "root"}}
     with agent_thread(config={"reported_version": "1.20.1", "acl": acl}) as agent:
-        client, root = agent.client, {"X-Consul-Token": "root"}
+        client = agent.client
+        root = {"X-Consul-Token": "root"}
 
         def nodes() -> list[dict[str, dict[str, str]]]:
             response = client.get("/v1/catalog/nodes", headers=root, accept=(200, 403))

@@ -42,7 +42,8 @@ class CountingBackend(InstantBackend):
 
 class TwoDatacenters:
     def __init__(self) -> None:
-        self.here, self.there = CountingBackend(), CountingBackend()
+        self.here = CountingBackend()
+        self.there = CountingBackend()
         facade = make_facade(backend=self.here, datacenters=self)
         self.api = Handlers(facade, routes, *TABLES)
 

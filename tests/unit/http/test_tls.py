@@ -80,11 +80,9 @@ async def test_a_silent_client_is_disconnected(files: dict[str, str]) -> None:
 def outcome(port: int, version: ssl.TLSVersion, keys: dict[str, str]) -> str:
     """Return the start of the response to a request, or the reason of the TLS alert."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.check_hostname, client.verify_mode, client.maximum_version = (
-        False,
-        ssl.CERT_NONE,
-        version,
-    )
+    client.check_hostname = False
+    client.verify_mode = ssl.CERT_NONE
+    client.maximum_version = version
     if keys:
         client.load_cert_chain(keys["cert_file"], keys["key_file"])
     try:
@@ -99,9 +97,11 @@ def outcome(port: int, version: ssl.TLSVersion, keys: dict[str, str]) -> str:
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def test_a_rejected_client_gets_the_alert(run: Any, tmp_path: Path) -> None:
-    authority, other = FileAuthority(tmp_path / "own"), FileAuthority(tmp_path / "other")
+    authority = FileAuthority(tmp_path / "own")
+    other = FileAuthority(tmp_path / "other")
     config = config_of(authority.issue() | {"verify_incoming": True})
-    old, new = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
+    old = ssl.TLSVersion.TLSv1_2
+    new = ssl.TLSVersion.TLSv1_3
 
     async def serve() -> None:
         listeners = [ListenAddress("127.0.0.1", 0, tls=True)]

@@ -187,7 +187,8 @@ async def test_on_a_server_a_cached_read_ends_if_only_the_index_has_risen(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The result of a hidden service has the index of all services, but not their topics."""
-    read, left = LocalViews.read, iter(range(10))
+    read = LocalViews.read
+    left = iter(range(10))
 
     def counted(*arguments: Any) -> Any:
         assert next(left, None) is not None, "an endless loop, which would not even yield"
@@ -245,7 +246,8 @@ async def test_tokens_share_an_encoding_only_if_they_see_the_same_rows(
 ) -> None:
     shown: list[object] = []
     waiting: set[RemoteView] = set()
-    show, changed = health.instance_object, RemoteView.changed
+    show = health.instance_object
+    changed = RemoteView.changed
     monkeypatch.setattr(health, "instance_object", lambda row: shown.append(row) or show(row))
     monkeypatch.setattr(RemoteView, "changed", lambda it, at: waiting.add(it) or changed(it, at))
 

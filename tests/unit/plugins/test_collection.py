@@ -43,7 +43,8 @@ class OneKind:
     """A plugin with one check type."""
 
     def __init__(self, key: str, runner: Any = Passing) -> None:
-        self.key, self.runner = key, runner
+        self.key = key
+        self.runner = runner
 
     @hookimpl
     def registry_check_types(self) -> list[CheckType]:
@@ -326,7 +327,8 @@ def test_a_refused_definition_is_not_a_failure_of_the_plugin(plugins: Plugins) -
 
     plugins.add("mine", OneKind("mine", refuse))
     plugins.add("broken", OneKind("other", fail))
-    mine, other = plugins.check_type("mine"), plugins.check_type("other")
+    mine = plugins.check_type("mine")
+    other = plugins.check_type("other")
     assert mine is not None
     assert other is not None
     with pytest.raises(ValueError, match=r"^a port is needed$"):

@@ -102,7 +102,8 @@ async def test_a_slow_refusal_fails_a_start_and_a_reload(config: dict[str, Any])
 
 
 async def test_other_registrations_do_not_wait_for_the_plugin() -> None:
-    has_begun, go_on = threading.Event(), threading.Event()
+    has_begun = threading.Event()
+    go_on = threading.Event()
 
     def create(definition: object) -> SlowFollower:
         has_begun.set()

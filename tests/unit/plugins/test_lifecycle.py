@@ -92,7 +92,8 @@ async def test_registry_start(plugins: Plugins) -> None:
 
 
 async def test_registry_settings_changed(plugins: Plugins) -> None:
-    recorder, other = Recorder(), Recorder()
+    recorder = Recorder()
+    other = Recorder()
     plugins.add("mine", recorder)
     plugins.add("other", other)
     configure(plugins, {})
@@ -162,7 +163,8 @@ async def test_a_plugin_that_fails_to_start_does_not_delay_others(
 ) -> None:
     monkeypatch.setattr(lifecycle, "START_LIMIT_S", 0.05)
     monkeypatch.setattr(lifecycle, "STOP_LIMIT_S", 0.05)
-    go_on, call = threading.Event(), PluginRecord.call
+    go_on = threading.Event()
+    call = PluginRecord.call
 
     def patient_with_others(record: PluginRecord, *given: Any, limit_s: float, **more: Any) -> Any:
         return call(record, *given, limit_s=limit_s if record.name == "hangs" else 30, **more)
@@ -174,7 +176,8 @@ async def test_a_plugin_that_fails_to_start_does_not_delay_others(
         async def registry_start(self, context: PluginContext) -> None:
             go_on.wait()
 
-    fails, recorder = Fails(), Recorder()
+    fails = Fails()
+    recorder = Recorder()
     for name, plugin in (("fails", fails), ("hangs", Hangs()), ("mine", recorder)):
         plugins.add(name, plugin)
     configure(plugins, {})
@@ -232,7 +235,8 @@ async def test_requests_never_get_the_context_of_an_earlier_start(plugins: Plugi
 
 
 async def test_the_data_directories_of_plugins(plugins: Plugins, tmp_path: Path) -> None:
-    lasting, passing = Recorder(), Recorder()
+    lasting = Recorder()
+    passing = Recorder()
     plugins.add("mine", lasting)
     configure(plugins, {})
     await life_of(plugins, tmp_path).start()

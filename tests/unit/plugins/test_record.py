@@ -136,7 +136,8 @@ async def test_a_hook_that_keeps_failing_is_paused(
 
 
 async def test_cancelling_a_call_ends_it_in_the_plugin(record: PluginRecord) -> None:
-    begun, ended = threading.Event(), threading.Event()
+    begun = threading.Event()
+    ended = threading.Event()
 
     async def wait() -> None:
         begun.set()
@@ -153,7 +154,8 @@ async def test_cancelling_a_call_ends_it_in_the_plugin(record: PluginRecord) -> 
 
 
 def test_the_breaker_pauses_for_longer_each_time() -> None:
-    breaker, now = Breaker(), 100.0
+    breaker = Breaker()
+    now = 100.0
     for _ in range(FAILURES_MAX - 1):
         assert breaker.failed(now) == 0
         assert breaker.allows(now)
@@ -180,7 +182,8 @@ async def test_a_hanging_call_counts_as_several_failures(record: PluginRecord) -
 
 async def test_many_calls_at_once_wait_for_their_turn(record: PluginRecord) -> None:
     """A refusal for this reason could let writes pass a validator unchecked."""
-    under_way, most = 0, 0
+    under_way = 0
+    most = 0
 
     async def check(number: int) -> int:
         nonlocal under_way, most

@@ -17,7 +17,8 @@ from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.access.authorities import FileAuthority
 from support.timing.waiting import until
 
-WEB, DB = SourcedService(name="web", port=80), SourcedService(name="db", status="warning")
+WEB = SourcedService(name="web", port=80)
+DB = SourcedService(name="db", status="warning")
 
 
 class Source:
@@ -79,7 +80,8 @@ async def test_registry_service_sources() -> None:
 
 
 async def test_the_agent_runs_a_listed_check() -> None:
-    source, check = Source(), SourcedCheck(ttl_s=600)
+    source = Source()
+    check = SourcedCheck(ttl_s=600)
     async with agent_in_process({"mine": source}) as agent:
         await source.give([SourcedService(name="web", check=check)])
         await shows(agent, web="passing critical")
@@ -107,7 +109,8 @@ async def test_a_listed_check_is_valid_and_takes_no_id_of_another() -> None:
 
 
 async def test_a_listed_check_does_not_show_the_agents_certificate(tmp_path: Path) -> None:
-    source, authority = Source(), FileAuthority(tmp_path)
+    source = Source()
+    authority = FileAuthority(tmp_path)
     certificates: dict[bytes, object] = {}
 
     async def note(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -135,7 +138,8 @@ async def test_a_listed_check_does_not_show_the_agents_certificate(tmp_path: Pat
 
 
 async def test_a_source_cannot_take_or_remove_the_services_of_others() -> None:
-    mine, other = Source(), Source()
+    mine = Source()
+    other = Source()
     async with agent_in_process({"mine": mine, "other": other}) as agent:
         await agent.http.put("/v1/agent/service/register", json={"Name": "web"})
         await other.give([DB])

@@ -108,7 +108,8 @@ class Counting(WithSettings):
 
 def test_a_plugin_contributes_again_after_a_reconfiguration() -> None:
     plugins = Plugins()
-    needy, easy = Counting(Settings), Counting(Limits)
+    needy = Counting(Settings)
+    easy = Counting(Limits)
     plugins.add("needy", needy)
     plugins.add("easy", easy)
     needed = plugins.validated_settings({"needy": {"url": "x"}})

@@ -90,7 +90,8 @@ def test_calls_beyond_the_limit_are_refused(
 
 
 def test_cancelling_reaches_the_coroutine(threads: PluginThreads) -> None:
-    begun, ended = threading.Event(), threading.Event()
+    begun = threading.Event()
+    ended = threading.Event()
 
     async def wait() -> None:
         begun.set()

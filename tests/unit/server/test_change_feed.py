@@ -209,7 +209,8 @@ async def test_a_slow_sink_does_not_delay_others() -> None:
 
 
 async def test_the_next_leader_continues_at_the_saved_cursor() -> None:
-    first, second = Recording(), Recording()
+    first = Recording()
+    second = Recording()
     replica = Replica()
     fed = Fed(first.sink, replica=replica)
     async with running(fed.feed.lead):
@@ -225,7 +226,8 @@ async def test_the_next_leader_continues_at_the_saved_cursor() -> None:
 
 
 async def test_changes_after_the_saved_cursor_are_delivered_again() -> None:
-    first, second = Recording(), Recording()
+    first = Recording()
+    second = Recording()
     replica = Replica()
     fed = Fed(first.sink, replica=replica)
     async with running(fed.feed.lead):
@@ -276,8 +278,10 @@ async def test_every_server_delivers_to_its_own_sinks() -> None:
 
 async def test_a_follower_trims_changes_that_the_leader_delivered() -> None:
     recording = Recording()
-    leader, follower = Replica(), Replica()
-    fed, following = Fed(recording.sink, replica=leader), Fed(recording.sink, replica=follower)
+    leader = Replica()
+    follower = Replica()
+    fed = Fed(recording.sink, replica=leader)
+    following = Fed(recording.sink, replica=follower)
     async with running(fed.feed.lead, following.feed.run):
         leader.apply_all([KvSet(key=b"%d" % number) for number in range(10)])
         await until(lambda: _had(leader) >= 10)
@@ -370,7 +374,8 @@ async def test_an_added_sink_receives_changes_at_once() -> None:
     """For example when a reload configures its plugin: on the leader and on every server."""
     replica = Replica()
     fed = Fed(replica=replica)
-    leaders, servers = Recording(), Recording(where="server")
+    leaders = Recording()
+    servers = Recording(where="server")
     servers.sink = ChangeSink(name="servers", deliver=servers.deliver, where="server")
     async with running(fed.feed.lead, fed.feed.run):
         replica.apply(KvSet(key=b"before"))
@@ -385,7 +390,8 @@ async def test_an_added_sink_receives_changes_at_once() -> None:
 
 async def test_an_unchanged_sink_continues_at_its_cursor() -> None:
     replica = Replica()
-    stays, goes = Recording(), Recording()
+    stays = Recording()
+    goes = Recording()
     goes.sink = ChangeSink(name="goes", deliver=goes.deliver)
     fed = Fed(stays.sink, goes.sink, replica=replica)
     async with running(fed.feed.lead):

@@ -30,7 +30,8 @@ class Wan:
     """Implements `registry.server.datacenters.WanPool`."""
 
     def __init__(self, *members: Member, places: Mapping[str, float] | None = None) -> None:
-        self._members, self._places = members, places or {}
+        self._members = members
+        self._places = places or {}
 
     def members(self) -> tuple[Member, ...]:
         return self._members

@@ -36,7 +36,8 @@ def digests_of(reader: Reader) -> dict[str, bytes]:
 
 
 def store_of(rows: dict[bytes, bytes]) -> MemoryStore:
-    store, batch = MemoryStore(), Batch()
+    store = MemoryStore()
+    batch = Batch()
     for key, value in rows.items():
         batch.put(key, value)
     store.write(batch)
@@ -237,7 +238,8 @@ async def test_a_server_that_does_not_reach_the_mark_is_not_compared(
 
 async def test_a_difference_outlasts_its_leader_restarts_and_silence() -> None:
     async with cluster_of(5) as cluster:
-        leader, absent = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        absent = await cluster.follower()
         await cluster.kill(absent)
         await plant(cluster, leader)
         expected = {leader.id: ("kv",)}

@@ -45,7 +45,8 @@ GARBAGE = (
 
 def bodies(method: str, server_id: str) -> Iterator[Any]:
     """Message bodies with the right structure, but with extreme values."""
-    command, query = encode_command(KvSet(key=b"k", value=b"v")), encode_query(KvGet(key=b"k"))
+    command = encode_command(KvSet(key=b"k", value=b"v"))
+    query = encode_query(KvGet(key=b"k"))
     match method:
         case state.WRITE:
             yield from ([number, command] for number in EXTREMES)
@@ -102,7 +103,8 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
     of_agents_only = {AllFindingsCall.method, OwnFindingsCall.method}
     expected = {*methods, peer_authenticator.METHOD} - with_acl_only - of_agents_only
     assert set(leader.network.rpc.handlers) == expected
-    term, servers = leader.driver.term, leader.driver.configuration.servers
+    term = leader.driver.term
+    servers = leader.driver.configuration.servers
     bad: list[str] = []
     for server in (leader, await cluster.follower()):
         connection = await dial(

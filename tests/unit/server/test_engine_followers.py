@@ -19,7 +19,8 @@ from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of
 from support.timing.waiting import until
 
-KEY, STALE = KvGet(key=b"a"), ReadOptions(mode="stale")
+KEY = KvGet(key=b"a")
+STALE = ReadOptions(mode="stale")
 
 
 class Access:
@@ -30,7 +31,8 @@ class Access:
         self.is_denied = False
 
     def open(self, name: str) -> Any:
-        access, log = self, self._engine.open(name)
+        access = self
+        log = self._engine.open(name)
 
         class Log:
             def __getattr__(self, method: str) -> Any:
@@ -66,7 +68,8 @@ async def stale_value(member: LocalServer) -> bytes:
 
 async def test_a_server_that_stops_serving_answers_nothing(cluster: LocalCluster) -> None:
     member = await cluster.follower()
-    server, health = member.server, member.driver.engine_health
+    server = member.server
+    health = member.driver.engine_health
     forever = ReadOptions(mode="stale", min_index=server.machine.index, wait_ms=600_000)
 
     async def stop_serving() -> None:
@@ -147,7 +150,8 @@ async def test_a_server_that_is_left_behind_stops_answering(
 ) -> None:
     """A leader of an older version sends no entries. Without a leader, the other follower tells."""
     member = await follower_without_engine(cluster)
-    leader, inbox = await cluster.leader(), member.driver._inbox
+    leader = await cluster.leader()
+    inbox = member.driver._inbox
     receive = inbox.receive
     lost = AppendRequest if cut == "entries" else AppendRequest | HeartbeatRequest
 

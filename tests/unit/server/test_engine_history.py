@@ -44,8 +44,10 @@ class Database(MemoryEngine):
         other = Database(host, generation)
         for name, log in self.logs.items():
             copied = other.open(name)
-            copied.entries, copied.trimmed = list(log.entries), log.trimmed
-            copied.items, copied.puts = dict[str, Item](log.items), log.puts
+            copied.entries = list(log.entries)
+            copied.trimmed = log.trimmed
+            copied.items = dict[str, Item](log.items)
+            copied.puts = log.puts
             copied.epoch = log.epoch
         return other
 
@@ -58,7 +60,8 @@ class Database(MemoryEngine):
 
 class Scene:
     def __init__(self, cluster: LocalCluster, database: Database) -> None:
-        self.cluster, self.database = cluster, database
+        self.cluster = cluster
+        self.database = database
         self.keys: list[bytes] = []
 
     async def write(self, count: int = 1) -> None:
@@ -181,7 +184,8 @@ async def test_a_diverged_server_answers_nothing_and_keeps_its_data(later_writes
         standby = scene.database.copy("standby", 2)
         await scene.write(8)
         await cluster.kill(odd := cluster.alive[0])
-        last_index, scene.keys = odd.driver.last_index, scene.keys[:1]
+        last_index = odd.driver.last_index
+        scene.keys = scene.keys[:1]
         scene.start(standby, late)
         await scene.write(later_writes)
         scene.start(standby, odd)
@@ -205,9 +209,11 @@ async def test_a_diverged_server_is_found_after_the_log_was_trimmed() -> None:
         standby = scene.database.copy("standby", 2)
         await scene.write(3)
         await cluster.kill(odd := cluster.alive[0])
-        last_index, scene.keys = odd.driver.last_index, scene.keys[:1]
+        last_index = odd.driver.last_index
+        scene.keys = scene.keys[:1]
         scene.start(standby, late)
-        log, end = scene.log_in(standby), scene.log_in(scene.database).end
+        log = scene.log_in(standby)
+        end = scene.log_in(scene.database).end
         while log.trimmed <= end:
             await scene.write()
         term = b"%d" % late.driver.term

@@ -129,7 +129,8 @@ async def test_a_blank_server_loads_pieces_and_then_the_log(cluster: LocalCluste
 
 
 async def test_a_restore_reaches_a_blank_server(cluster: LocalCluster) -> None:
-    server, value = cluster.members[0].server, await write(cluster, b"saved", 400_000)
+    server = cluster.members[0].server
+    value = await write(cluster, b"saved", 400_000)
     with closing(cluster.members[0].store.snapshot()) as view:
         saved = io.BytesIO(b"".join(server.machine.dump(view)))
     await write(cluster, b"dropped", 1)
@@ -142,7 +143,8 @@ async def test_a_restore_reaches_a_blank_server(cluster: LocalCluster) -> None:
 
 
 async def test_a_new_cluster_appends_nothing_before_its_snapshot() -> None:
-    ends, put = [], LogInMemory.put
+    ends = []
+    put = LogInMemory.put
 
     async def slow_put(log: LogInMemory, key: str, value: bytes, **conditions: Any) -> int:
         if key == MANIFEST_KEY:
@@ -159,7 +161,8 @@ async def test_a_new_cluster_appends_nothing_before_its_snapshot() -> None:
 async def test_a_dead_voter_does_not_hold_the_log_and_loads_from_the_engine() -> None:
     async with cluster_of(2, engine="one", raft=SHORT_LOG) as cluster:
         await cluster.kill(absent := await cluster.follower())
-        log, value = log_of(cluster), await write(cluster, b"missed")
+        log = log_of(cluster)
+        value = await write(cluster, b"missed")
         end = log.end
         await write_until(cluster, lambda: log.trimmed > end)
         with delayed_snapshots():
@@ -170,7 +173,10 @@ async def test_a_dead_voter_does_not_hold_the_log_and_loads_from_the_engine() ->
 async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
     cluster: LocalCluster,
 ) -> None:
-    log, rng, completeness, counts = log_of(cluster), random.Random(1), set(), []
+    log = log_of(cluster)
+    rng = random.Random(1)
+    completeness = set()
+    counts = []
 
     def flaky(method: Any) -> Any:
         async def call(*arguments: Any, **conditions: Any) -> Any:
@@ -192,8 +198,11 @@ async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
 
 
 async def test_a_manifest_that_arrives_late_finds_its_pieces(cluster: LocalCluster) -> None:
-    log, late, completeness = log_of(cluster), [], []
-    put, delete = log.put, log.delete
+    log = log_of(cluster)
+    late = []
+    completeness = []
+    put = log.put
+    delete = log.delete
 
     async def delayed_put(key: str, value: bytes, **conditions: Any) -> int:
         if key == MANIFEST_KEY and not late:
@@ -214,7 +223,8 @@ async def test_a_manifest_that_arrives_late_finds_its_pieces(cluster: LocalClust
 
 async def test_attempts_at_a_snapshot_become_rarer(cluster: LocalCluster) -> None:
     """Each one may write the whole state, into an engine that is nearly full."""
-    log, pauses_s = log_of(cluster), []
+    log = log_of(cluster)
+    pauses_s = []
     put = log.put
 
     async def limited_put(key: str, value: bytes, **conditions: Any) -> int:
@@ -294,7 +304,8 @@ async def test_a_damaged_snapshot_is_not_installed(cluster: LocalCluster) -> Non
 
 
 async def test_a_migration_is_reported_only_after_the_snapshot() -> None:
-    is_full, put = True, LogInMemory.put
+    is_full = True
+    put = LogInMemory.put
 
     async def limited_put(log: LogInMemory, key: str, value: bytes, **conditions: Any) -> int:
         if is_full and key.startswith(PIECES):

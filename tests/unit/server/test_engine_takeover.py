@@ -100,7 +100,8 @@ async def copy_of(
 
 
 def copied(member: LocalServer) -> MemoryStore:
-    store, batch = MemoryStore(), Batch()
+    store = MemoryStore()
+    batch = Batch()
     for key, value in member.store.scan(b""):
         batch.put(key, value)
     store.write(batch)
@@ -189,7 +190,9 @@ async def test_a_backup_from_between_two_takeovers_undoes_none(
     async with servers(engine, 2) as second:
         await write(former := second.members[0], b"second")
         await second.kill(former)
-        unaware, entries, items = copied(former), list(log.entries), dict(log.items)
+        unaware = copied(former)
+        entries = list(log.entries)
+        items = dict(log.items)
         async with servers(engine, 3) as third:
             await write(present := third.members[0], b"third")
             await third.kill(present)
@@ -254,7 +257,8 @@ async def test_a_refusal_names_all_living_servers(engine: MemoryEngine) -> None:
 
         async def versions(prefix: str) -> Mapping[str, int]:
             """Each look shows a renewal of one more server."""
-            keys, look = sorted(await LogInMemory.versions(log, prefix)), next(looks)
+            keys = sorted(await LogInMemory.versions(log, prefix))
+            look = next(looks)
             return {key: int(number < look) for number, key in enumerate(keys)}
 
         connection = LogConnection(
@@ -281,7 +285,8 @@ async def test_waiting_servers_say_so(
         follower = next(
             each.driver for each in new.members if each.driver.role is RaftRole.FOLLOWER
         )
-        core, asked = follower._state.core, list[bool]()
+        core = follower._state.core
+        asked = list[bool]()
         with patch.object(core, "campaign") as campaign:
             follower._inbox.submit(lambda: asked.append(core.leader_id is None))
             follower.campaign()  # as `Bootstrap` does
@@ -321,7 +326,8 @@ async def test_waiting_servers_do_not_answer_from_their_empty_state(
 
 @slow
 async def test_a_log_that_was_left_is_not_revived(engine: MemoryEngine, old: LocalCluster) -> None:
-    driver, name = old.members[0].driver, old.members[0].driver.configuration.segment.name
+    driver = old.members[0].driver
+    name = old.members[0].driver.configuration.segment.name
     await driver.change_configuration(await driver.prepare_seal(""))
     async with servers(engine, 2) as new:
         await says(new.members[0], "the cluster has moved to raft")
@@ -333,8 +339,10 @@ async def test_a_log_that_was_left_is_not_revived(engine: MemoryEngine, old: Loc
 @pytest.mark.parametrize("born_at", [2, 1], ids=["cp", "cloned disk"])
 async def test_a_copy_never_claims(engine: MemoryEngine, old: LocalCluster, born_at: int) -> None:
     original = old.members[0]
-    store, log = copied(original), log_of(engine, original)
-    binding, index = f"bindings/{original.id}", original.driver.last_index
+    store = copied(original)
+    log = log_of(engine, original)
+    binding = f"bindings/{original.id}"
+    index = original.driver.last_index
     await write(original, b"later")
     await until(lambda: msgspec.json.decode(log.items[binding].value, type=Binding).index > index)
     await old.kill(original)
@@ -389,7 +397,8 @@ def recover(member: LocalServer, directory: Path) -> None:
 @slow
 async def test_a_manual_recovery_closes_the_log(engine: MemoryEngine, tmp_path: Path) -> None:
     async with servers(engine, 1, 2) as cluster:
-        chosen, left_out = await cluster.leader(), await cluster.follower()
+        chosen = await cluster.leader()
+        left_out = await cluster.follower()
         log = log_of(engine, chosen)
         await cluster.kill(left_out)
         await cluster.kill(chosen)
@@ -420,7 +429,8 @@ async def test_a_leader_admits_a_copy_only_at_the_original_address(engine: Memor
         member = await cluster.follower()
         await until(lambda: member.driver._log.engine_notes.was_bound)
         await cluster.kill(member)
-        leader, home = await cluster.leader(), member.address
+        leader = await cluster.leader()
+        home = member.address
 
         async def start_at(address: str) -> None:
             index = leader.driver.configuration.index
@@ -443,7 +453,8 @@ async def test_a_leader_admits_a_copy_only_at_the_original_address(engine: Memor
 
 async def lose_the_only_voter(cluster: LocalCluster) -> tuple[LocalServer, LocalServer]:
     """Make the follower a learner, and kill the leader. Returns the leader and the learner."""
-    leader, learner = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    learner = await cluster.follower()
     driver = leader.driver
     await write(leader, b"old")
     await driver.change_configuration(Remove(id=learner.id, based_on=driver.configuration.index))
@@ -491,11 +502,13 @@ async def test_a_takeover_keeps_entries_that_the_engine_has_lost(
     """Other servers have taken over a backup, which lacks this server's entries."""
     await old.kill(old.members[0])
     log = log_of(engine, old.members[0])
-    entries, items = list(log.entries), dict(log.items)
+    entries = list(log.entries)
+    items = dict(log.items)
     async with servers(engine, 2) as new:
         await write(member := new.members[0], b"new")
         await new.kill(member)
-        log.entries, log.items = entries, items
+        log.entries = entries
+        log.items = items
         await log.put("owner", msgspec.json.encode(Owner("cluster-3", 0, id="other")))
         new.restart(member)
         await says(member, "other servers have taken over")
@@ -524,7 +537,8 @@ async def test_one_late_renewal_does_not_make_a_moved_server_a_copy(
 
 
 async def test_a_stalled_reader_takes_nobody_for_dead() -> None:
-    log, presence = LogInMemory(), Presence(id="s", process="p")
+    log = LogInMemory()
+    presence = Presence(id="s", process="p")
     await log.put("servers/p", msgspec.json.encode(presence))
     looks = AsyncMock(side_effect=[{"servers/p": version} for version in (1, 1, 2)])
     with patch.object(log, "versions", looks):

@@ -62,7 +62,8 @@ async def test_one_server_of_three_is_enough(cluster: LocalCluster) -> None:
 
 
 async def test_an_append_whose_answer_is_lost_counts_once(cluster: LocalCluster) -> None:
-    log, server = log_of(cluster), (await cluster.leader()).server
+    log = log_of(cluster)
+    server = (await cluster.leader()).server
 
     async def append(epoch: int, first: int, entries: Sequence[bytes]) -> None:
         await LogInMemory.append(log, epoch, first, entries)
@@ -80,7 +81,8 @@ async def test_heartbeats_make_up_for_lost_notifications(cluster: LocalCluster) 
 
 
 async def test_without_the_engine_only_stale_reads_work(cluster: LocalCluster) -> None:
-    leader, down = await cluster.leader(), AsyncMock(side_effect=ConnectionError)
+    leader = await cluster.leader()
+    down = AsyncMock(side_effect=ConnectionError)
     with patch.multiple(log_of(cluster), claim=down, read=down, append=down):
         with pytest.raises(OutcomeUnknown, match="the log engine one is unavailable"):
             await leader.server.write(KvSet(key=b"a"))
@@ -101,7 +103,8 @@ async def test_a_server_behind_the_trimmed_log_gets_a_snapshot(cluster: LocalClu
 
 async def test_a_server_with_another_database_never_leads() -> None:
     async with cluster_of(3) as cluster:
-        leader, odd = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        odd = await cluster.follower()
         odd.engines = {"one": MemoryEngine()}
         await write(cluster, b"1")
         seal = await leader.driver.prepare_seal("one")
@@ -149,7 +152,8 @@ async def test_migrations_fail_no_write(count: int) -> None:
 
 async def test_late_reports_of_an_engine_do_not_outlast_it() -> None:
     """Else a server on Raft would never again answer, end a session or mark an agent as failed."""
-    run, ended = EngineCalls.run, asyncio.Event()
+    run = EngineCalls.run
+    ended = asyncio.Event()
 
     async def run_with_a_last_report(calls: EngineCalls) -> None:
         try:

@@ -151,7 +151,8 @@ async def test_a_long_read_pauses_between_pages(
 
 async def test_a_long_read_restarts_when_the_state_is_replaced() -> None:
     """Its index would belong to the old state, and clients cannot compare it with new ones."""
-    old, new = Replica(), Replica()
+    old = Replica()
+    new = Replica()
     for replica, value in ((old, b"old"), (new, b"new")):
         replica.apply_all([KvSet(key=b"%d" % number, value=value) for number in range(ROWS)])
     reads = Reads(
@@ -200,7 +201,8 @@ class TestResultCursors:
         return Caller(Hello("dc1", "n1"), "127.0.0.1")
 
     async def test_pages_are_returned_in_parts(self, caller: Caller) -> None:
-        cursors, pages = ResultCursors(), pages_of(10_000)
+        cursors = ResultCursors()
+        pages = pages_of(10_000)
         expected = list(pages.pieces)
         handle = cursors.open(caller, pages)
         found = []

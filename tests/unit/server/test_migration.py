@@ -64,7 +64,8 @@ async def test_all_servers_must_keep_up(
 
 
 async def test_one_migration_at_a_time(cluster: LocalCluster) -> None:
-    follower, may_answer = await cluster.follower(), asyncio.Event()
+    follower = await cluster.follower()
+    may_answer = asyncio.Event()
     with patch.object(follower.driver, "validate_seal", lambda seal: may_answer.wait()):
         both = asyncio.gather(*(follower.server.ask(MigrateCall(to="one")) for _ in range(2)))
         await until(lambda: bool(cluster.engines["one"].logs))

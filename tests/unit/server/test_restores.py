@@ -48,11 +48,13 @@ async def ask(
 async def test_a_client_with_an_old_index_receives_all_later_changes() -> None:
     lost = backup()
     lost.apply_all([KvSet(key=b"b", value=b"%d" % at) for at in range(100)])
-    dump, saved_index = lost.dump(), lost.index
+    dump = lost.dump()
+    saved_index = lost.index
     lost.apply_all([KvSet(key=b"a", value=b"%d" % at) for at in range(500)])
     remembered = lost.index_of(KEY)
     async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
-        leader, follower = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        follower = await cluster.follower()
         await leader.server.write(KvSet(key=b"a", value=b"of the new cluster"))
         index = (await leader.server.read(KEY, ReadOptions())).index
         await until(lambda: follower.driver.applied_index >= index)
@@ -82,9 +84,11 @@ async def test_a_follower_that_still_restores_does_not_answer_from_the_replaced_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """After a switch from Consul that state is empty, so DNS would deny every service."""
-    has_begun, may_end = threading.Event(), threading.Event()
+    has_begun = threading.Event()
+    may_end = threading.Event()
     async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
-        leader, follower = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        follower = await cluster.follower()
         prepare = follower.server.machine.restores._prepare
 
         def prepare_slowly(*arguments: Any) -> None:
@@ -122,7 +126,8 @@ async def test_records_near_the_size_limit_are_restored() -> None:
 
 async def test_the_leader_refuses_a_dump_with_an_unreadable_row() -> None:
     """Even if the agent has accepted it."""
-    bad, other = backup(), Batch()
+    bad = backup()
+    other = Batch()
     other.put(ENTRIES + b"app/b", b"no entry")
     bad.machine._store.write(other)
     async with cluster_of(1) as cluster, asyncio.timeout(30):

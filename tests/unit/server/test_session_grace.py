@@ -19,7 +19,8 @@ async def test_only_sessions_of_missing_agents_get_more_time(
     engine: str, awaited: list[str]
 ) -> None:
     async with cluster_of(2, engine=engine) as cluster:
-        old, new = await cluster.leader(), await cluster.follower()
+        old = await cluster.leader()
+        new = await cluster.follower()
         alive = Check(check_id=SERF_CHECK_ID, status="passing")
         await old.server.write(Register(node="agent", address="10.0.0.7", checks=(alive,)))
         await old.server.write(Register(node="external", address="10.0.0.8"))

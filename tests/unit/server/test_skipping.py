@@ -60,7 +60,8 @@ def test_a_manual_recovery_skips_bad_entries(tmp_path: Path) -> None:
     servers = tuple(RaftServer(name, f"10.0.0.{at}:1") for at, name in enumerate("abc", 1))
     bootstrap(store, Configuration(servers), ServerIdentity("a"))
     good = encode_command(KvSet(key=b"k", value=b"v"))
-    bad, unknown = b"\x81\xa4type\xa6kv-set", b"\x81\xa4type\xa7kv-sing"
+    bad = b"\x81\xa4type\xa6kv-set"
+    unknown = b"\x81\xa4type\xa7kv-sing"
     commands = enumerate((bad, unknown, good), 2)
     entries = [Entry(index, 3, EntryKind.COMMAND, data) for index, data in commands]
     DiskLog(store).save(HardState(3, "a"), entries)

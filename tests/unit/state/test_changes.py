@@ -306,7 +306,8 @@ def test_a_replicated_cursor_never_moves_back() -> None:
 
 
 def test_the_journal_is_not_part_of_the_checksum() -> None:
-    followed, plain = Replica(), Replica()
+    followed = Replica()
+    plain = Replica()
     start_journal(followed)
     for replica in (followed, plain):
         replica.apply_all([KvSet(key=b"a"), KvDelete(key=b"a")])

@@ -93,7 +93,8 @@ def test_the_changes_of_a_failed_command_are_undone(
     failing: Callable[[type[BaseException]], None],
 ) -> None:
     failing(AssertionError)
-    machine, untouched = Machine(), Machine()
+    machine = Machine()
+    untouched = Machine()
     published: list[Any] = []
     machine.topics.listen(published.append)
     machine.apply(entries(kept(b"bad")))

@@ -182,7 +182,8 @@ def test_the_folders_of_the_root_are_listed_without_reading_their_keys(
 ) -> None:
     put(replica, b"a", b"a0", b"\xff/1", b"\xff/2", *(b"a/%d" % number for number in range(50)))
     monkeypatch.setattr("registry.state.key_listings._SKIP_AFTER", 2)
-    read, cut = [], KvKeys._cut
+    read = []
+    cut = KvKeys._cut
     monkeypatch.setattr(KvKeys, "_cut", lambda self, key: read.append(key) or cut(self, key))
     index, names = KvKeys(separator=b"/").run(replica.machine.reader)
     assert (index, names) == (replica.index, [b"a", b"a/", b"a0", b"\xff/"])

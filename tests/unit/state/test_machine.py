@@ -156,7 +156,8 @@ def test_a_command_that_cannot_be_encoded_is_rejected(command: Any) -> None:
 
 def test_a_refused_command_changes_nothing() -> None:
     """The registration writes its node and is then refused because of its check."""
-    replica, untouched = Replica(), Replica()
+    replica = Replica()
+    untouched = Replica()
     bad = Register(node="n", address="1.2.3.4", checks=(Check(check_id="c", service_id="none"),))
     (refused,) = replica.machine.apply([command_entry(1, bad)])
     assert "Missing service registration" in refused.reason
@@ -207,7 +208,8 @@ def commands() -> st.SearchStrategy[Command]:
 
 def stamped_log(changes: list[tuple[Command, int]]) -> list[Entry]:
     """Log entries whose clock advances by the given number of seconds before each command."""
-    now_ms, entries = START_MS, []
+    now_ms = START_MS
+    entries = []
     for index, (command, seconds) in enumerate(changes, 1):
         now_ms += seconds * 1000
         stamped = msgspec.structs.replace(command, now_ms=now_ms)
@@ -225,7 +227,8 @@ def test_the_same_log_gives_the_same_bytes(log: list[Entry], group: int, cut: in
     whole = StateMachine(MemoryStore(), report=log_failure)
     expected = [result for entry in log for result in whole.apply([entry])]
     store = MemoryStore()
-    results, dumps = [], {}
+    results = []
+    dumps = {}
     for at in range(0, len(log), group):
         machine = StateMachine(store, report=log_failure)
         results += machine.apply(log[at : at + group])
@@ -302,7 +305,8 @@ def test_the_chunks_of_a_dump_may_be_split_anywhere(
     size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("registry.state.backup.dump._FRAME_BYTES", 500)  # several frames
-    source, target = filled(), Replica()
+    source = filled()
+    target = Replica()
     target.apply_all([KvSet(key=b"key/old"), KvSet(key=b"zzz")])
     target.apply_all([Register(node="n", address="1.1.1.1"), SessionCreate(node="n")])
     target.machine.restore(cut_in(source.dump(), size))
@@ -312,7 +316,8 @@ def test_the_chunks_of_a_dump_may_be_split_anywhere(
 
 
 def test_a_dump_does_not_contain_later_changes() -> None:
-    source, target = filled(3), Replica()
+    source = filled(3)
+    target = Replica()
     before = source.checksum()
     snapshot = source.machine._store.snapshot()
     chunks = source.machine.dump(snapshot)
@@ -324,7 +329,8 @@ def test_a_dump_does_not_contain_later_changes() -> None:
 
 
 def test_a_restore_wakes_all_readers_and_raises_the_generation() -> None:
-    source, target = filled(1), Replica()
+    source = filled(1)
+    target = Replica()
     published: list[frozenset[Topic]] = []
     target.machine.topics.listen(published.append)
     target.machine.restore([source.dump()])
@@ -374,7 +380,8 @@ def test_a_dump_with_keys_outside_the_state_is_rejected() -> None:
 
 
 def test_a_prepared_state_is_invisible_until_it_is_installed() -> None:
-    source, target = filled(), filled(2)
+    source = filled()
+    target = filled(2)
     before = target.checksum()
     prepared = target.machine.prepare([source.dump()])
     assert (target.checksum(), target.machine.generation) == (before, 0)

@@ -29,7 +29,8 @@ BOUNDS = st.tuples(KEYS, st.none() | KEYS, st.booleans(), st.none() | st.integer
 
 
 def store_of(pairs: dict[bytes, bytes]) -> MemoryStore:
-    store, batch = MemoryStore(), Batch()
+    store = MemoryStore()
+    batch = Batch()
     for key, value in pairs.items():
         batch.put(key, value)
     store.write(batch)
@@ -71,7 +72,8 @@ def test_reads_and_the_batch_have_the_changes_over_the_store(
     changes: list[Change],
     bounds: list[tuple[bytes, bytes | None, bool, int | None]],
 ) -> None:
-    store, model = store_of(pairs), dict(pairs)
+    store = store_of(pairs)
+    model = dict(pairs)
     overlay = Overlay(store)
     for number, (key, value) in enumerate(changes):
         change(overlay, model, key, value)
@@ -95,7 +97,8 @@ def test_a_rollback_restores_the_earlier_changes(
     undone: list[Change],
     scanned: bool,
 ) -> None:
-    overlay, expected = Overlay(store_of(pairs)), Overlay(store_of(pairs))
+    overlay = Overlay(store_of(pairs))
+    expected = Overlay(store_of(pairs))
     for key, value in before:
         change(overlay, {}, key, value)
         change(expected, {}, key, value)

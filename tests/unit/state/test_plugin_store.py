@@ -57,7 +57,8 @@ def test_a_full_store_refuses_until_a_key_is_deleted(filling: list[StoreWrite]) 
 
 
 def test_a_snapshot_has_the_keys() -> None:
-    first, second = Replica(), Replica()
+    first = Replica()
+    second = Replica()
     first.apply(put("a"))
     second.restore(first.dump())
     assert second.ask(StoreList(plugin="p")) == [StoreEntry("a", b"1", 1)]

@@ -169,13 +169,15 @@ def test_results_are_the_same_while_locks_are_being_released(
     monkeypatch.setattr(kv, "_SKIP_AFTER", 1)
     times_due = 0
     for number in range(HISTORIES):
-        whole, pieces = Replica(), Replica()
+        whole = Replica()
+        pieces = Replica()
         history = Histories(random.Random(f"{SEED} {number}"))
         for replica in (whole, pieces):
             replica.apply(Register(node="n", address="10.0.0.1"))
         for _ in range(COMMANDS_EACH):
             command = history.draw()
-            expected, found = result_of(whole, command, 1000), result_of(pieces, command, 1)
+            expected = result_of(whole, command, 1000)
+            found = result_of(pieces, command, 1)
             times_due += is_release_due(pieces.machine.reader)
             if not isinstance(command, KvRelease):
                 where = f"REGISTRY_RELEASES_SEED={SEED}, history {number}: {command}"

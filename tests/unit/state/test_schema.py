@@ -35,7 +35,8 @@ def test_the_listeners_run_in_a_fixed_order() -> None:
 
 
 def test_a_listener_runs_once_whatever_its_name() -> None:
-    own, importing = ModuleType("own"), ModuleType("importing")
+    own = ModuleType("own")
+    importing = ModuleType("importing")
     vars(own)["after_comand"] = vars(importing)["imported"] = Listener(print)
     schema = Schema(*SCHEMA.modules, own)
     schema.add(importing)

@@ -95,7 +95,8 @@ def test_a_session_is_stored_with_all_its_fields(replica: Replica) -> None:
 
 def test_stamping_replaces_the_id_of_the_client() -> None:
     command = SessionCreate(id=UNKNOWN, node="n1")
-    first, second = command.stamped(1), command.stamped(1)
+    first = command.stamped(1)
+    second = command.stamped(1)
     assert len({first.id, second.id, UNKNOWN}) == 3
     assert not loose_uuid_error(first.id)
 
@@ -306,7 +307,8 @@ def test_acquiring_again_with_the_same_value_changes_nothing(replica: Replica) -
 
 
 def test_another_session_does_not_get_a_held_lock(replica: Replica) -> None:
-    first, second = create(replica), create(replica)
+    first = create(replica)
+    second = create(replica)
     lock(replica, first)
     before = entry_of(replica)
     assert lock(replica, second, value=b"w") is False
@@ -315,7 +317,8 @@ def test_another_session_does_not_get_a_held_lock(replica: Replica) -> None:
 
 
 def test_the_lock_index_counts_acquisitions(replica: Replica) -> None:
-    first, second = create(replica), create(replica)
+    first = create(replica)
+    second = create(replica)
     for number, session in enumerate((first, second, first), 1):
         assert lock(replica, session) is True
         entry = entry_of(replica)
@@ -429,7 +432,8 @@ def test_keys_cannot_be_locked_during_the_lock_delay(
 
 
 def test_an_explicit_release_has_no_lock_delay(replica: Replica) -> None:
-    first, second = create(replica, lock_delay_ns=30 * SECOND), create(replica)
+    first = create(replica, lock_delay_ns=30 * SECOND)
+    second = create(replica)
     lock(replica, first)
     replica.apply(KvUnlock(key=b"k", session=first.id))
     assert lock(replica, second) is True
@@ -456,7 +460,9 @@ def test_removing_an_expired_lock_delay_keeps_a_later_one(replica: Replica) -> N
 
 
 def test_held_locks_are_listed_by_session(replica: Replica) -> None:
-    first, second, _ = create(replica), create(replica), create(replica)
+    first = create(replica)
+    second = create(replica)
+    _ = create(replica)
     for number in range(KEYS_NAMED_MAX + 1):
         lock(replica, first, b"many/%03d" % number)
     lock(replica, second, b"one")

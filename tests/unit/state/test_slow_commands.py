@@ -23,7 +23,9 @@ def test_no_slow_command_is_wrapped_into_one_that_runs_on_the_loop() -> None:
 
 def test_a_batch_may_have_more_slow_entries_than_the_stack_has_frames() -> None:
     """A recovery applies the log in batches that only their size limits."""
-    replica, count, limit = newest_replica(), 120, sys.getrecursionlimit()
+    replica = newest_replica()
+    count = 120
+    limit = sys.getrecursionlimit()
     data = encode_command(release("1"))
     entries = [Entry(replica.index + 1 + n, 1, EntryKind.COMMAND, data) for n in range(count)]
     sys.setrecursionlimit(len(inspect.stack(0)) + count - 10)
@@ -35,7 +37,8 @@ def test_a_batch_may_have_more_slow_entries_than_the_stack_has_frames() -> None:
 
 
 def test_a_snapshot_may_overtake_a_slow_entry() -> None:
-    leader, follower = newest_replica(), newest_replica()
+    leader = newest_replica()
+    follower = newest_replica()
     leader.apply(release("1"))
     entry = leader.log[-1]
     leader.apply(release("later"))

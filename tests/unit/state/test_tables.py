@@ -73,7 +73,8 @@ _TEXT = st.text(alphabet="\0\1ab", max_size=5)
 @given(st.sets(_TEXT, max_size=12), _TEXT)
 def test_finds_the_longest_prefix(names: set[str], text: str) -> None:
     state = Overlay(MemoryStore())
-    table, raw = Table("pets", Pet), b"raw"
+    table = Table("pets", Pet)
+    raw = b"raw"
     for name in names:
         table.put(state, Pet(name), name)
         state.put(raw + name.encode(), name.encode())

@@ -90,7 +90,8 @@ async def test_a_topic_may_be_named_twice() -> None:
 
 async def test_5000_waiters_wake_in_one_pass() -> None:
     """Each waiter runs once after one publication. There is no polling."""
-    hub, woken = TopicHub(), 0
+    hub = TopicHub()
+    woken = 0
 
     async def wait(number: int) -> None:
         nonlocal woken

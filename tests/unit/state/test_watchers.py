@@ -288,7 +288,10 @@ class Watched:
 
     def error(self, machine: StateMachine, *, is_woken: bool, may_fall: bool) -> str:
         """Read again. Returns what a waiting reader would have missed, or ""."""
-        answer, topics, index, highest = self.answer, self.topics, self.index, self.highest_index
+        answer = self.answer
+        topics = self.topics
+        index = self.index
+        highest = self.highest_index
         self._read(machine)
         self.highest_index = max(highest, self.index)
         if answer != self.answer:

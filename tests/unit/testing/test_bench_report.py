@@ -91,7 +91,8 @@ def test_the_published_page_leads_with_medians_and_losses(tmp_path: Path) -> Non
     first = results_of(put_cas=row([2], [1]), acl_put=row([1], [3]), dns_a_3=row([1], [900]))
     first.skipped = {"etcd_put": "no etcd", "on_etcd_put": "no grpc"}
     second = results_of()
-    second.etcd, second.etcd_version = {"etcd_put": row([4], [1])}, "etcd 7"
+    second.etcd = {"etcd_put": row([4], [1])}
+    second.etcd_version = "etcd 7"
     on_engine = Figures(10, cpu_us_by_agent={"s1": 7, "postgres": 3})
     second.engines = {"on_postgres_put": RowResult([on_engine], [Figures(5)])}
     page = tmp_path / "benchmarks.md"

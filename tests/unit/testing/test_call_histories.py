@@ -4,9 +4,12 @@ import pytest
 
 from support.loads.linearizability import NEVER, Call, Step, explain_calls
 
-LOCK, STEAL = Step("lock", "a", "1", "s"), Step("lock", "a", "2", "t")
-END, MISSING = Step("destroy", session="s"), Step("expect", "a")
-WRITE, WRITTEN = Step("set", "b", "1"), Step("expect", "b", content=("1", ""))
+LOCK = Step("lock", "a", "1", "s")
+STEAL = Step("lock", "a", "2", "t")
+END = Step("destroy", session="s")
+MISSING = Step("expect", "a")
+WRITE = Step("set", "b", "1")
+WRITTEN = Step("expect", "b", content=("1", ""))
 LOCKED = [Call((Step("create", session="s"), Step("create", session="t"), LOCK), 0, 1)]
 TXN = Call((Step("delete", "a"), WRITE), 2, NEVER)
 RIGHT_AND_WRONG = {

@@ -15,7 +15,9 @@ from registry.testing.log_engine import LogEngineContract, new_log
 
 SOURCE = inspect.getsource(memory_engine)
 CHECK = "(epoch, first) != (self.epoch, self.end + 1)"
-TAKE, ADD, PAUSE = "self.holder = h", "self.entries += entries", "await asyncio.sleep"
+TAKE = "self.holder = h"
+ADD = "self.entries += entries"
+PAUSE = "await asyncio.sleep"
 
 #: Part of a test's name -> a text in the engine, and a replacement that this test must notice.
 DEFECTS = {

@@ -33,7 +33,8 @@ def test_an_endpoint_of_the_agent_cannot_omit_its_permission() -> None:
 
 async def test_no_operation_serves_a_token_without_permissions(agent: Guarded) -> None:
     await agent.ok("PUT /v1/event/fire/payroll")
-    token, asked = await agent.token(), 0
+    token = await agent.token()
+    asked = 0
     tables = (item for routes in TABLES for item in routes.table.items())
     for pattern, method, route in ((path, *item) for path, each in tables for item in each.items()):
         guard = route.operations[0].requires if route.operations else None

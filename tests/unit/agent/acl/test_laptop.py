@@ -13,7 +13,8 @@ from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
 from registry.values.definitions import CheckDefinition
 
-EVIL, OWN = "http://evil.example", "http://registry.example:8500"
+EVIL = "http://evil.example"
+OWN = "http://registry.example:8500"
 
 
 @pytest.mark.parametrize(

@@ -130,10 +130,13 @@ async def test_a_stale_read_in_an_election_gets_only_the_reads_of_its_token(poli
 
 async def test_a_cut_off_server_does_not_undo_a_known_revocation() -> None:
     cluster = Cluster()
-    cluster.grants, cluster.index = {}, 8
+    cluster.grants = {}
+    cluster.index = 8
     with pytest.raises(TokenNotFound):
         await cluster.allows()
-    cluster.grants, cluster.index, cluster.has_leader = {"t": GRANT}, 7, False
+    cluster.grants = {"t": GRANT}
+    cluster.index = 7
+    cluster.has_leader = False
     answer = cluster.read
 
     async def only_stale(query: ResolveToken, options: ReadOptions) -> ReadResult:
@@ -151,7 +154,8 @@ async def test_old_permissions_end_when_a_server_without_leader_has_newer_ones()
     cluster = Cluster()
     assert await cluster.allows()
     await cluster.clock.advance(3600)
-    cluster.grants["t"], cluster.has_leader = Grant("accessor"), False
+    cluster.grants["t"] = Grant("accessor")
+    cluster.has_leader = False
     assert not (await cluster.resolver.stale_permissions("t")).allows("operator", "", "read")
     cluster.error = NoLeader()
     assert not await cluster.allows()
@@ -239,14 +243,16 @@ async def test_a_failed_renewal_concerns_only_its_token(monkeypatch: pytest.Monk
     cluster.grants["other"] = GRANT
     hit = partial(cluster.resolver.permissions, for_cache_hit=True)
     async with running(cluster.resolver):
-        before, _ = await hit("t"), await hit("other")
+        before = await hit("t")
+        _ = await hit("other")
         await cluster.clock.advance(31)
         cluster.error = Overloaded("rpc rate limit exceeded")
         with pytest.raises(Overloaded):
             await hit("t")
         cluster.error = NoLeader()
         assert await hit("t") is before
-        cluster.error, cluster.grants = None, {}
+        cluster.error = None
+        cluster.grants = {}
         with pytest.raises(TokenNotFound):
             await hit("other")
 
@@ -263,7 +269,8 @@ async def test_no_outage_extends_a_forgotten_token() -> None:
 async def test_a_changed_token_is_known_again_before_its_next_request(changes: int) -> None:
     """The second change overtakes the answer that the first has asked for."""
     cluster = Cluster()
-    read, arrives = cluster.read, asyncio.Event()
+    read = cluster.read
+    arrives = asyncio.Event()
 
     async def read_slowly(query: ResolveToken, options: ReadOptions) -> ReadResult:
         found = await read(query, options)

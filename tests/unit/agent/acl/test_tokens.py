@@ -55,7 +55,8 @@ async def test_the_initial_management_token(secret: str) -> None:
 
 
 async def test_dns_and_watches_use_the_default_token(tmp_path: Path) -> None:
-    own, default = tmp_path / "own", tmp_path / "default"
+    own = tmp_path / "own"
+    default = tmp_path / "default"
     own.touch()
     default.touch()
     watches = [
@@ -161,7 +162,8 @@ async def test_the_node_and_remote_exec_use_the_agent_token() -> None:
         await agent.until("/v1/coordinate/nodes")
         session = (await agent.ok("PUT /v1/session/create"))["ID"]
         await agent.ok(f"PUT /v1/kv/_rexec/{session}/job", body={"Command": "exit 3"})
-        fire, job = "PUT /v1/event/fire/_rexec", {"Prefix": "_rexec", "Session": session}
+        fire = "PUT /v1/event/fire/_rexec"
+        job = {"Prefix": "_rexec", "Session": session}
         assert await agent.status(fire, "", job) == 403
         await agent.ok(fire, body=job)
         assert await agent.until(f"/v1/kv/_rexec/{session}/test-node/exit?raw") == 3

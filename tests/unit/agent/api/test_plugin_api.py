@@ -170,7 +170,8 @@ async def test_catalog_and_health() -> None:
 async def test_a_registration_needs_the_rules_for_all_that_it_changes() -> None:
     rules = Rule("node", "write", "db1"), Rule("service", "write", "db")
     async with started(*rules) as (api, agent):
-        theirs, mine = str(uuid.uuid4()), str(uuid.uuid4())
+        theirs = str(uuid.uuid4())
+        mine = str(uuid.uuid4())
         body = {"Node": "web1", "ID": theirs, "Address": "10.0.0.2"}
         await agent.http.put("/v1/catalog/register", json=body)
         proxy = Service(
@@ -217,7 +218,8 @@ async def _passes(api: Api) -> bool:
 
 @pytest.mark.slow
 async def test_a_local_service_and_its_token_are_not_stored(tmp_path: Path) -> None:
-    plugin, arguments = ActingPlugin(*EVERYTHING), ("-server", "-bootstrap")
+    plugin = ActingPlugin(*EVERYTHING)
+    arguments = ("-server", "-bootstrap")
     async with agent_in_process({"mine": plugin}, arguments=arguments, data_dir=tmp_path) as agent:
         await agent.http.put("/v1/agent/service/register", json={"Name": "stored"})
         await (await plugin.api()).agent.register({"Name": "web", "Check": {"TTL": "1h"}})
@@ -327,7 +329,8 @@ async def test_registry_permissions() -> None:
 
 
 async def test_many_watches_run_on_the_loop_of_the_plugin_and_end_with_their_task() -> None:
-    plugin, seen = ActingPlugin(*EVERYTHING), list[bytes | None]()
+    plugin = ActingPlugin(*EVERYTHING)
+    seen = list[bytes | None]()
 
     async def follow(api: Api, number: int) -> None:
         async for entry in api.kv.get(f"key{number % 100}").watch():

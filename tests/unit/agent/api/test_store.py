@@ -13,7 +13,8 @@ from support.plugins.acting_plugin import EVERYTHING, ActingPlugin
 
 
 async def test_a_plugin_has_keys_of_its_own() -> None:
-    mine, other = ActingPlugin(), ActingPlugin(*EVERYTHING)
+    mine = ActingPlugin()
+    other = ActingPlugin(*EVERYTHING)
     async with agent_in_process({"mine": mine, "other": other}) as agent:
         store = (await mine.context()).store
         async with aclosing(store.get("a").watch()) as changes:

@@ -62,7 +62,8 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContex
     """Return a server's TLS context, and the file to trust; the certificate is for
     `shop.example`."""
     root = tmp_path_factory.mktemp("tls")
-    key, path = root / "key.pem", root / "cert.pem"
+    key = root / "key.pem"
+    path = root / "cert.pem"
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
     name = ["-subj", "/CN=shop", "-addext", "subjectAltName=DNS:shop.example"]
     files = ["-keyout", str(key), "-out", str(path)]

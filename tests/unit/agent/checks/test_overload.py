@@ -59,7 +59,9 @@ class Agent:
     """Runs probes with a timeout of one second."""
 
     def __init__(self, group: asyncio.TaskGroup) -> None:
-        self.clock, self.metrics, self.group = ManualClock(), Metrics(), group
+        self.clock = ManualClock()
+        self.metrics = Metrics()
+        self.group = group
         self.probes = Probes(self.metrics, self.clock)
         self.tasks: list[asyncio.Task[Any]] = []
 
@@ -140,7 +142,8 @@ async def test_it_is_also_critical_if_the_agent_stalls_all_the_time() -> None:
 async def test_a_response_that_arrives_during_a_stall_counts(
     dialer: Dialer, listener: socket.socket, before_s: float
 ) -> None:
-    loop, url = asyncio.get_running_loop(), f"http://127.0.0.1:{listener.getsockname()[1]}"
+    loop = asyncio.get_running_loop()
+    url = f"http://127.0.0.1:{listener.getsockname()[1]}"
     async with an_agent() as agent:
         probe = agent.probe(runner_of(dialer, HTTP=url))
         with (await loop.sock_accept(listener))[0] as sock:
@@ -184,7 +187,8 @@ async def test_checks_that_are_due_together_start_in_groups() -> None:
 async def test_the_timeout_starts_with_the_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(open_files, "outgoing_max", lambda _: 2)
     async with an_agent() as agent:
-        hanging, healthy = Target(), Target()
+        hanging = Target()
+        healthy = Target()
         for _ in range(4):
             agent.probe(hanging)
         probe = agent.probe(healthy)
@@ -286,7 +290,8 @@ def test_no_local_port_is_told_from_no_local_address(address: str, is_own: bool)
 async def test_only_the_lookup_of_a_name_counts_not_the_wait_for_a_thread(
     listener: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers, names = threading.Event(), []
+    answers = threading.Event()
+    names = []
 
     def look_up(host: str) -> list[str]:
         names.append(host)

@@ -60,7 +60,8 @@ async def running(
     runner: object, definition: CheckDefinition, clock: ManualClock, report: Report
 ) -> AsyncIterator[None]:
     check, rng = LocalCheck(definition, "", "api", runner), random.Random(1)  # type: ignore[arg-type]
-    starts, probes = StartQueue(clock, rng), Probes(Metrics(), LoopClock())
+    starts = StartQueue(clock, rng)
+    probes = Probes(Metrics(), LoopClock())
     async with asyncio.TaskGroup() as group:
         task = group.create_task(
             run_check(
@@ -72,7 +73,9 @@ async def running(
 
 
 async def test_runs_at_its_interval() -> None:
-    clock, runner, reported = ManualClock(), Scripted(PASS), []
+    clock = ManualClock()
+    runner = Scripted(PASS)
+    reported = []
     async with running(
         runner, CheckDefinition(id="c", interval_ns=10 * SECOND), clock, reported.append
     ):
@@ -86,7 +89,8 @@ async def test_runs_at_its_interval() -> None:
 
 
 async def test_never_overlaps_itself() -> None:
-    clock, runner = ManualClock(), Scripted(PASS)
+    clock = ManualClock()
+    runner = Scripted(PASS)
     runner.gate = asyncio.Event()
     async with running(
         runner, CheckDefinition(id="c", interval_ns=SECOND), clock, lambda result: None
@@ -120,7 +124,8 @@ def test_thresholds(thresholds: tuple[int, int, int], results: str, statuses: st
         failures_before_critical=thresholds[2],
     )
     first, *others = ({"p": PASS, "w": WARN, "c": FAIL}[letter] for letter in results)
-    check, found = LocalCheck(definition, "", "api", status=first.status), ""
+    check = LocalCheck(definition, "", "api", status=first.status)
+    found = ""
     for result in others:
         if counted := counted_result(check, result):
             check.status = counted.status
@@ -129,7 +134,9 @@ def test_thresholds(thresholds: tuple[int, int, int], results: str, statuses: st
 
 
 async def test_results_below_the_threshold_are_not_reported() -> None:
-    clock, runner, reported = ManualClock(), Scripted(FAIL, PASS, PASS, PASS), []
+    clock = ManualClock()
+    runner = Scripted(FAIL, PASS, PASS, PASS)
+    reported = []
     definition = CheckDefinition(id="c", interval_ns=SECOND, success_before_passing=3)
     async with running(runner, definition, clock, reported.append):
         await clock.advance(1)
@@ -180,7 +187,9 @@ class Following:
 
 
 async def test_a_follower_is_restarted_after_it_fails() -> None:
-    clock, runner, reported = ManualClock(), Following(), []
+    clock = ManualClock()
+    runner = Following()
+    reported = []
     async with running(runner, CheckDefinition(id="c"), clock, reported.append):
         await clock.settle()
         assert reported == [CheckResult("critical", "lost it")]
@@ -189,7 +198,8 @@ async def test_a_follower_is_restarted_after_it_fails() -> None:
 
 
 async def test_scheduler_replaces_and_stops_jobs() -> None:
-    scheduler, log = CheckScheduler(), []
+    scheduler = CheckScheduler()
+    log = []
 
     def job(name: str) -> Callable[[], object]:
         async def work() -> None:

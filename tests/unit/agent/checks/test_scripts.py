@@ -49,7 +49,8 @@ async def run(text: str, timeout_ns: int = 10 * SECOND) -> CheckResult:
 
 async def output_at_timeout(text: str, timeout_ns: int, is_ready: Callable[[], bool]) -> str:
     """Run a script. Its time stands still until `is_ready`, however slowly it starts."""
-    clock, runner = ManualClock(), script.ScriptRunner(shell(text))
+    clock = ManualClock()
+    runner = script.ScriptRunner(shell(text))
 
     async def has_ended() -> bool:
         await clock.advance(0.1)

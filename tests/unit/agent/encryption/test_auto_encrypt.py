@@ -64,7 +64,8 @@ async def test_a_client_agent_gets_uses_and_renews_its_certificate(
         assert (await client.http.put("/v1/kv/a", content=b"1")).text == "true"
         file = tmp_path / "web/auto_encrypt/agent.pem"
         assert file.stat().st_mode & 0o777 == 0o600
-        first, texts = await shown("web.example"), set[str]()
+        first = await shown("web.example")
+        texts = set[str]()
         await until(lambda: texts.add(file.read_text()) or len(texts) > 2)
         assert await shown("10.1.2.3") != first
 
@@ -136,7 +137,8 @@ async def test_a_client_without_certificate_needs_node_write_and_can_do_nothing_
 async def test_even_the_key_of_the_issuing_authority_makes_no_server(
     name: str, authority: FileAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stolen, trust = FileAuthority(tmp_path / "stolen"), {"ca_file": str(authority.file)}
+    stolen = FileAuthority(tmp_path / "stolen")
+    trust = {"ca_file": str(authority.file)}
     monkeypatch.setattr(issuer, "new_key", lambda: stolen.key)
     async with agent_in_process(config=authority.issue() | ISSUING) as server:
         async with connected(server, dialling_for(TlsPurpose.APPLYING, trust)) as connection:

@@ -64,7 +64,8 @@ async def test_a_relay_between_three_servers_sees_a_value_only_without_encryptio
     protection: str, authority: FileAuthority, tmp_path: Path
 ) -> None:
     keys = {"none": {}, "tls": authority.issue() | VERIFY, "gossip key": ENCRYPT}[protection]
-    relay, front = RecordingRelay(), loopback_address()
+    relay = RecordingRelay()
+    front = loopback_address()
     keys = keys | {"server": True, "bootstrap_expect": 3}
     keys |= dict.fromkeys(("advertise_addr", "serf_lan", "serf_wan"), front)
     servers: list[InProcessAgent] = []
@@ -122,7 +123,8 @@ async def test_a_server_with_a_wildcard_tells_servers_from_clients(
 async def test_a_reload_replaces_certificate_and_authority(
     authority: FileAuthority, tmp_path: Path
 ) -> None:
-    files, new = authority.issue(), FileAuthority(tmp_path / "new").issue()
+    files = authority.issue()
+    new = FileAuthority(tmp_path / "new").issue()
     old = security_of(files | VERIFY)
     async with agent_in_process(config=files | VERIFY) as server:
         for key in ("cert_file", "key_file", "ca_file"):
@@ -176,7 +178,8 @@ async def test_a_reload_makes_an_agent_refuse_a_server_without_tls(
 async def test_datacenters_reach_each_other_after_a_key_rotation(
     authority: FileAuthority, tmp_path: Path
 ) -> None:
-    keys, new = VERIFY | ENCRYPT, b64encode(OTHER_KEY).decode()
+    keys = VERIFY | ENCRYPT
+    new = b64encode(OTHER_KEY).decode()
     second = authority.issue("server.dc2.consul") | keys | {"datacenter": "dc2"}
     async with (
         agent_in_process(config=authority.issue() | keys) as here,

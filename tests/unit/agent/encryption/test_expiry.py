@@ -36,7 +36,8 @@ def days_left(keys: Mapping[str, Any]) -> dict[str, int]:
 
 
 def test_only_the_authorities_count_that_the_agent_depends_on(tmp_path: Path) -> None:
-    old, new = FileAuthority(tmp_path / "old", days=5), FileAuthority(tmp_path / "new", days=900)
+    old = FileAuthority(tmp_path / "old", days=5)
+    new = FileAuthority(tmp_path / "new", days=900)
     both = tmp_path / "both.pem"
     both.write_text(old.file.read_text() + new.file.read_text())
     bundle = {"ca_file": str(both)}
@@ -66,7 +67,8 @@ async def test_the_warning_begins_30_days_before_the_end_and_is_repeated(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     keys = FileAuthority(tmp_path, days=900).issue(minutes=40 * DAY_MINUTES) | {"node_name": "a"}
-    clock, announced = ManualClock(wall=time.time()), list[Mapping[str, str]]()
+    clock = ManualClock(wall=time.time())
+    announced = list[Mapping[str, str]]()
     config = config_of(keys)
     async with running(ExpiryWarnings(lambda: config, announced.append, Metrics(), clock)):
         await until(clock.pending)
@@ -86,7 +88,8 @@ async def test_the_warning_begins_30_days_before_the_end_and_is_repeated(
 
 
 async def test_the_gauges_of_a_removed_certificate_do_not_stay(tmp_path: Path) -> None:
-    config, metrics = config_of(FileAuthority(tmp_path).issue()), Metrics()
+    config = config_of(FileAuthority(tmp_path).issue())
+    metrics = Metrics()
 
     def shown() -> list[float]:
         return [each["Value"] for each in metrics.summary()["Gauges"] if ".tls." in each["Name"]]
@@ -135,7 +138,8 @@ async def test_other_agents_show_a_warning_until_a_reload_brings_a_new_certifica
             return [text.split(",")[0] for text in answer["Warnings"]]
 
         def gauges() -> tuple[int, float]:
-            found, name = b.node.resources.metrics.gauges(), "consul.agent.tls.cert"
+            found = b.node.resources.metrics.gauges()
+            name = "consul.agent.tls.cert"
             return round(found[f"{name}.expiry", ()] / DAY_S), found[f"{name}.expiring", ()]
 
         (shown,) = await listed(a, 1)
@@ -158,10 +162,8 @@ async def test_an_expired_certificate_is_named_at_the_start_and_in_errors(
     files = {
         name: authority.issue(minutes=-1 if name == expired else 99 * DAY_MINUTES) for name in "ab"
     }
-    server, client = (
-        {"server": True, "bootstrap": True},
-        {"performance": {"rpc_hold_timeout": "100ms"}},
-    )
+    server = {"server": True, "bootstrap": True}
+    client = {"performance": {"rpc_hold_timeout": "100ms"}}
     async with (
         member(tmp_path / "a", files["a"] | VERIFY | server, None) as a,
         member(tmp_path / "b", files["b"] | VERIFY | client, a) as b,

@@ -35,7 +35,8 @@ def exchange(dialler: Any, acceptor: Any, text: bytes = b"call") -> bytes:
     """Send `text` to an acceptor that repeats it. Returns what the dialler receives."""
     received = b""
     for _ in ROUND_TRIPS:
-        echo, text = acceptor.receive(dialler.send(text)), b""
+        echo = acceptor.receive(dialler.send(text))
+        text = b""
         received += dialler.receive(acceptor.send(echo))
     return received
 
@@ -64,7 +65,8 @@ def test_the_key_encrypts_unless_tls_is_enough(
     elif case == "TLS 1.2":
         ours.rules.dialling.maximum_version = ssl.TLSVersion.TLSv1_2
     theirs.lan_keys = lambda: [OTHER_KEY, KEY]
-    dialler, acceptor = dialler_of(ours), AcceptingChannel(theirs)
+    dialler = dialler_of(ours)
+    acceptor = AcceptingChannel(theirs)
     assert exchange(dialler, acceptor) == b"call"
     assert type(dialler._keyed) is type(acceptor._keyed) is layer
     assert dialler.has_gossip_key
@@ -85,7 +87,8 @@ class Middle:
         assert security.rules.accepting is not None
         assert security.rules.dialling is not None
         self._front = TlsLayer(security.rules.accepting)
-        self._back, self._acceptor = TlsLayer(security.rules.dialling), acceptor
+        self._back = TlsLayer(security.rules.dialling)
+        self._acceptor = acceptor
         self.seen = b""
 
     def receive(self, data: bytes) -> bytes:
@@ -97,7 +100,8 @@ class Middle:
 
 
 def test_a_certificate_is_not_enough_to_relay_the_proof_of_the_key(keys: dict[str, Any]) -> None:
-    security, stolen = security_of(keys), security_of(keys | {"encrypt": ""})
+    security = security_of(keys)
+    stolen = security_of(keys | {"encrypt": ""})
     middle = Middle(stolen, AcceptingChannel(security))
     with pytest.raises(RemoteProtocolError, match="not in the keyring"):
         exchange(dialler_of(security), middle, b"a secret token")
@@ -114,7 +118,8 @@ def test_a_certificate_is_not_enough_to_relay_the_proof_of_the_key(keys: dict[st
 def test_a_proof_cannot_be_sent_back(keys: dict[str, Any]) -> None:
     security = security_of(keys)
     assert security.rules.accepting is not None
-    dialler, mirror = dialler_of(security), TlsLayer(security.rules.accepting)
+    dialler = dialler_of(security)
+    mirror = TlsLayer(security.rules.accepting)
     mirror.receive(dialler.send(b"a secret token"))
     dialler.receive(mirror.send(b""))
     proof = mirror.receive(dialler.send(b"")).removeprefix(PROOF_MARK)

@@ -68,7 +68,8 @@ async def outcome(dialler: Keys, acceptor: Keys) -> str:
 async def test_a_caller_needs_a_certificate_of_the_authority(
     key: str, authority: FileAuthority, tmp_path: Path
 ) -> None:
-    server, trust = authority.issue() | {key: True}, {"ca_file": str(authority.file)}
+    server = authority.issue() | {key: True}
+    trust = {"ca_file": str(authority.file)}
     foreign = FileAuthority(tmp_path / "other").issue() | trust
     assert await outcome(authority.issue("client.dc1.consul"), server) == "encrypted"
     assert "without a greeting" in await outcome({}, server)

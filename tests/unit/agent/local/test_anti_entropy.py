@@ -137,7 +137,8 @@ async def test_missing_tags_are_none_in_the_catalog(
 ) -> None:
     await local.add_service(service("web", ttl("c")))
     await sync.flush()
-    found, check = (await catalog.services())["web"], (await catalog.checks())["c"]
+    found = (await catalog.services())["web"]
+    check = (await catalog.checks())["c"]
     assert (found.tags, check.service_tags) == (None, None)
 
 
@@ -326,7 +327,8 @@ async def test_a_full_sync_reverts_changes_by_other_clients(
         Register(node="n1", skip_node_update=True, service=Service(id="alien", name="alien"))
     )
     await sync.sync_full()
-    services, checks = await catalog.services(), await catalog.checks()
+    services = await catalog.services()
+    checks = await catalog.checks()
     assert sorted(services) == ["db", "web"]
     assert (services["db"].port, services["web"].port) == (0, 80)
     assert {name: check.status for name, check in checks.items()} == {
@@ -713,7 +715,9 @@ async def test_no_write_is_in_flight_after_a_stop(
     monkeypatch: pytest.MonkeyPatch,
     is_answered: bool,
 ) -> None:
-    sent, answer, write = asyncio.Event(), asyncio.Event(), catalog.write
+    sent = asyncio.Event()
+    answer = asyncio.Event()
+    write = catalog.write
 
     async def slow_write(command: Command) -> Any:
         sent.set()

@@ -67,7 +67,8 @@ def random_changes(local: LocalState, seed: int) -> Iterator[Awaitable[object]]:
     rng = random.Random(seed)
     for _ in range(1000):
         name, owner, check = map(rng.choice, ("xy", "abcde", "12345"))
-        both, of_service = partial(authorize, name, owner, check), partial(authorize, name, owner)
+        both = partial(authorize, name, owner, check)
+        of_service = partial(authorize, name, owner)
         match rng.randrange(7):
             case 0 | 1 as replaces:
                 definition = service(name, ttl(check), id=owner)
@@ -85,7 +86,8 @@ def random_changes(local: LocalState, seed: int) -> Iterator[Awaitable[object]]:
 
 
 async def test_groups_equal_changes_one_by_one(writes: Writes) -> None:
-    grouped, plain = make_local(ManualClock()), make_local(ManualClock())
+    grouped = make_local(ManualClock())
+    plain = make_local(ManualClock())
     results = await asyncio.gather(*random_changes(grouped, 1), return_exceptions=True)
     assert max(map(len, writes)) > 2
     stored = [change for write in writes for change in write]

@@ -29,7 +29,9 @@ class Host:
     local: LocalState
 
     def __init__(self, data_dir: Path, clock: ManualClock, *, uses_files: bool) -> None:
-        self.data_dir, self.clock, self.uses_files = data_dir, clock, uses_files
+        self.data_dir = data_dir
+        self.clock = clock
+        self.uses_files = uses_files
         self.status = "passing"
         self.runs: list[float] = []
         self.stack = AsyncExitStack()

@@ -37,7 +37,8 @@ async def reload(local: LocalState, services: Any, checks: Any) -> DefinitionCha
 
 
 async def test_a_reload_changes_only_differences(local: LocalState) -> None:
-    web, db = service("web", ttl("w")), service("db", ttl("d"))
+    web = service("web", ttl("w"))
+    db = service("db", ttl("d"))
     node = ttl("node")
     await local.start([web, db], [node])
     for check_id in ("w", "d", "node"):

@@ -25,7 +25,10 @@ class Program:
     """The target of an hourly check."""
 
     def __init__(self, clock: ManualClock) -> None:
-        self.clock, self.status, self.runs, self.run_s = clock, "passing", 0, 0
+        self.clock = clock
+        self.status = "passing"
+        self.runs = 0
+        self.run_s = 0
         kinds = {**KINDS, "tcp": replace(KINDS["tcp"], create=lambda _: self)}
         self.local = LocalState(CONFIG, kinds.get, None, None, clock, random.Random(1))
 
@@ -88,7 +91,8 @@ async def test_early_runs_slow_down_and_go_on_until_the_check_passes(program: Pr
 async def test_one_of_two_ttls_needs_a_heartbeat_also_behind_an_alias(
     clock: ManualClock, tmp_path: Path
 ) -> None:
-    since, web = clock.monotonic(), service("web", *(ttl(it, status="passing") for it in "ab"))
+    since = clock.monotonic()
+    web = service("web", *(ttl(it, status="passing") for it in "ab"))
     await clock.advance(1)
     for _ in ("start", "restart"):
         local = make_local(clock, data_dir=tmp_path)

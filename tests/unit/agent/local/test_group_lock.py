@@ -7,7 +7,8 @@ from registry.agent.local.group_lock import GroupLock
 
 
 async def test_a_group_leaves_together() -> None:
-    lock, done = GroupLock(), set[int]()
+    lock = GroupLock()
+    done = set[int]()
 
     async def work(group: int) -> None:
         async with lock.unless(partial(done.__contains__, group)):
@@ -17,7 +18,8 @@ async def test_a_group_leaves_together() -> None:
                 await asyncio.sleep(0)
                 done.add(group)
 
-    everyone, iterations = asyncio.gather(*(work(n // 50) for n in range(100))), 0
+    everyone = asyncio.gather(*(work(n // 50) for n in range(100)))
+    iterations = 0
     while not everyone.done():
         iterations += 1
         await asyncio.sleep(0)

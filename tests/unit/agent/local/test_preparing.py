@@ -38,7 +38,9 @@ async def test_scripts_need_permission(
     clock: ManualClock, settings: AgentConfig, source: str, text: str
 ) -> None:
     local = LocalState(settings, KINDS.get, clock=clock)
-    check, web, is_api = script("c"), service("web", script("c")), source == "api"
+    check = script("c")
+    web = service("web", script("c"))
+    is_api = source == "api"
     refusal = DefinitionRefused if is_api else ConfigError
     if not text:
         await (local.add_check(check) if is_api else local.start([], [check]))

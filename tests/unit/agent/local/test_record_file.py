@@ -47,7 +47,8 @@ def test_a_crash_keeps_whole_changes(path: Path) -> None:
 
 
 def test_a_failed_write_has_no_effect(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    file, write = opened(path), os.pwrite
+    file = opened(path)
+    write = os.pwrite
     file.append([change(a=1)])
 
     def all_but_one_byte(descriptor: int, data: bytes, offset: int) -> int:
@@ -78,7 +79,8 @@ def test_the_file_stays_small(path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 @needs_linux("/dev/full")
 def test_removals_succeed_on_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record_file, "RESERVE_BYTES", 100)
-    file, write = opened(path), os.pwrite
+    file = opened(path)
+    write = os.pwrite
     file.append([change(a=1, b=2, c=3)])
     size = path.stat().st_size
 

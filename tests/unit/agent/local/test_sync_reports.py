@@ -33,7 +33,8 @@ async def test_only_a_large_fleet_spreads_its_syncs(
         sync_reports, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": sleep})
     )
     sync = Mock(blocked=(), blocked_changed=asyncio.Event(), next_full=Mock(side_effect=EOFError))
-    backend, rng = Mock(ask=ask), random.Random(1)
+    backend = Mock(ask=ask)
+    rng = random.Random(1)
     local = Mock(adjustments={}, services={})
     for _ in range(agents):
         waits_s.append(0)
@@ -83,10 +84,8 @@ async def test_an_agent_that_stays_unknown_syncs_once(
 ) -> None:
     monkeypatch.setattr(sync_reports, "retry_pause_s", Mock(return_value=0))
     sync = Mock(blocked=(), blocked_changed=asyncio.Event())
-    backend, rng = (
-        Mock(ask=AsyncMock(side_effect=[error("no")] * times + [EOFError])),
-        random.Random(1),
-    )
+    backend = Mock(ask=AsyncMock(side_effect=[error("no")] * times + [EOFError]))
+    rng = random.Random(1)
     with pytest.raises(EOFError):
         await sync_reports.SyncReports(sync, backend, AgentProof(), lambda: 20, rng, Mock()).run()
     assert sync.trigger_full.call_count == count

@@ -59,7 +59,8 @@ def test_a_plain_agent_loads_only_what_its_role_needs(tmp_path: Path) -> None:
         client = AgentProcess(tmp_path / "client", arguments=joining, name="c", prefix=verbose)
         stack.callback(client.kill)
         assert client.start().client.kv_put("a", b"b")
-    of_server, of_client = loaded_modules(server), loaded_modules(client)
+    of_server = loaded_modules(server)
+    of_client = loaded_modules(client)
     assert {"rocksdict", "registry.raft.core"} <= of_server
     assert not of_server & UNUSED
     assert not of_client & (UNUSED | UNUSED_BY_CLIENTS)
@@ -72,7 +73,8 @@ def test_idle_gossip_sleeps_to_its_next_probe(members: int, timers_max: int) -> 
     pool = SwimPool(1)
     pool.grow(members)
     pool.run(20_000)
-    core, deadlines = pool.nodes["n0"].core, set()
+    core = pool.nodes["n0"].core
+    deadlines = set()
     for _ in range(600):  # a minute
         pool.run(100)
         deadlines.add(core.next_deadline_ms())
@@ -118,7 +120,8 @@ def test_a_failed_import_of_re2_is_no_refusal(monkeypatch: pytest.MonkeyPatch) -
 
 async def test_an_idle_agent_has_few_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     loop = asyncio.get_running_loop()
-    call_at, fired = loop.call_at, []
+    call_at = loop.call_at
+    fired = []
 
     def counted(when: float, callback: Any, *arguments: Any, **options: Any) -> Any:
         def fire() -> None:

@@ -181,7 +181,8 @@ async def test_a_live_view_may_show_more_than_the_agent_logs(
     with tap.watch(log_levels.level_of("debug")) as debug, tap.watch(logging.WARNING) as warnings:
         logger.debug("small")
         logger.warning("large")
-        debug_lines, warning_lines = debug.lines(), warnings.lines()
+        debug_lines = debug.lines()
+        warning_lines = warnings.lines()
         async with asyncio.timeout(5):
             assert (await anext(debug_lines)).endswith("[DEBUG] agent.http: small\n")
             assert (await anext(debug_lines)).endswith("[WARN]  agent.http: large\n")

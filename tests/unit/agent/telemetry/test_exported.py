@@ -147,7 +147,8 @@ async def test_the_stream_has_one_line_for_each_interval(monkeypatch: pytest.Mon
         agent.http.stream("GET", "/v1/agent/metrics/stream") as response,
     ):
         lines = response.aiter_lines()
-        first, second = json.loads(await anext(lines)), json.loads(await anext(lines))
+        first = json.loads(await anext(lines))
+        second = json.loads(await anext(lines))
     assert first["Timestamp"] < second["Timestamp"]
     assert {"Name": "consul.server.isLeader", "Value": 1, "Labels": {}} in second["Gauges"]
 
@@ -169,10 +170,8 @@ async def test_the_gauges_follow_the_leadership(tmp_path: Path) -> None:
                 await shows(servers[0], leaderless)
         healthy = {"server_hasLeader": 1, "autopilot_healthy": 1, "autopilot_failure_tolerance": 1}
         (leader,) = [each for each in servers if (await shows(each, healthy))["server_isLeader"]]
-        samples, contact = (
-            leader.node.resources.metrics.cumulative,
-            ("consul.raft.leader.lastContact", ()),
-        )
+        samples = leader.node.resources.metrics.cumulative
+        contact = ("consul.raft.leader.lastContact", ())
         await until(lambda: samples()[2][contact].count > 0)
         (await leader.http.post("/v1/operator/raft/transfer-leader")).raise_for_status()
         former = await shows(leader, {"server_isLeader": 0, **healthy})

@@ -62,7 +62,8 @@ def test_the_summary_shows_the_last_complete_interval() -> None:
 
 def test_a_counter_continues_in_the_next_interval() -> None:
     metrics, clock = make(filters=("-consul.odd",))
-    counter, unwanted = metrics.counter("rpc.query"), metrics.counter("odd")
+    counter = metrics.counter("rpc.query")
+    unwanted = metrics.counter("odd")
     for _ in range(2):
         counter.add(1)
         unwanted.add(1)

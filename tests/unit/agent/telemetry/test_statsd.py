@@ -68,7 +68,8 @@ def test_a_negative_gauge_is_no_decrement() -> None:
 def test_each_value_is_sent_once_also_across_intervals() -> None:
     now_s = [0.0]
     metrics = Metrics(prefix="", clock=lambda: now_s[0])
-    lines, timer = StatsdLines(metrics), metrics.timer("t")
+    lines = StatsdLines(metrics)
+    timer = metrics.timer("t")
     timer.add(1)
     assert list(lines.news()) == ["t:1.000000|ms"]
     timer.add(2)

@@ -30,7 +30,8 @@ def random_change(rng: random.Random, rows: list[bytes]) -> list[bytes]:
 
 @pytest.mark.parametrize("kind", [KvKeys, ListServices])
 async def test_any_earlier_result_is_brought_up_to_date(kind: type[Query]) -> None:
-    rng, rows = random.Random(1), list[bytes]()
+    rng = random.Random(1)
+    rows = list[bytes]()
     known: list[tuple[bytes, Any]] = []
     history = History(await content(0, []))
     for index in range(1, 4 * STEPS_MAX):
@@ -49,7 +50,8 @@ async def test_any_earlier_result_is_brought_up_to_date(kind: type[Query]) -> No
 
 async def test_only_the_changed_row_is_sent_and_a_whole_result_comes_in_pieces() -> None:
     rows = [b"%04d" % number * 250 for number in range(400)]
-    old, new = await content(1, rows), await content(2, [*rows[:100], b"new", *rows[101:]])
+    old = await content(1, rows)
+    new = await content(2, [*rows[:100], b"new", *rows[101:]])
     history = History(old)
     history.advance(new, list(edits(old.rows, new.rows)))
     assert history.steps_from(old.version.digest) == [[Run(0, 100), new.rows[100], Run(101, 299)]]

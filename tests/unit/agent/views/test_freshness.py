@@ -42,7 +42,8 @@ def test_the_rule(row: str) -> None:
     given = dict(each.partition("=")[::2] for each in more)
     max_stale_ms = int(given["max"]) * 1000 if "max" in given else None
     options = ReadOptions(mode=mode, max_stale_ms=max_stale_ms)
-    demand, ttl_s = Demand.of(options, is_cached="cached" in given), given.get("ttl", math.inf)
+    demand = Demand.of(options, is_cached="cached" in given)
+    ttl_s = given.get("ttl", math.inf)
     assert may_answer(demand, proved, float(age_s), True, float(ttl_s)) == (expected == "yes")
     assert not may_answer(demand, proved, float(age_s), False, float(ttl_s))
 

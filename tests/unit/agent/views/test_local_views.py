@@ -72,12 +72,14 @@ async def make_cold(server: Server) -> ColdCatalog:
     cold = server.reads._cold
     assert cold is not None
     await until(lambda: not cold.is_cold)
-    cold.is_cold, cold.restored_at_s = True, time.monotonic()
+    cold.is_cold = True
+    cold.restored_at_s = time.monotonic()
     return cold
 
 
 async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Server) -> None:
-    views, query = views_of(server), ServiceHealth(name="web")
+    views = views_of(server)
+    query = ServiceHealth(name="web")
     await server.write(
         Register(node="n", address="10.0.0.1", service=Service(id="web", name="web"))
     )
@@ -95,7 +97,8 @@ async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Ser
 
 async def test_a_view_that_the_leader_has_overtaken_is_not_kept(server: Server) -> None:
     """Its callers have seen the leader's newer rows, and would lose an instance again."""
-    views, query = views_of(server), ServiceHealth(name="web")
+    views = views_of(server)
+    query = ServiceHealth(name="web")
     view = await views.open(query, "")
     await server.write(
         Register(node="n", address="10.0.0.1", service=Service(id="web", name="web"))

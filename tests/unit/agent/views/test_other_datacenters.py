@@ -21,7 +21,9 @@ WEB = ServiceHealth(name="web")
 
 
 async def test_only_a_cached_read_outlasts_the_datacenter(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s, backend, home = [0.0], InstantBackend(), make_facade()
+    now_s = [0.0]
+    backend = InstantBackend()
+    home = make_facade()
     home.results = ResultCache(lambda: now_s[0])
     await backend.write(Register(node="far", address="10.0.0.1", service=Service(name="web")))
     cached = partial(reading.read, is_cached=True)
@@ -29,7 +31,8 @@ async def test_only_a_cached_read_outlasts_the_datacenter(monkeypatch: pytest.Mo
     assert len(first.value) == 1
 
     monkeypatch.setattr(backend, "read", AsyncMock(side_effect=NoLeader))
-    away, now_s[0] = home.through("dc2", backend), 30
+    away = home.through("dc2", backend)
+    now_s[0] = 30
     for options in (ReadOptions(), ReadOptions(min_index=first.index, wait_ms=1)):
         last = await cached(away, WEB, options)
         assert (last.value, last.known_leader) == (first.value, False)

@@ -23,7 +23,8 @@ from registry.state.catalog.queries import ListServices
 from registry.state.kv import KvGet
 from support.access.guarded import Guarded, guarded_agent
 
-WEB, STALE = ServiceHealth(name="web"), ReadOptions(mode="stale")
+WEB = ServiceHealth(name="web")
+STALE = ReadOptions(mode="stale")
 
 
 @pytest.fixture(autouse=True)
@@ -162,6 +163,7 @@ async def test_a_view_answers_if_the_leader_fails_after_a_change() -> None:
 
 
 async def test_a_stale_read_needs_no_leader_after_a_change() -> None:
-    own, stale = OwnChanges(), ReadResult(index=1, value=[])
+    own = OwnChanges()
+    stale = ReadResult(index=1, value=[])
     own.note("web")
     assert await own.read(Mock(read=AsyncMock(side_effect=[NoLeader, stale])), WEB, STALE) is stale

@@ -75,7 +75,8 @@ from support.access.guarded import Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, cluster_of
 from support.timing.waiting import until
 
-KEY, KEYS = KvGet(key=b"a"), KvList(prefix=b"")
+KEY = KvGet(key=b"a")
+KEYS = KvList(prefix=b"")
 
 
 @asynccontextmanager
@@ -236,7 +237,8 @@ async def test_an_idle_view_is_dropped_on_both_sides(
     member: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with views_at([member.address]) as views:
-        idle, awaited = await followed(views, KEY), await followed(views, KEYS)
+        idle = await followed(views, KEY)
+        awaited = await followed(views, KEYS)
         async with asyncio.TaskGroup() as group:
             group.create_task(awaited.changed(awaited.result.index))
             await until(lambda: awaited.waiters)
@@ -376,7 +378,8 @@ async def test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view(
 ) -> None:
     monkeypatch.setattr(waiting, "LAG_S", 0.01)
     async with views_at([member.address]) as views:
-        view, options = await followed(views, KEY), ReadOptions(min_index=1 << 50, wait_ms=600_000)
+        view = await followed(views, KEY)
+        options = ReadOptions(min_index=1 << 50, wait_ms=600_000)
         async with asyncio.timeout(30):
             assert isinstance(await waiting.wait_at_any_age(views, view, options), ReadOptions)
 
@@ -423,7 +426,9 @@ async def test_each_followed_view_counts_and_refused_ones_are_sent_again(
     member: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("registry.agent.views.subscription._REFUSED_PAUSE_S", 0)
-    queries, admitted, is_refused = [KEY, KEYS, ListNodes()], [], cycle([False, True])
+    queries = [KEY, KEYS, ListNodes()]
+    admitted = []
+    is_refused = cycle([False, True])
 
     def limit(request: object, *_: object) -> None:
         if next(is_refused):
@@ -492,13 +497,15 @@ async def test_a_view_follows_the_policies_and_the_end_of_its_token(agent: Guard
 async def test_one_update_revokes_a_token_on_the_whole_agent(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch, is_deleted: bool
 ) -> None:
-    issued, changed = await agent.issue(rules(key="a:read")), []
+    issued = await agent.issue(rules(key="a:read"))
+    changed = []
     async with views_of(agent) as views:
         views.token_changes.subscribe(changed.append)
         forgotten = await followed(views, KEY, issued.secret)
         await followed(views, KEYS, issued.secret)
         assert not changed
-        before, notify = views.position, subscriptions._FollowedView.notify
+        before = views.position
+        notify = subscriptions._FollowedView.notify
         # As if the server failed after the first update.
         monkeypatch.setattr(
             subscriptions._FollowedView, "notify", lambda view: view.query == KEY or notify(view)
@@ -542,7 +549,8 @@ async def test_a_view_of_a_former_cluster_stays_until_its_token_exists_again(
 async def test_a_view_of_a_new_token_waits_for_a_server_that_has_it(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    read, positions = Views.read, []
+    read = Views.read
+    positions = []
 
     async def at_the_leader(*arguments: Any) -> Any:
         return replace(await read(*arguments), mode="default")
@@ -609,7 +617,8 @@ async def test_each_token_sees_what_it_would_read(agent: Guarded) -> None:
 
         async def are_equal() -> bool:
             for view in opened:
-                seen, read = view.result, await views.read(view.query, view.token)
+                seen = view.result
+                read = await views.read(view.query, view.token)
                 if (seen.value, seen.filtered) != (read.value, read.filtered):
                     return False
             return True
@@ -642,10 +651,12 @@ async def test_tokens_with_the_same_rules_share_a_read(
 
 
 async def test_the_steps_to_a_shared_result_have_no_hidden_rows(agent: Guarded) -> None:
-    wide, narrow = await agent.token(key="a:read x:read"), await agent.token(key="a:read")
+    wide = await agent.token(key="a:read x:read")
+    narrow = await agent.token(key="a:read")
     await agent.ok("PUT kv/a", body="so large that steps are remembered" * 100)
     async with views_of(agent) as views, agent.rpc() as slow:
-        view, of_narrow = await followed(views, KEYS, wide), await followed(views, KEYS, narrow)
+        view = await followed(views, KEYS, wide)
+        of_narrow = await followed(views, KEYS, narrow)
         assert view.digest == of_narrow.digest
         follow = of_narrow.as_follow()
         await agent.ok("PUT kv/x", body="hidden")
@@ -686,7 +697,8 @@ async def test_a_view_does_not_move_to_a_server_that_is_too_old_for_its_query(
     member: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with views_at([member.address]) as views:
-        new, known = await followed(views, KEYS), await followed(views, KEY)
+        new = await followed(views, KEYS)
+        known = await followed(views, KEY)
         monkeypatch.setattr(KvList, "level", 99)
         (await views._servers.connect(member.address)).close()
         await until(lambda: new.is_dropped and known.is_confirmed)
@@ -698,7 +710,8 @@ async def test_a_subscription_outlasts_the_refusals_of_an_overloaded_server(
     member: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("registry.agent.views.subscription._REFUSED_PAUSE_S", 0)
-    call, is_refused = Connection.call, cycle([True, False])
+    call = Connection.call
+    is_refused = cycle([True, False])
 
     async def overloaded(connection: Connection, method: str, body: bytes, **more: Any) -> bytes:
         if method == FOLLOW and next(is_refused):

@@ -30,7 +30,8 @@ CHECK = Check(name="up", output="hunter2", definition=CheckSpec(header={"Key": [
 
 
 def views(*nodes: str, rows: int = 1) -> dict[bytes, Known]:
-    result, at_s = ReadResult(index=7, value=[CHECK] * rows), time.monotonic() - 1000
+    result = ReadResult(index=7, value=[CHECK] * rows)
+    at_s = time.monotonic() - 1000
     queries = [NodeChecks(node=node) for node in nodes]
     return {encode_query(it): Known(it, result, TokenTerms(), 7, at_s, 9 * rows) for it in queries}
 
@@ -101,7 +102,8 @@ async def test_a_stored_view_ends_with_its_token_or_cluster(
 ) -> None:
     kept = {key: it._replace(terms=TokenTerms(expires_ms)) for key, it in views("a").items()}
     file.write("ours dc1 off", StoredViews(views={stored.token_digest(""): kept}), Unthrottled())
-    config, clusters = AgentConfig(), ["ours"]
+    config = AgentConfig()
+    clusters = ["ours"]
     pool = Pool(Hello("dc1", "client"), RpcPoolSettings())
     backend = ClientBackend(pool, hold_timeout_s=0.001, count=lambda name: None)
     restarted = OutageViews(backend, config, NullRecorder(), tmp_path, lambda: clusters[-1])
@@ -114,7 +116,8 @@ async def test_a_stored_view_ends_with_its_token_or_cluster(
 async def test_a_stored_view_answers_if_an_overloaded_server_refuses(
     file: ViewFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kept, config = StoredViews(views={stored.token_digest(""): views("a")}), AgentConfig()
+    kept = StoredViews(views={stored.token_digest(""): views("a")})
+    config = AgentConfig()
     file.write("ours dc1 off", kept, Unthrottled())
     monkeypatch.setattr(ClientBackend, "ask", AsyncMock(side_effect=WaitedTooLong))
     pool = Pool(Hello("dc1", "client"), RpcPoolSettings())

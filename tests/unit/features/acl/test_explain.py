@@ -49,7 +49,8 @@ async def test_a_denial_names_resource_access_token_and_rule() -> None:
 
 async def test_explain_decides_for_a_token_and_for_rules_to_try(agent: Guarded) -> None:
     holder = await agent.issue(RULES)
-    own, more = holder.headers, 'key "app/a" { policy = "write" }'
+    own = holder.headers
+    more = 'key "app/a" { policy = "write" }'
     writes = [{"Resource": "key", "Name": key, "Access": "write"} for key in ("app/a", "tmp/a")]
 
     async def ask(headers: dict[str, str], **body: Any) -> Any:

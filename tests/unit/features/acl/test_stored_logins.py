@@ -35,7 +35,8 @@ def test_a_rule_that_was_deleted_meanwhile_gives_no_token() -> None:
 
 
 def test_restored_tokens_are_deleted_in_groups() -> None:
-    original, replica = Replica(), Replica()
+    original = Replica()
+    replica = Replica()
     original.apply_all([prepare_login(original)] * (GROUP_MAX + 1))
     replica.restore(original.dump())
     assert replica.apply(ShrinkAuthMethod(name="m")) is True

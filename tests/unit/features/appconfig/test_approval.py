@@ -84,7 +84,8 @@ async def test_the_approver_sees_who_asks_and_starts_the_rollout(
 
 @pytest.mark.usefixtures("approver")
 async def test_a_person_who_logs_in_twice_is_one_person(agent: Guarded) -> None:
-    issuer, policy = Issuer(), await agent.issue(rules(key="config/:write approvals/:write"))
+    issuer = Issuer()
+    policy = await agent.issue(rules(key="config/:write approvals/:write"))
     await agent.ok(
         "PUT acl/auth-method", body={"Name": "sso", "Type": "jwt", "Config": issuer.config}
     )
@@ -140,10 +141,8 @@ async def test_only_a_rollback_by_one_needs_no_approval(agent: Guarded, approver
 
 async def test_an_approval_covers_what_the_token_may_approve(agent: Guarded) -> None:
     await apply(agent, FILES | {"web/prod.yaml": "a: 1", "job/prod.yaml": "a: 1"})
-    one, everyone = (
-        await agent.token(key="=approvals/web:write"),
-        await agent.token(key="approvals/:write"),
-    )
+    one = await agent.token(key="=approvals/web:write")
+    everyone = await agent.token(key="approvals/:write")
     assert await agent.ok("PUT release/approve/1", one) == ["web"]
     assert await agent.ok("PUT release/approve/1", everyone) == ["job", "pay"]
 

@@ -126,7 +126,8 @@ async def test_the_permissions_are_those_of_the_configuration(agent: Guarded) ->
 
 
 async def test_writes_are_refused(agent: Guarded) -> None:
-    key, session = f"{ROOT}keys/zone", (await agent.ok("PUT session/create"))["ID"]
+    key = f"{ROOT}keys/zone"
+    session = (await agent.ok("PUT session/create"))["ID"]
     lines = [f"PUT kv/{key}?{each}" for each in ("", "cas=0", "dry-run", f"acquire={session}")]
     lines += [f"DELETE kv/{key}", "DELETE kv/_appconfig/?recurse", "PUT kv/%5Fappconfig/a"]
     operations = [{"KV": {"Verb": "set", "Key": each}} for each in ("a", key)]

@@ -98,7 +98,8 @@ def test_a_purge_erases_the_files_and_keeps_the_number() -> None:
 
 
 def random_request(rng: random.Random, last: int) -> tuple[str, Any]:
-    app, repository = rng.choice(("web", "db")), rng.choice("rs")
+    app = rng.choice(("web", "db"))
+    repository = rng.choice("rs")
     paths = rng.choice(
         (["web.yml", "db.yml", "application.yml"], ["web/default.yaml", "db/x.yaml"])
     )
@@ -135,7 +136,9 @@ async def test_no_object_is_left_or_lost(
     agent: Guarded, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "STORED_BYTES_MAX", 6 * RELEASE_BYTES)
-    rng, seen, readers = random.Random(seed), set[State](), list[Reader]()
+    rng = random.Random(seed)
+    seen = set[State]()
+    readers = list[Reader]()
     monkeypatch.setattr(StateMachine, "snapshot", _noting(StateMachine.snapshot, readers))
     await agent.ok(APPLY, body={"Files": {"web/default.yaml": "a: 0"}, "Repository": "r"})
     reader = readers[0]
@@ -150,7 +153,8 @@ async def test_no_object_is_left_or_lost(
 
 
 def test_a_release_whose_object_was_erased_meanwhile_stores_nothing() -> None:
-    replica, command = newest_replica(), release_of({"web": {"a": 1}, "db": {"a": 2}})
+    replica = newest_replica()
+    command = release_of({"web": {"a": 1}, "db": {"a": 2}})
     assert command.prepared is not None
     for lost in command.prepared.objects:
         rest = {each: it for each, it in command.prepared.objects.items() if each != lost}
@@ -233,9 +237,11 @@ def test_the_oldest_release_goes_and_is_still_served(monkeypatch: pytest.MonkeyP
 
 
 def test_a_prepared_release_is_invisible_and_has_the_same_bytes() -> None:
-    prepared, direct = newest_replica(), newest_replica()
+    prepared = newest_replica()
+    direct = newest_replica()
     made = release(direct, web=numbered(20))
-    entry, before = direct.log[-1], prepared.checksum()
+    entry = direct.log[-1]
+    before = prepared.checksum()
     assert prepared.machine.first_slow_entry([entry]) == 0
     prepare = prepared.machine.preparation(entry)
     assert prepare is not None
@@ -249,10 +255,12 @@ def test_a_prepared_release_is_invisible_and_has_the_same_bytes() -> None:
 
 
 def test_a_cancelled_preparation_does_not_refuse_the_release() -> None:
-    replica, throttle = newest_replica(), Throttle()
+    replica = newest_replica()
+    throttle = Throttle()
     command = encode_command(release_of({"web": {"a": 1}}))
     entry = Entry(replica.index + 1, 1, EntryKind.COMMAND, command)
-    prepare, throttle.is_given_up = replica.machine.preparation(entry), True
+    prepare = replica.machine.preparation(entry)
+    throttle.is_given_up = True
     assert prepare is not None
     throttle.begin()
     with pytest.raises(ComputationCancelled):
@@ -261,7 +269,9 @@ def test_a_cancelled_preparation_does_not_refuse_the_release() -> None:
 
 
 def test_a_restored_rollout_is_served_to_nobody() -> None:
-    replica, read, status = newest_replica(), ReadSources(app="web"), ReleaseStatus(app="web")
+    replica = newest_replica()
+    read = ReadSources(app="web")
+    status = ReleaseStatus(app="web")
     release(replica, web={"a": 1})
     replica.apply(release_of({"web": {"a": 2}}, terms=Terms()))
     replica.apply(AdvanceRollout(app="web", number=2, step=2, phase=BAKING))
@@ -277,7 +287,8 @@ def test_a_restored_rollout_is_served_to_nobody() -> None:
 def test_a_restore_brings_back_objects_and_releases_together() -> None:
     replica = newest_replica()
     release(replica, web=numbered(5, 1))
-    dump, stored = replica.dump(), replica.ask(GetRelease(number=1))
+    dump = replica.dump()
+    stored = replica.ask(GetRelease(number=1))
     release(replica, web=numbered(5, 2))
     assert replica.apply(PurgeRelease(number=1)) is None
     assert replica.restore(dump) is None
@@ -289,7 +300,8 @@ def test_a_restore_brings_back_objects_and_releases_together() -> None:
 
 @pytest.mark.slow
 async def test_no_server_shows_half_a_release_when_its_leader_dies() -> None:
-    count, seen = 2000, set[int]()
+    count = 2000
+    seen = set[int]()
     async with cluster_of(3) as cluster:
         leader = await cluster.leader()
         machines = [each.server.machine for each in cluster.members]

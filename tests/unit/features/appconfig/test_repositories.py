@@ -110,7 +110,8 @@ async def test_a_broken_file_stops_only_its_readers(agent: Guarded, files: dict[
         else ("web/default.yaml", "job/default.yaml", "job")
     )
     await apply(agent, files)
-    before, shared = await read(agent, name), next(iter(files))
+    before = await read(agent, name)
+    shared = next(iter(files))
     broken = files | {other: BROKEN, own: "x: 1"}
     assert stops(await apply(agent, broken, Only=["web"])) == {}
     assert await read(agent, "web") == {"db": "old", "x": 1}
@@ -185,7 +186,8 @@ async def test_a_result_becomes_empty_only_with_prune(agent: Guarded) -> None:
 async def test_a_secret_concerns_one_application(agent: Guarded, files: dict[str, str]) -> None:
     await apply(agent, files)
     await agent.ok(APPLY, body=setting("password", "s3", Secret=True, Profile="prod"))
-    reader, other = await agent.token(key="config/:read"), "mail" if files is SPRING else "job"
+    reader = await agent.token(key="config/:read")
+    other = "mail" if files is SPRING else "job"
     assert await agent.status("GET appconfig/web?profile=prod", reader) == 403
     assert await agent.status("GET appconfig/web", reader) == 200
     assert await agent.status(f"GET appconfig/{other}?profile=prod", reader) == 200
@@ -318,7 +320,8 @@ async def test_after_a_take_over_the_other_repository_goes_on(agent: Guarded) ->
 
 async def test_releasing_to_one_application_needs_only_its_right(agent: Guarded) -> None:
     await apply(agent, SPRING)
-    token, files = await agent.token(key="config/web/:write"), SPRING | {"application.yml": "db: 2"}
+    token = await agent.token(key="config/web/:write")
+    files = SPRING | {"application.yml": "db: 2"}
     assert await agent.status(APPLY, token, {"Files": files}) == 403
     assert await agent.status(APPLY, token, {"Files": files, "Only": ["mail"]}) == 403
     await apply(agent, files, token, Only=["web"])
@@ -336,7 +339,8 @@ async def test_a_blocking_read_wakes_only_for_its_own_news(agent: Guarded) -> No
         first = await waiting("mail")
         await apply(agent, SPRING)
         assert await first == {"db": "old", "host": "m"}
-        web, mail = await waiting("web"), await waiting("mail")
+        web = await waiting("web")
+        mail = await waiting("mail")
         await apply(agent, SPRING | {"mail.yml": "host: n"})
         assert (await mail)["host"] == "n"
         await apply(agent, SPRING | {"web.yml": "port: 2"})
@@ -356,7 +360,8 @@ def next_commit(rng: random.Random, files: dict[str, str], number: int) -> dict[
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_replayed_history_ends_with_its_last_commit(agent: Guarded, seed: int) -> None:
-    rng, files = random.Random(seed), {"application.yml": "a: 0"}
+    rng = random.Random(seed)
+    files = {"application.yml": "a: 0"}
     for number in range(1, 31):
         if number % 10 == 1:
             await agent.register("n1", rng.choice(NAMES))

@@ -34,7 +34,8 @@ def events(path: Path, prefix: str = "/v1/kv/") -> list[Any]:
 
 
 async def test_a_write_is_logged_with_its_origin(tmp_path: Path) -> None:
-    path, recorder = tmp_path / "new" / "audit.json", ChangeRecorder()
+    path = tmp_path / "new" / "audit.json"
+    recorder = ChangeRecorder()
     async with guarded_agent(plugins={"recorder": recorder}, audit=section(path)) as agent:
         holder = await agent.issue('key "a" { policy = "write" }')
         await agent.http.put("/v1/kv/a?reason=why%0Anot&cas=0", headers=holder.headers)
@@ -63,7 +64,8 @@ URLS_WITH_SECRETS = """
 
 
 async def test_no_secret_is_logged(tmp_path: Path) -> None:
-    path, secrets = tmp_path / "audit.json", ["hunter2", "0badc0de-1111-4222-8333-444444444444"]
+    path = tmp_path / "audit.json"
+    secrets = ["hunter2", "0badc0de-1111-4222-8333-444444444444"]
     urls = [url.replace("@", each) for url in URLS_WITH_SECRETS.split() for each in secrets]
     urls += [f"/v1/query/{secrets[1]}/execute", f"/v1/kv/{ROOT}?reason={ROOT}"]
     async with guarded_agent(audit=section(path)) as agent:
@@ -162,7 +164,8 @@ async def test_no_request_makes_a_long_line(
 
 
 async def test_a_line_says_what_was_cut_and_an_ordinary_one_is_whole(tmp_path: Path) -> None:
-    path, reasons = tmp_path / "log", "&".join(f"reason={n}{'x' * 999}" for n in range(10))
+    path = tmp_path / "log"
+    reasons = "&".join(f"reason={n}{'x' * 999}" for n in range(10))
     async with guarded_agent(audit=section(path)) as agent:
         await agent.http.put("/v1/txn", json=transaction("/app/setting", 64), headers=AS_ROOT)
         await agent.http.put("/v1/txn", json=transaction("x" * 200, 64), headers=AS_ROOT)
@@ -176,7 +179,8 @@ async def test_a_line_says_what_was_cut_and_an_ordinary_one_is_whole(tmp_path: P
 
 
 async def test_a_cut_inside_a_password_does_not_show_its_start(tmp_path: Path) -> None:
-    path, reason = tmp_path / "log", "x" * 230 + " https://bob:hunter2hunter2@example.com/a/b/c"
+    path = tmp_path / "log"
+    reason = "x" * 230 + " https://bob:hunter2hunter2@example.com/a/b/c"
     async with guarded_agent(audit=section(path)) as agent:
         await agent.http.put("/v1/kv/a", params={"reason": reason}, headers=AS_ROOT)
     assert events(path)[0]["request"]["reason"].endswith("…(275 characters)")

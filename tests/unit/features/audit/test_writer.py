@@ -43,7 +43,8 @@ def test_files_rotate_by_age_and_a_torn_line_is_ended(tmp_path: Path) -> None:
 
 
 async def test_after_a_failure_the_file_says_how_many_lines_are_lost(tmp_path: Path) -> None:
-    path, metrics = tmp_path / "a.json", Metrics()
+    path = tmp_path / "a.json"
+    metrics = Metrics()
     sink = AuditSink(path=str(path), delivery_guarantee="enforced")
     writer = AuditWriter("a", sink, open_sink(sink), metrics, Refusals())
     path.unlink()
@@ -59,7 +60,9 @@ async def test_after_a_failure_the_file_says_how_many_lines_are_lost(tmp_path: P
 async def test_a_hanging_disk_blocks_nothing_and_the_queue_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    sink, metrics, released = AuditSink(path="/dev/null"), Metrics(), threading.Event()
+    sink = AuditSink(path="/dev/null")
+    metrics = Metrics()
+    released = threading.Event()
     monkeypatch.setattr(LogFile, "append", lambda self, lines: released.wait())
     writer = AuditWriter("a", sink, open_sink(sink), metrics, Refusals())
     for _ in range(7):

@@ -63,11 +63,14 @@ def test_examples(minutes: list[str], share: float) -> None:
 
 def random_command(rng: random.Random) -> Command:
     pick = rng.choice
-    node, service_id, name = pick("aAb"), pick("sSt"), pick(("web", "Web", "db"))
+    node = pick("aAb")
+    service_id = pick("sSt")
+    name = pick(("web", "Web", "db"))
     check_id = pick(("c", "C", "serfHealth", "_node_maintenance", "_service_maintenance:s"))
     status = pick(list(STATUSES.values()))
     checks = (Check(check_id=check_id, service_id=pick(("", service_id)), status=status),)
-    service, target = Service(id=service_id, name=name), pick((Target("db"), Target("web", "s")))
+    service = Service(id=service_id, name=name)
+    target = pick((Target("db"), Target("web", "s")))
     return pick(
         (
             Register(node=node, address="10.0.0.1", service=service),
@@ -82,13 +85,16 @@ def random_command(rng: random.Random) -> Command:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_it_agrees_with_looking_each_minute(seed: int) -> None:
-    replica, rng, seen = newest_replica(), random.Random(seed), dict[str, list[bool]]()
+    replica = newest_replica()
+    rng = random.Random(seed)
+    seen = dict[str, list[bool]]()
     for _ in range(200):
         replica.apply(random_command(rng))
         replica.now_ms += MINUTE
         now = {it.name.lower(): it for it in replica.ask(ServiceStates(now_ms=replica.now_ms))}
         for name in {*seen, *now}:
-            minutes, is_up = seen.setdefault(name, []), name in now and now[name].healthy > 0
+            minutes = seen.setdefault(name, [])
+            is_up = name in now and now[name].healthy > 0
             if is_up and not any(minutes) and len(minutes) * MINUTE <= START_MS_MAX:
                 minutes.clear()
             minutes.append(is_up)

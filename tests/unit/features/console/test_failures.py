@@ -35,7 +35,8 @@ class ZonedCatalog:
             )
 
     def groups(self) -> list[FailureGroup]:
-        ask, now_ms = self.replica.ask, self.replica.now_ms
+        ask = self.replica.ask
+        now_ms = self.replica.now_ms
         services = ask(ServiceStates(now_ms=now_ms))
         zones = {each.node: each.locality for each in ask(NodeZones())}
         return group_failures(services, ask(NodeStates(now_ms=now_ms)), zones)
@@ -83,7 +84,8 @@ def test_a_recovered_node_stands_for_the_services_that_stayed_up(site: ZonedCata
     for status in "critical", "passing":
         site.replica.now_ms += 10_000
         site.report("", "a1", status=status)
-    ask, now_ms = site.replica.ask, site.replica.now_ms
+    ask = site.replica.ask
+    now_ms = site.replica.now_ms
     found = triage(ask(ServiceStates(now_ms=now_ms)), ask(NodeStates(now_ms=now_ms)))
     assert [each.name for each in found.recovered_services] == ["lonely"]
     assert [each.node for each in found.recovered_nodes] == ["a1"]

@@ -148,12 +148,14 @@ def test_a_service_that_is_all_in_maintenance_is_not_available() -> None:
 
 async def test_the_caches_follow_every_change() -> None:
     replica = newest_replica()
-    machine, now_ms = replica.machine, replica.now_ms + HOUR_MS
+    machine = replica.machine
+    now_ms = replica.now_ms + HOUR_MS
     asked = [
         (ServiceHealthCache(machine, lambda: now_ms), ServiceStates(now_ms=now_ms)),
         (NodeHealthCache(machine, lambda: now_ms), NodeStates(now_ms=now_ms)),
     ]
-    made, seen = RandomCommands(random.Random(5), replica.now_ms), set()
+    made = RandomCommands(random.Random(5), replica.now_ms)
+    seen = set()
     for index in range(11, 500):
         machine.apply([Entry(index, 1, EntryKind.COMMAND, encode_command(made.draw(index)))])
         for cache, query in asked if index % 3 == 0 else ():
@@ -167,7 +169,8 @@ async def test_the_caches_follow_every_change() -> None:
 async def test_a_cached_row_is_judged_again_after_a_minute() -> None:
     replica = newest_replica()
     report(replica, "a", "critical")
-    cache, seconds = ServiceHealthCache(replica.machine, lambda: replica.now_ms), []
+    cache = ServiceHealthCache(replica.machine, lambda: replica.now_ms)
+    seconds = []
     for later_ms in 0, AGE_MAX_MS - 1, 1:
         replica.now_ms += later_ms
         query = ServiceStates(now_ms=replica.now_ms + len(seconds) * HOUR_MS)  # wrong clocks

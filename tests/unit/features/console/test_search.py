@@ -19,7 +19,9 @@ from registry.state.kv import KvSet
 from registry.values.catalog import Service
 from support.agents.state import Replica, RowCounter
 
-PAY, CART, DB = "app/pay-1", "app/Cart-1", "db/pg"
+PAY = "app/pay-1"
+CART = "app/Cart-1"
+DB = "db/pg"
 
 
 @pytest.fixture
@@ -116,7 +118,8 @@ def test_an_exact_match_comes_before_many_others(replica: Replica) -> None:
 def test_a_search_without_permissions_scans_nothing(
     replica: Replica, kind: type[KvSearch | CatalogSearch]
 ) -> None:
-    idle, reader = RowCounter(replica.machine.reader), RowCounter(replica.machine.reader)
+    idle = RowCounter(replica.machine.reader)
+    reader = RowCounter(replica.machine.reader)
     kind(text="").run(idle)
     kind(text="p").run_as(NO_PERMISSIONS, reader)
     assert reader.rows == idle.rows

@@ -21,7 +21,8 @@ DAY = 24 * 60 * MINUTE
 
 
 def test_the_error_of_a_time_is_limited_and_the_table_is_small() -> None:
-    replica, made = Replica(), dict[int, int]()
+    replica = Replica()
+    made = dict[int, int]()
     rng = random.Random(7)
     for step in (2 * DAY, MINUTE, 1000):  # rarely at first, then often
         for _ in range(3000):
@@ -48,7 +49,8 @@ def test_times_are_recorded_after_a_clock_was_set_back() -> None:
 
 
 def test_a_backup_contains_the_times() -> None:
-    replica, other = Replica(), Replica()
+    replica = Replica()
+    other = Replica()
     replica.now_ms += DAY
     replica.apply(KvSet(key=b"a"))
     before = replica.ask(ChangeTimes())
@@ -62,7 +64,8 @@ def test_a_backup_contains_the_times() -> None:
 
 def test_the_times_do_not_depend_on_the_batches() -> None:
     commands = [KvSet(key=b"%d" % number) for number in range(3 * THINNED_EVERY)]
-    one, all_at_once = Replica(), Replica()
+    one = Replica()
+    all_at_once = Replica()
     for command in commands:
         one.now_ms += MINUTE
         one.apply(command)
@@ -71,7 +74,8 @@ def test_the_times_do_not_depend_on_the_batches() -> None:
 
 
 def test_the_last_time_is_read_again_after_a_snapshot() -> None:
-    leader, follower = Replica(), Replica()
+    leader = Replica()
+    follower = Replica()
     leader.apply(KvSet(key=b"a"))
     follower.machine.apply(leader.log)
     leader.now_ms += MINUTE
@@ -100,7 +104,8 @@ def test_an_entry_with_a_time_before_1970_does_not_stop_the_server() -> None:
 
 
 def test_a_restore_replaces_the_last_recorded_time() -> None:
-    old, replica = Replica(), Replica()
+    old = Replica()
+    replica = Replica()
     replica.now_ms += DAY
     replica.apply(KvSet(key=b"a"))
     replica.restore(old.dump())

@@ -264,7 +264,8 @@ async def test_a_file_is_closed_before_its_response_leaves(
     foreign: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise an agent that stops at that moment leaves the file open."""
-    close, closed = anyio.AsyncFile.aclose, []
+    close = anyio.AsyncFile.aclose
+    closed = []
 
     async def close_late(file: anyio.AsyncFile[bytes]) -> None:
         await asyncio.sleep(0.05)

@@ -30,7 +30,9 @@ class Bench:
     """An agent that executes remote jobs, and a session to send jobs with."""
 
     def __init__(self, backend: InstantBackend, events: LocalEvents, session: str) -> None:
-        self.backend, self.events, self.session = backend, events, session
+        self.backend = backend
+        self.events = events
+        self.session = session
 
     async def send(self, job: Mapping[str, Any], *, session: str = "") -> None:
         key = f"_rexec/{self.session}/job".encode()
@@ -62,7 +64,8 @@ class Bench:
 
 @asynccontextmanager
 async def bench() -> AsyncIterator[Bench]:
-    backend, events = InstantBackend(), LocalEvents()
+    backend = InstantBackend()
+    events = LocalEvents()
     await backend.write(Register(node="node1", address="127.0.0.1"))
     session = await backend.write(SessionCreate(node="node1", behavior="delete"))
     agent = make_facade(backend=backend, events=events)

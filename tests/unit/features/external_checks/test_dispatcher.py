@@ -26,7 +26,8 @@ class Fleet:
     """Probers that find the same for each job; None is no result."""
 
     def __init__(self, **finds: Outcome | None) -> None:
-        self.finds, self.dispatcher = finds, Dispatcher("first")
+        self.finds = finds
+        self.dispatcher = Dispatcher("first")
         self.cursors: dict[str, str] = {}
         self.jobs: dict[str, dict[int, str]] = {}
         self.define("10.0.0.1:5432")

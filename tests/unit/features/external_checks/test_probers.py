@@ -41,7 +41,8 @@ class Target:
     """An HTTP server whose text changes with each request."""
 
     def __init__(self) -> None:
-        self.port, self.status = 0, 200
+        self.port = 0
+        self.status = 200
         self.requests: list[str] = []
 
     @property
@@ -174,7 +175,8 @@ async def test_each_kind_follows_its_target_and_only_changes_are_written() -> No
                 "grpc": {"GRPC": f"localhost:{port}"},
             }
             await register(agent, "critical", **kinds)
-            text, code = {"HTTP": url, "ExpectText": "down"}, {"HTTP": url, "ExpectStatus": [401]}
+            text = {"HTTP": url, "ExpectText": "down"}
+            code = {"HTTP": url, "ExpectStatus": [401]}
             await register(agent, "passing", text=text, code=code)
             await becomes(
                 agent, **dict.fromkeys(kinds, "passing"), text="critical", code="critical"
@@ -316,7 +318,8 @@ async def client_prober(server: Guarded, root: Path, name: str, cidr: str) -> As
 async def test_probers_with_small_tokens_confirm_and_replace_each_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    connect, is_cut = Dialer.connect, True
+    connect = Dialer.connect
+    is_cut = True
 
     async def connect_unless_cut(dialer: Dialer, *arguments: Any) -> Any:
         if is_cut and dialer.networks and dialer.networks.allows("127.0.0.2"):

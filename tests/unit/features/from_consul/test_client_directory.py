@@ -37,7 +37,8 @@ from support.timing.waiting import until
 
 RECORDED = json.loads((Path(__file__).parent / "testdata" / "consul-1.7.3.json").read_text())
 SERVICES = {"plain", "web1", "web1-sidecar-proxy"}
-KEYRING, MEMBERS = "serf/local.keyring", "serf/local.snapshot"
+KEYRING = "serf/local.keyring"
+MEMBERS = "serf/local.snapshot"
 KEY = "AAAAAAAAAAAAAAAAAAAAAA=="
 ACLS = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}
 
@@ -48,7 +49,8 @@ class Client:
     resources: Resources
 
     def __init__(self, root: Path) -> None:
-        self.path, self._config_file = root / "data", root / "config.json"
+        self.path = root / "data"
+        self._config_file = root / "config.json"
         self.config: dict[str, Any] = {"enable_script_checks": True}
         self.clock = ManualClock()
         for name, content in RECORDED.items():
@@ -74,7 +76,8 @@ class Client:
     @asynccontextmanager
     async def agent(self) -> AsyncIterator[LocalState]:
         startup = read_startup([f"-config-file={self.write_config()}"], builtins.load())
-        self.resources, loaded = Resources(startup), startup.loaded
+        self.resources = Resources(startup)
+        loaded = startup.loaded
         local = LocalState(loaded.config, KINDS.get, None, self.resources.data_dir, self.clock)
         await local.start(loaded.services, loaded.checks)
         async with running(local):
@@ -360,7 +363,8 @@ async def test_an_interrupted_takeover_is_repeated(client: Client) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_a_running_consul_is_refused(client: Client) -> None:
-    command, pipe = ["sh", "-c", "echo; read line", "agent"], subprocess.PIPE
+    command = ["sh", "-c", "echo; read line", "agent"]
+    pipe = subprocess.PIPE
     with (
         (client.path / MEMBERS).open("a") as file,
         subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=file) as process,

@@ -27,7 +27,8 @@ from registry.values.catalog import Locality, ServicePort, Weights
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from support.timing.waiting import until
 
-REGISTER, FREEZE = "/v1/agent/service/register", "/v1/operator/freeze?stage="
+REGISTER = "/v1/agent/service/register"
+FREEZE = "/v1/operator/freeze?stage="
 
 
 @pytest.fixture(autouse=True)

@@ -106,7 +106,8 @@ def test_a_log_without_ids_is_refused(directory: Directory) -> None:
 
 
 def test_the_bridge_must_trust_the_clients_of_auto_encrypt(directory: Directory) -> None:
-    config, bridge = directory.loaded.config, Mock(bridge=True, client_ca_file="")
+    config = directory.loaded.config
+    bridge = Mock(bridge=True, client_ca_file="")
     config = replace(config, auto_encrypt=replace(config.auto_encrypt, allow_tls=True))
     loaded = replace(directory.loaded, config=config, plugin_settings={"consul-move": bridge})
     with pytest.raises(StorageError, match="client_ca_file"):

@@ -83,7 +83,8 @@ def test_the_cluster_has_the_present_addresses() -> None:
 def test_no_write_is_lost_if_consul_runs_in_between() -> None:
     """Answers are late or missing, and any two servers without a fence commit further writes."""
     for seed in range(200):
-        rng, committed = random.Random(seed), 1
+        rng = random.Random(seed)
+        committed = 1
         offers = {name: offer(name, committed) for name in "abc"}
         seen: dict[str, dict[str, Answer]] = {name: {} for name in offers}
         for _ in range(5000):

@@ -42,7 +42,8 @@ def tx() -> Transaction:
 
 
 def written(tx: Transaction, record_type: int, index: int = 9) -> tuple[list[Any], ConsulReport]:
-    file, dump = io.BytesIO(), StateDump(index, 1, write_dump(tx), lambda: None)
+    file = io.BytesIO()
+    dump = StateDump(index, 1, write_dump(tx), lambda: None)
     report = write_state(dump, file, Target((1, 8, 4)), Unthrottled())
     stream = RecordStream(io.BytesIO(file.getvalue()))
     assert stream.value() == {b"LastIndex": index}

@@ -77,7 +77,8 @@ async def test_each_recorded_body_is_answered_equally(agent: Guarded) -> None:
             assert int(answer.headers["X-Consul-Index"]) > 54, path
         if answer.status_code == 404:
             continue
-        ours, theirs = without_own(answer.json()), without_own(recorded["body"])
+        ours = without_own(answer.json())
+        theirs = without_own(recorded["body"])
         if path == "/v1/acl/tokens":  # like today's Consul, we list the secrets
             ours = [{name: each[name] for name in each.keys() - {"SecretID"}} for each in ours]
         if path == f"/v1/acl/policy/{MANAGEMENT_POLICY_ID}":  # it covers our own resources too
@@ -134,7 +135,8 @@ async def test_restored_records_work(agent: Guarded) -> None:
         return (await http.request(method, path, headers={"X-Consul-Token": token})).status_code
 
     await restore(agent)
-    application, legacy = "03887156-9a4a-c743-d54c-63f172affe4e", "legacy-secret-not-a-uuid"
+    application = "03887156-9a4a-c743-d54c-63f172affe4e"
+    legacy = "legacy-secret-not-a-uuid"
     assert await status("GET", "/v1/kv/app/port", application) == 200
     assert await status("PUT", "/v1/kv/app/port", application) == 403
     assert await status("PUT", "/v1/kv/app/deep/key", legacy) == 200

@@ -22,7 +22,8 @@ from registry.hooks import LoginClaims, LoginRefused
 from registry.testing.command_line import Stub
 from support.access.issuer import Issuer
 
-ISSUER, STRANGER = Issuer(), Issuer()
+ISSUER = Issuer()
+STRANGER = Issuer()
 WEB = LoginClaims(values={"name": "web"}, subject="web")
 NOW = 10_000
 
@@ -176,7 +177,8 @@ async def test_keys_are_discovered(server: Stub) -> None:
 
 
 async def test_forged_tokens_do_not_flood_the_issuer(server: Stub) -> None:
-    login, config = JwtLogin(), publish(server, ISSUER.jwk)
+    login = JwtLogin()
+    config = publish(server, ISSUER.jwk)
     attempts = [login.verify(config, STRANGER.token()) for _ in range(20)]
     results = await asyncio.gather(*attempts, return_exceptions=True)
     assert ({*map(type, results)}, len(server.requests)) == ({LoginRefused}, 1)

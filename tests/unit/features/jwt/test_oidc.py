@@ -32,7 +32,8 @@ from support.fixtures.options import Options
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 ISSUER = Issuer()
-SECRET, REDIRECT = "the-client-secret", "https://registry.example/ui/oidc/callback"
+SECRET = "the-client-secret"
+REDIRECT = "https://registry.example/ui/oidc/callback"
 CONFIG = {
     "OIDCDiscoveryURL": "https://provider.example",
     "OIDCClientID": "registry",
@@ -44,7 +45,8 @@ CONFIG = {
 
 class Provider:
     def __init__(self, stub: Stub) -> None:
-        self.stub, self.url = stub, f"http://{stub.address}"
+        self.stub = stub
+        self.url = f"http://{stub.address}"
         self.config = CONFIG | {"OIDCDiscoveryURL": self.url}
         stub.answer("GET /keys", {"keys": [ISSUER.jwk]})
         self.publish()
@@ -207,7 +209,8 @@ async def test_the_secret_goes_only_to_the_provider(
     assert "no token_endpoint with https://" in caplog.text
 
     provider.publish(token_endpoint_auth_methods_supported=["client_secret_post"])
-    login, callback = OidcLogin(JwtLogin()), provider.signs_in(url)
+    login = OidcLogin(JwtLogin())
+    callback = provider.signs_in(url)
     provider.stub.answer("POST /token", {"error": "invalid_client", "sent": SECRET}, 401)
     with pytest.raises(
         LoginRefused, match=r"^error redeeming the code; see the log of the leader$"
@@ -256,7 +259,8 @@ def agent_options(provider: Provider) -> Options:
 
 async def test_an_anonymous_client_logs_in(shared_agent: Guarded, provider: Provider) -> None:
     async def post(path: str, **body: Any) -> httpx.Response:
-        body, expired = {"AuthMethod": "SSO", **body}, {"X-Consul-Token": "of the last login"}
+        body = {"AuthMethod": "SSO", **body}
+        expired = {"X-Consul-Token": "of the last login"}
         return await shared_agent.http.post(f"/v1/acl/{path}", json=body, headers=expired)
 
     methods = await shared_agent.http.get("/v1/acl/oidc/methods")

@@ -181,7 +181,8 @@ async def test_a_wrong_setting_is_refused(key: str, value: object) -> None:
 async def test_a_rollback_that_is_too_large_is_refused_but_its_folders_are_not(
     agent: Guarded,
 ) -> None:
-    keys, old = ("large/a/key", "large/b/key"), "x" * 500_000
+    keys = ("large/a/key", "large/b/key")
+    old = "x" * 500_000
     index = max([await put(agent, key, old) for key in keys])
     for key in keys:
         await put(agent, key, 2)

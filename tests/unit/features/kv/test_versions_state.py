@@ -85,7 +85,8 @@ def random_command(rng: random.Random, *, has_limits: bool) -> Command:
     if has_limits:
         limits = rng.choice((Limits(), Limits(3, 40_000, 3000)))
     else:
-        limits, prefixes = Limits(), [*prefixes, b"config/"]
+        limits = Limits()
+        prefixes = [*prefixes, b"config/"]
     others = [TidyVersions(), SetVersioning(prefixes=tuple(prefixes), limits=limits)]
     writes = Txn(operations=tuple(operation() for _ in range(rng.choice((1, 1, 6)))))
     return writes if rng.random() < 0.7 else rng.choice(others)
@@ -98,7 +99,10 @@ def test_an_answer_is_the_true_earlier_state_or_a_refusal(
 ) -> None:
     monkeypatch.setattr(recording, "PIECE", 1)
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 2)
-    rng, replica, past, answered = random.Random(seed), Replica(), [], 0
+    rng = random.Random(seed)
+    replica = Replica()
+    past = []
+    answered = 0
     for _ in range(120):
         replica.now_ms += 1000
         result = replica.apply(random_command(rng, has_limits=has_limits))
@@ -145,7 +149,8 @@ def test_the_keys_of_a_new_prefix_are_copied_in_pieces() -> None:
 
 
 def test_a_prefix_returns_only_after_its_old_versions_are_gone() -> None:
-    replica, back = newest_replica(), SetVersioning(prefixes=(b"config/",))
+    replica = newest_replica()
+    back = SetVersioning(prefixes=(b"config/",))
     for value in (b"1", b"2"):
         replica.apply_all([KvSet(key=b"config/%d" % at, value=value) for at in range(2 * PIECE)])
     replica.apply_all([SetVersioning(prefixes=()), KvDelete(key=b"config/99")])
@@ -160,7 +165,8 @@ def test_a_deleted_tree_costs_the_same_for_any_size_and_is_complete_at_once() ->
         replica = newest_replica()
         tree = {b"config/%d" % at: b"v" for at in range(count)}
         replica.apply_all([KvSet(key=key, value=value) for key, value in tree.items()])
-        counter, before = RowCounter(replica.machine.reader), Point(replica.index)
+        counter = RowCounter(replica.machine.reader)
+        before = Point(replica.index)
         tx = Transaction(counter, replica.index + 1, replica.now_ms)
         KvDeleteTree(prefix=b"config/").apply(tx)
         recording.after_command.run(tx)
@@ -202,7 +208,8 @@ def test_old_versions_and_deleted_keys_expire_but_current_ones_stay() -> None:
 
 
 def test_the_leader_doubts_a_clock_by_which_versions_are_long_overdue() -> None:
-    replica, timer = newest_replica(), WorkTimer()
+    replica = newest_replica()
+    timer = WorkTimer()
     replica.apply_all([KvSet(key=KEY, value=b"1"), KvSet(key=KEY, value=b"2")])
 
     def wait_s(day: int, monotonic_s: float) -> float | None:
@@ -227,7 +234,8 @@ def test_the_size_is_limited_without_the_leader() -> None:
 
 def test_pages_end_at_their_size_and_inside_an_index() -> None:
     replica = newest_replica()
-    keys, large = [b"config/%d" % at for at in range(3)], bytes(PAGE_BYTES_MAX // 2 - 100)
+    keys = [b"config/%d" % at for at in range(3)]
+    large = bytes(PAGE_BYTES_MAX // 2 - 100)
     replica.apply(Txn(operations=tuple(KvOperation(verb="set", key=k, value=large) for k in keys)))
     first = replica.ask(ListVersions(key=b"config/", is_prefix=True))
     index, start = first.following

@@ -37,8 +37,10 @@ def lease(name: str, number: int = 0, **fields: Any) -> Lease:
 
 class Leader:
     def __init__(self) -> None:
-        self.replica, self.clock = newest_replica(), ManualClock()
-        self.may_judge, self.commits = asyncio.Event(), asyncio.Lock()
+        self.replica = newest_replica()
+        self.clock = ManualClock()
+        self.may_judge = asyncio.Event()
+        self.commits = asyncio.Lock()
         self.may_judge.set()
         self.errors: list[Exception] = []
         state = ReplicatedState(self.replica.machine, AsyncMock(), self.propose, Mock())
@@ -168,8 +170,10 @@ async def test_a_renewal_follows_a_proposed_expiry_and_a_failed_expiry_is_retrie
 async def test_writes_through_the_catalog_leave_nothing_behind() -> None:
     async with Leader().leading() as leader:
         await leader.register("web")
-        apply, node = leader.replica.apply, "_leases-web"
-        squatter, failing = Service(name="evil", id="1"), Check(name="x", service_id="1")
+        apply = leader.replica.apply
+        node = "_leases-web"
+        squatter = Service(name="evil", id="1")
+        failing = Check(name="x", service_id="1")
         apply(Register(node=node, skip_node_update=True, service=squatter, checks=(failing,)))
         await leader.register("web", 2)
         assert leader.passing() == 2

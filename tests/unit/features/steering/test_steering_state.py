@@ -35,7 +35,8 @@ from registry.values.steering import DRAIN_PREFIX, Target
 from support.agents.state import Replica, newest_replica
 from support.inputs.releases import release_of
 
-WEB, FIRST = Target("web"), Target("web", "web-a1")
+WEB = Target("web")
+FIRST = Target("web", "web-a1")
 DRAIN = Check(node="a1", check_id=DRAIN_PREFIX + "web-a1", status="passing")
 
 

@@ -169,11 +169,9 @@ async def test_the_key_list_policy_hides_only_keys_that_may_not_be_listed() -> N
 async def test_a_long_page_is_converted_off_the_event_loop(
     http: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expected, threads, convert = (
-        await entries(http, "kind=leader,member"),
-        set(),
-        endpoints._entry_object,
-    )
+    expected = await entries(http, "kind=leader,member")
+    threads = set()
+    convert = endpoints._entry_object
 
     def noted(entry: Entry) -> Any:
         threads.add(threading.current_thread())

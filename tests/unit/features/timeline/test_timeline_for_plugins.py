@@ -34,7 +34,8 @@ async def test_a_plugin_reads_what_it_has_declared() -> None:
 async def test_a_note_needs_write_on_its_service_and_names_the_plugin() -> None:
     plugin = ActingPlugin(Rule("service", "write", name="web"))
     async with guarded_agent({"mine": plugin}) as agent:
-        api, reader = await plugin.api(), await agent.token(service="db:write web:read")
+        api = await plugin.api()
+        reader = await agent.token(service="db:write web:read")
         for actor, service in ((api, "db"), (api.using(token=reader), "web")):
             with pytest.raises(PermissionDenied):
                 await actor.timeline.add(service, "forged")

@@ -197,7 +197,8 @@ def test_the_size_is_bounded_under_500_status_changes_a_second(
     """One second at that rate in each of three hours. The budgets are 1 % of the real ones."""
     monkeypatch.setattr(storage, "BUDGETS", {name: n // 100 for name, n in storage.BUDGETS.items()})
     monkeypatch.setattr(storage, "FOLDS_MAX", 8)
-    replica, sizes = newest_replica(), []
+    replica = newest_replica()
+    sizes = []
     replica.apply(write("db/pool"))
     for _ in range(3):
         for text in ("critical", "passing") * 5:
@@ -230,7 +231,8 @@ def test_an_instance_that_moves_to_another_service_has_an_entry_in_both() -> Non
 def test_what_a_sender_claims_is_cut_and_never_replaces_its_token(
     description: str, shown: str
 ) -> None:
-    replica, long = newest_replica(), "ann" + " " * 20_000
+    replica = newest_replica()
+    long = "ann" + " " * 20_000
     tx = Transaction(replica.machine.reader, replica.index)
     save_token(tx, Token(accessor_id="e", secret_id="s", description=description))
     cast("Store", replica.machine.reader).write(tx.batch())
@@ -335,7 +337,8 @@ def test_a_folded_folder_is_hidden_if_a_key_in_it_is() -> None:
 
 
 def test_replicas_are_equal_whatever_their_batches_and_restarts() -> None:
-    one, rng = newest_replica(), random.Random(1)
+    one = newest_replica()
+    rng = random.Random(1)
     for number in range(300):
         one.now_ms += rng.choice((1, 1, 5000, 20_000))
         check = status(rng.choice(("passing", "critical")))
@@ -352,7 +355,8 @@ def test_replicas_are_equal_whatever_their_batches_and_restarts() -> None:
 async def test_a_waiting_read_rests_between_scans_that_find_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replica, scans = newest_replica(), []
+    replica = newest_replica()
+    scans = []
     run = reading.Reads._run
 
     async def long_scan(*arguments: Any) -> Any:

@@ -149,7 +149,9 @@ class Client:
     """Polls one URL. Each request blocks on the last index."""
 
     def __init__(self, api: Handlers, group: asyncio.TaskGroup, url: str) -> None:
-        self._api, self._group, self.url = api, group, url
+        self._api = api
+        self._group = group
+        self.url = url
 
     async def begin(self) -> None:
         self.known = await self.ask()

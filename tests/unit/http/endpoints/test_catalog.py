@@ -13,7 +13,8 @@ from registry.http.endpoints import catalog, coordinate, health
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import make_facade
 
-REGISTER, DEREGISTER = "/v1/catalog/register", "/v1/catalog/deregister"
+REGISTER = "/v1/catalog/register"
+DEREGISTER = "/v1/catalog/deregister"
 
 
 @pytest.fixture

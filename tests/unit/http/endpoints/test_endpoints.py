@@ -660,7 +660,8 @@ async def test_a_snapshot_with_an_unreadable_row_is_rejected(
 ) -> None:
     """The file has correct hashes, so only reading the rows finds the error."""
     await client.put("/v1/kv/a", content=b"1")
-    bad, other = Replica(), Batch()
+    bad = Replica()
+    other = Batch()
     other.put(kv.ENTRIES + b"app/b", b"no entry")
     bad.machine._store.write(other)
     state = bad.dump()

@@ -7,7 +7,8 @@ import asyncio
 from support.access.guarded import Guarded, guarded_agent
 
 READ = "GET health/services?"
-INDEX, FILTERED = "X-Consul-Index", "X-Consul-Results-Filtered-By-ACLs"
+INDEX = "X-Consul-Index"
+FILTERED = "X-Consul-Results-Filtered-By-ACLs"
 
 
 async def test_it_joins_the_single_reads_and_waits_only_for_them() -> None:

@@ -190,7 +190,8 @@ async def test_invalid_requests(
 
 
 async def test_listing_and_destroying(api: Handlers) -> None:
-    first, second = await create(api, {"Name": "1"}), await create(api, {"Name": "2"})
+    first = await create(api, {"Name": "1"})
+    second = await create(api, {"Name": "2"})
     for url in ("/v1/session/list", "/v1/session/node/node1"):
         listed = await api.json("GET", url)
         assert sorted(each["Name"] for each in listed) == ["1", "2"]
@@ -202,7 +203,8 @@ async def test_listing_and_destroying(api: Handlers) -> None:
 
 
 async def test_a_blocked_read_of_one_session_wakes_on_its_end(api: Handlers) -> None:
-    shown, other = await create(api), await create(api)
+    shown = await create(api)
+    other = await create(api)
     url = f"/v1/session/info/{shown['ID']}?index=3&wait=60s"
     async with asyncio.TaskGroup() as group:
         reader = group.create_task(api.request("GET", url))

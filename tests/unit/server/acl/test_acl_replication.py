@@ -67,7 +67,8 @@ class Pair:
     """Two datacenters. After each replicated command, no `denied` token may read the key "a"."""
 
     def __init__(self) -> None:
-        self.one, self.two = Datacenter(), Datacenter()
+        self.one = Datacenter()
+        self.two = Datacenter()
         self.one.apply(SetUpAcl())
         self.denied: list[Token] = []
         self.now_s = 0.0
@@ -116,7 +117,8 @@ async def found(grants: PrimaryGrants, secret: str) -> Grant | None:
 
 async def test_a_token_is_never_without_its_denying_policy() -> None:
     pair = Pair()
-    one, old = pair.one, pair.one.denying("name")
+    one = pair.one
+    old = pair.one.denying("name")
     token = one.token(policies=old)
     pair.denied.append(token)
     listing = one.ask(VERSIONS)
@@ -133,7 +135,8 @@ async def test_a_token_is_never_without_its_denying_policy() -> None:
 
 async def test_replication_follows_a_restore_and_leaves_local_tokens() -> None:
     pair = Pair()
-    backup, local = pair.one.dump(), pair.two.token(local=True)
+    backup = pair.one.dump()
+    local = pair.two.token(local=True)
     for number in range(140):
         pair.one.token(local=number < 70)
     await pair.copy()
@@ -148,12 +151,14 @@ async def test_a_blank_primary_is_not_followed_until_it_is_restored_or_accepted(
     tmp_path: Path,
 ) -> None:
     pair = Pair()
-    one, two = pair.one, pair.two
+    one = pair.one
+    two = pair.two
     one.apply(CreateIdentity())
     one.token()
     await pair.identity.establish()
     await pair.copy()
-    copied, backup = two.ask(VERSIONS), one.dump()
+    copied = two.ask(VERSIONS)
+    backup = one.dump()
 
     blank = Datacenter()
     blank.apply_all([CreateIdentity(), SetUpAcl()])

@@ -41,7 +41,8 @@ def check(check_id: str, service_id: str = "") -> Check:
 async def syncs() -> AgentSyncs:
     backend = InstantBackend()
     for name in ("web", "consul"):
-        checks, service = (check("serfHealth"), check(name, name)), Service(name=name)
+        checks = (check("serfHealth"), check(name, name))
+        service = Service(name=name)
         await backend.write(Register(node="n1", address="10.0.0.1", service=service, checks=checks))
     state = ReplicatedState(backend.machine, AsyncMock(), backend.write, Mock())
     syncs = AgentSyncs(Mock(), state, Mock())
@@ -60,7 +61,8 @@ async def test_only_its_agent_speaks_for_a_node(syncs: AgentSyncs, secret: str) 
 
 
 async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> None:
-    record, call = BlockedRecord("n2", "service", "web", "web", "denied", ""), BlockedRecordsCall()
+    record = BlockedRecord("n2", "service", "web", "web", "denied", "")
+    call = BlockedRecordsCall()
     await syncs.report(SyncReportCall(proof=OWN, blocked=(record,)))
     with pytest.raises(TooLarge):
         await syncs.report(SyncReportCall(proof=OWN, blocked=(record,) * 33))

@@ -30,7 +30,9 @@ from registry.values.members import Member, MemberStatus
 from support.gossip.pool import FakePool, server_id, server_member
 from support.timing.waiting import until
 
-ALIVE, LEFT, FAILED = MemberStatus.ALIVE, MemberStatus.LEFT, MemberStatus.FAILED
+ALIVE = MemberStatus.ALIVE
+LEFT = MemberStatus.LEFT
+FAILED = MemberStatus.FAILED
 WELL = FollowerView(match=1000, match_term=4, silence_ms=0, is_voter=True)
 SECOND_NS = 1_000_000_000
 

@@ -39,7 +39,8 @@ from support.consensus.local_network import LocalNetwork
 from support.gossip.pool import FakePool, server_id, server_member
 from support.timing.waiting import until
 
-ALIVE, FAILED = MemberStatus.ALIVE, MemberStatus.FAILED
+ALIVE = MemberStatus.ALIVE
+FAILED = MemberStatus.FAILED
 
 
 def expecting(names: str, **tags: str) -> list[Member]:
@@ -171,7 +172,8 @@ def test_founders_must_agree_on_the_log_engine() -> None:
 
 
 def test_a_search_in_the_log_engines_delays_a_new_cluster_but_no_join() -> None:
-    own, ready = server_id("a"), answers(blank("b", ABC), blank("c", ABC))
+    own = server_id("a")
+    ready = answers(blank("b", ABC), blank("c", ABC))
     searching = answers(blank("b", ABC), blank("c", ABC, engine=None))
     running = answers(blank("b", ABC, peers=PEER, cluster_id="x"))
     assert isinstance(decide(own, 3, seen(ABC), ready), Create)

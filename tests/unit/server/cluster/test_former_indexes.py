@@ -20,7 +20,8 @@ from registry.testing.in_process import agent_in_process
 from support.agents.state import Replica
 from support.timing.waiting import until
 
-KEY, WRITE = KvGet(key=b"a"), KvSet(key=b"a", value=b"new")
+KEY = KvGet(key=b"a")
+WRITE = KvSet(key=b"a", value=b"new")
 
 
 @pytest.fixture
@@ -70,7 +71,8 @@ async def test_only_a_read_with_an_unknown_index_ends_early(
     backend: InstantBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reads, "RESET_WAIT_S", 0)
-    last, of_key = backend.machine.index, await watch(backend, 0)
+    last = backend.machine.index
+    of_key = await watch(backend, 0)
     async with asyncio.TaskGroup() as group:
         ordinary = group.create_task(watch(backend, last))  # the index of another key
         await until(lambda: backend._reads.blocking)
@@ -93,7 +95,9 @@ async def test_without_a_loss_an_unknown_index_waits_as_in_consul(
 
 
 def test_all_servers_raise_their_indexes_alike_and_that_is_no_restore() -> None:
-    replica, single, installed = Replica(), Replica(), Replica()
+    replica = Replica()
+    single = Replica()
+    installed = Replica()
     replica.apply_all([RaiseIndexes(), PassFormerIndex(index=50), WRITE, RaiseIndexes()])
     for entry in replica.log:
         single.machine.apply([entry])

@@ -90,7 +90,9 @@ class Machine:
         engine: str = "",
         **tags: str,
     ) -> None:
-        self.name, self.id, self.address = name, node_id or server_id(name), f"127.0.0.1:{port}"
+        self.name = name
+        self.id = node_id or server_id(name)
+        self.address = f"127.0.0.1:{port}"
         tags = {"ft_level": "2"} | tags
         tags |= {"id": self.id} | ({"expect": str(expect)} if expect else {})
         self.member = server_member(name, address="127.0.0.1", port=port, tags=tags)
@@ -369,7 +371,8 @@ async def test_a_dead_voter_that_gossip_has_forgotten_blocks_no_command(cluster:
 
 async def test_servers_with_expect_0_wait() -> None:
     async with running() as cluster:
-        a, b = cluster.start("a"), cluster.start("b")
+        a = cluster.start("a")
+        b = cluster.start("b")
         for asking, asked in ((a, b), (b, a)):
             connection = await network_of(asking).pool.connect(asked.address)
             answer = await PeersCall().send(connection)

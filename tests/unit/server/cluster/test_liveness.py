@@ -16,8 +16,10 @@ from support.agents.local_agent import running
 from support.gossip.pool import FakePool, client_member
 from support.timing.waiting import until
 
-ALIVE, LEFT = MemberStatus.ALIVE, MemberStatus.LEFT
-FAILED, REAPED = MemberStatus.FAILED, MemberStatus.REAPED
+ALIVE = MemberStatus.ALIVE
+LEFT = MemberStatus.LEFT
+FAILED = MemberStatus.FAILED
+REAPED = MemberStatus.REAPED
 
 
 class Fleet:
@@ -61,7 +63,8 @@ async def test_silent_nodes_fail_at_once_however_many_they_are(fleet: Fleet, nam
 
 
 async def test_a_node_stays_while_it_answers(fleet: Fleet) -> None:
-    member, fleet.answering = fleet.report("a", FAILED), {"a"}
+    member = fleet.report("a", FAILED)
+    fleet.answering = {"a"}
     assert await fleet.seconds_until(member, FAILED) is None
     assert [(each.node, each.reason) for each in fleet.liveness.spared()] == [("a", "no-gossip")]
     fleet.answering = set()

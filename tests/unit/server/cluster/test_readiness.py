@@ -111,7 +111,8 @@ def test_the_verdict_names_the_problems_and_warnings_of_the_engine() -> None:
 @pytest.mark.parametrize("engine", ["", "one"])
 async def test_the_leader_finds_a_server_that_died_a_moment_ago(engine: str) -> None:
     async with cluster_of(3, engine=engine) as cluster:
-        leader, dead = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        dead = await cluster.follower()
         await cluster.kill(dead)
         found = (await leader.server.ask(AutopilotCall(with_readiness=True))).readiness
         assert found[dead.id] == DOWN

@@ -62,13 +62,11 @@ FACTS = LocalServerFacts(
     tagged_addresses={"lan": "10.0.0.1"},
     node_meta={"rack": "1"},
 )
-ALIVE, LEAVING, LEFT, FAILED, REAPED = (
-    MemberStatus.ALIVE,
-    MemberStatus.LEAVING,
-    MemberStatus.LEFT,
-    MemberStatus.FAILED,
-    MemberStatus.REAPED,
-)
+ALIVE = MemberStatus.ALIVE
+LEAVING = MemberStatus.LEAVING
+LEFT = MemberStatus.LEFT
+FAILED = MemberStatus.FAILED
+REAPED = MemberStatus.REAPED
 
 
 def server(name: str, host: int, role: VotingRole = VotingRole.VOTER) -> Peer:
@@ -165,7 +163,8 @@ async def test_a_live_client_becomes_a_node(cluster: Cluster) -> None:
 
 
 async def test_a_node_stays_failed_until_its_checks_are_current(cluster: Cluster) -> None:
-    alive, seen = client_member("c"), []
+    alive = client_member("c")
+    seen = []
     outdated = replace(alive, tags={**alive.tags, "outdated": "1"})
     for member in (alive, outdated, replace(alive, status=FAILED), outdated, alive):
         await cluster.reconciler(FakePool()).handle(member)
@@ -175,7 +174,8 @@ async def test_a_node_stays_failed_until_its_checks_are_current(cluster: Cluster
 
 @pytest.mark.parametrize("cause", ["left", "reaped", "renamed"])
 async def test_a_session_with_only_a_ttl_outlives_its_member(cluster: Cluster, cause: str) -> None:
-    reconciler, member = cluster.reconciler(FakePool()), client_member("c")
+    reconciler = cluster.reconciler(FakePool())
+    member = client_member("c")
     await reconciler.handle(member)
     for session in (
         SessionCreate(name="ttl", node="c", ttl_ns=10**11),
@@ -506,7 +506,8 @@ class TestAfterATakeover:
     ) -> None:
         before = FakePool(server_member("b", address="::2"), *map(client_member, "cd"))
         await cluster.reconciler(before).pass_over_all()
-        cluster.configuration, clock = replace(ALONE, segment=ENGINE), [0.0]
+        cluster.configuration = replace(ALONE, segment=ENGINE)
+        clock = [0.0]
         pool = FakePool(FACTS.as_member())
         reconciler = cluster.reconciler(pool, monotonic=lambda: clock[0])
         for clock[0] in (0.0, FIRST_CLIENT_WAIT_S / 2):
@@ -692,7 +693,8 @@ class TestAfterConsul:
     @pytest.fixture
     async def restored(self, cluster: Cluster) -> Cluster:
         """The catalog of a Consul snapshot: the server "old", and the clients "c" and "d"."""
-        source, serf = InstantBackend(), (Check(check_id="serfHealth", name="s", status="passing"),)
+        source = InstantBackend()
+        serf = (Check(check_id="serfHealth", name="s", status="passing"),)
         service = Service(id="consul", name="consul", meta={"version": "1.8.4"})
         old = Register(node="old", id=server_id("old"), address="10.0.0.100", checks=serf)
         await source.write(replace(old, service=service))
@@ -707,7 +709,8 @@ class TestAfterConsul:
 
     async def test_no_orphan_is_judged_while_the_catalog_is_cold(self, restored: Cluster) -> None:
         await restored.backend.write(MarkCold(cause="rebuild"))
-        clock, pool = [0.0], FakePool(FACTS.as_member(), client_member("c"))
+        clock = [0.0]
+        pool = FakePool(FACTS.as_member(), client_member("c"))
         reconciler = restored.reconciler(pool, monotonic=lambda: clock[0])
         for clock[0] in (0.0, 100 * RECONNECT_S):
             await reconciler.pass_over_all()
@@ -747,7 +750,8 @@ class TestAfterConsul:
             await reconciler.pass_over_all()
         assert restored.nodes() == ["a", "c", "d", "old"]
         async with asyncio.TaskGroup() as group:
-            barriers, running = restored.barriers, group.create_task(reconciler.run())
+            barriers = restored.barriers
+            running = group.create_task(reconciler.run())
             await until(lambda: restored.barriers > barriers)
             reconciler.member_changed(pool.put(client_member(client)))
             await until(lambda: "old" not in restored.nodes())

@@ -157,7 +157,8 @@ class TestOneServer:
         disk = Disk(tmp_path, "a")
         disk.write_log(command(b"k", b"v"))
         disk.request("a", "b")
-        content, modified = disk.peers.read_bytes(), disk.peers.stat().st_mtime_ns
+        content = disk.peers.read_bytes()
+        modified = disk.peers.stat().st_mtime_ns
         assert disk.recover()
         done = DiskLog(disk.store)
         assert not disk.recover()
@@ -316,7 +317,8 @@ async def test_two_survivors_of_three_continue_and_ignore_the_third(
         leader = await servers.leader("a", "b")
         await leader.propose(encode_command(command(b"k", b"after").stamped(2)))
         await until(lambda: lost["a"].value(b"k") == lost["b"].value(b"k") == b"after")
-        third, term = servers.drivers["c"], leader.term
+        third = servers.drivers["c"]
+        term = leader.term
         # It asks for votes again and again, and is ignored.
         asked = [servers.drivers[name]._state.core for name in "ab"]
         await until(lambda: sum(core.dropped_messages for core in asked) >= 6)
@@ -371,7 +373,8 @@ def stop_in_migration(disk: Disk, stage: str) -> None:
     disk.write_log(command(b"k", b"raft"))
     if stage == "before":
         return
-    log, segment = DiskLog(disk.store), Segment(1, "lost", "log", LogPosition(3, 3))
+    log = DiskLog(disk.store)
+    segment = Segment(1, "lost", "log", LogPosition(3, 3))
     sealed = Configuration(THREE.servers, 3, segment)
     seal = Entry(3, 3, EntryKind.CONFIGURATION, encode_configuration(sealed))
     log.save(None, [seal, Entry(4, 4, EntryKind.NOOP)])
@@ -379,7 +382,8 @@ def stop_in_migration(disk: Disk, stage: str) -> None:
         StateMachine(disk.store, report=log_failure).apply(log.entries(1, 4, 1 << 20))
         log.finish_install(SnapshotMeta("3-3", 3, 3, sealed))
     if stage == "engine":
-        term, data = segment.first_term + 2, encode_command(command(b"k", b"engine").stamped(1))
+        term = segment.first_term + 2
+        data = encode_command(command(b"k", b"engine").stamped(1))
         log.save(HardState(term), [Entry(4, term, EntryKind.COMMAND, data)])
 
 

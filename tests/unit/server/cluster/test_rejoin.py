@@ -112,7 +112,8 @@ async def test_a_copy_waits_while_gossip_lists_an_original_that_it_cannot_reach(
 
 async def test_a_blank_server_does_not_remove_an_original_that_it_cannot_reach() -> None:
     peers = Peer("a", "a:8300"), Peer("b", "b:8300")
-    remove, leader = AsyncMock(), replace(answer("b", 3, (2, 9), leads=True), peers=peers)
+    remove = AsyncMock()
+    leader = replace(answer("b", 3, (2, 9), leads=True), peers=peers)
     blank = Rejoin(
         address="blank:8300",
         consensus=Mock(server_id="a"),
@@ -132,7 +133,8 @@ pytestmark = pytest.mark.cluster(raft=RaftSettings(election_timeout_ms=200))
 
 
 def copy_of(store: MemoryStore) -> MemoryStore:
-    copy, batch = MemoryStore(), Batch()
+    copy = MemoryStore()
+    batch = Batch()
     for key, value in store.scan(b""):
         batch.put(key, value)
     copy.write(batch)
@@ -147,7 +149,8 @@ async def restore_old_disk(cluster: LocalCluster, member: LocalServer) -> None:
     index = leader.driver.commit_index
     await until(lambda: member.driver.applied_index >= index)
     await cluster.kill(member)
-    member.store, member.born_at = earlier, member.born_at + 1
+    member.store = earlier
+    member.born_at = member.born_at + 1
 
 
 async def test_a_server_with_a_restored_disk_asks_the_leader(cluster: LocalCluster) -> None:
@@ -184,7 +187,8 @@ async def test_a_cluster_that_was_moved_by_copying_starts(cluster: LocalCluster)
     await (await cluster.leader()).server.write(KvSet(key=b"k", value=b"v"))
     for member in cluster.members:
         await cluster.kill(member)
-        member.store, member.born_at = copy_of(member.store), 2
+        member.store = copy_of(member.store)
+        member.born_at = 2
     for member in cluster.members:
         cluster.restart(member)
     leader = await cluster.leader()

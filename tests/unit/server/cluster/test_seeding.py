@@ -26,7 +26,9 @@ def store() -> MemoryStore:
 
 
 def test_it_does_not_campaign(store: MemoryStore) -> None:
-    log, config, rng = DiskLog(store), RaftConfig(id="a", cluster_id="seeded-1"), random.Random(0)
+    log = DiskLog(store)
+    config = RaftConfig(id="a", cluster_id="seeded-1")
+    rng = random.Random(0)
     floor = log.origin.vote_floor
     core = RaftCore(config, log, log.hard_state, log.configuration, 0, rng, vote_floor=floor)
     core.campaign()

@@ -30,7 +30,8 @@ from support.agents.servers import DATACENTER, cluster_of, steady_cluster_of
 from support.agents.state import newest_replica
 from support.timing.waiting import until
 
-WEB, STALE = ServiceHealth(name="web"), ReadOptions(mode="stale")
+WEB = ServiceHealth(name="web")
+STALE = ReadOptions(mode="stale")
 FORMER_AGENT = Hello(DATACENTER, "n1", former_cluster="former")
 
 
@@ -119,7 +120,8 @@ async def test_only_servers_that_have_just_started_wait_for_further_agents(
 
 async def test_all_servers_wait_after_a_former_agent_has_called_a_follower() -> None:
     async with steady_cluster_of(3) as cluster:
-        leader, follower = (await cluster.leader()).server, (await cluster.follower()).server
+        leader = (await cluster.leader()).server
+        follower = (await cluster.follower()).server
         servers = [each.server for each in cluster.members]
         await until(lambda: not any(map(is_cold, servers)))
         leader.member_changed(client_member("n1"))
@@ -135,7 +137,8 @@ async def test_all_servers_wait_after_a_former_agent_has_called_a_follower() -> 
 
 async def test_a_forwarded_read_does_not_overtake_the_news_of_a_rebuild() -> None:
     async with steady_cluster_of(3) as cluster:
-        leader, follower = (await cluster.leader()).server, (await cluster.follower()).server
+        leader = (await cluster.leader()).server
+        follower = (await cluster.follower()).server
         await until(lambda: not (is_cold(leader) or is_cold(follower)))
         follower.network.hellos.publish(FORMER_AGENT)
         await follower.read(WEB, ReadOptions())

@@ -10,10 +10,14 @@ from registry.server.peers.addresses import AddressBook
 from registry.values.members import Member, MemberStatus
 from support.gossip.pool import DATACENTER, client_member, server_id, server_member
 
-FAILED, LEFT, REAPED = MemberStatus.FAILED, MemberStatus.LEFT, MemberStatus.REAPED
+FAILED = MemberStatus.FAILED
+LEFT = MemberStatus.LEFT
+REAPED = MemberStatus.REAPED
 
 A = server_id("a")
-AT_1, AT_2, AT_3 = "10.0.0.1:8300", "10.0.0.2:8300", "10.0.0.3:8300"
+AT_1 = "10.0.0.1:8300"
+AT_2 = "10.0.0.2:8300"
+AT_3 = "10.0.0.3:8300"
 
 
 def a_at(host: int, status: MemberStatus = MemberStatus.ALIVE, name: str = "a") -> Member:

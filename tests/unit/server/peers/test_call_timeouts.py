@@ -10,7 +10,8 @@ from registry.server.peers.call_timeouts import CallTimeouts
 
 
 async def test_a_call_without_an_answer_is_cancelled_at_its_limit() -> None:
-    timeouts, answer = CallTimeouts(), asyncio.Future[str]()
+    timeouts = CallTimeouts()
+    answer = asyncio.Future[str]()
     assert await timeouts.wait("a", asyncio.sleep(0, "at once"), 3600) == "at once"
     with pytest.raises(TimeoutError):
         await timeouts.wait("a", answer, 0)
@@ -18,7 +19,8 @@ async def test_a_call_without_an_answer_is_cancelled_at_its_limit() -> None:
 
 
 async def test_shortening_spares_one_server() -> None:
-    timeouts, answer = CallTimeouts(), asyncio.Future[str]()
+    timeouts = CallTimeouts()
+    answer = asyncio.Future[str]()
     async with asyncio.TaskGroup() as group:
         new = group.create_task(timeouts.wait("new", answer, 3600))
         asyncio.get_running_loop().call_soon(lambda: timeouts.shorten(0, except_at="new"))

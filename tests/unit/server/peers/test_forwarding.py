@@ -76,7 +76,8 @@ async def test_every_server_forwards_writes_to_the_leader(cluster: LocalCluster)
 
 @pytest.mark.parametrize("mode", ["default", "consistent"])
 async def test_a_follower_forwards_reads_to_the_leader(cluster: LocalCluster, mode: str) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await leader.server.write(KvSet(key=b"a", value=b"1", flags=7))
     here = await leader.server.read(KvGet(key=b"a"), ReadOptions(mode=mode))
     there = await follower.server.read(KvGet(key=b"a"), ReadOptions(mode=mode))
@@ -85,7 +86,8 @@ async def test_a_follower_forwards_reads_to_the_leader(cluster: LocalCluster, mo
 
 
 async def test_a_follower_answers_stale_reads_itself(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await leader.server.write(KvSet(key=b"a", value=b"1"))
     await until(lambda: follower.driver.applied_index >= leader.driver.commit_index)
     others = [member for member in cluster.members if member is not follower]
@@ -98,7 +100,8 @@ async def test_a_follower_answers_stale_reads_itself(cluster: LocalCluster) -> N
 
 
 async def test_last_contact_is_small_while_the_leader_is_connected(cluster: LocalCluster) -> None:
-    follower, began_s = await cluster.follower(), time.monotonic()
+    follower = await cluster.follower()
+    began_s = time.monotonic()
     await cluster.contact(follower)
     result = await follower.server.read(KvGet(key=b"a"), ReadOptions(mode="stale"))
     assert (result.mode, result.known_leader) == ("stale", True)
@@ -106,14 +109,16 @@ async def test_last_contact_is_small_while_the_leader_is_connected(cluster: Loca
 
 
 async def test_a_read_that_would_be_too_stale_goes_to_the_leader(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await leader.server.write(KvSet(key=b"a", value=b"1"))
     result = await follower.server.read(KvGet(key=b"a"), ReadOptions(mode="stale", max_stale_ms=-1))
     assert (result.mode, result.last_contact_ms, result.value.value) == ("default", 0, b"1")
 
 
 async def test_the_leader_ends_a_stale_watch_with_a_lost_index(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await leader.server.write(KvSet(key=b"a", value=b"1"))
     options = ReadOptions(mode="stale", min_index=1 << 20, wait_ms=600_000)
     async with asyncio.timeout(30):
@@ -129,9 +134,11 @@ async def test_refusals_are_returned_as_values(cluster: LocalCluster) -> None:
 
 
 async def test_errors_of_the_leader_keep_their_type(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     big = KvSet(key=b"a", value=bytes(3 << 19))
-    here, there = await outcome(leader.server.write(big)), await outcome(follower.server.write(big))
+    here = await outcome(leader.server.write(big))
+    there = await outcome(follower.server.write(big))
     assert type(there) is type(here)
     assert str(there) == str(here)
     assert "over the limit" in str(there)
@@ -140,7 +147,8 @@ async def test_errors_of_the_leader_keep_their_type(cluster: LocalCluster) -> No
 async def test_a_command_too_large_to_forward_is_refused_with_the_same_advice(
     cluster: LocalCluster,
 ) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     for member in (leader, follower):
         with pytest.raises(TooLarge, match=f"over the limit of [0-9]+; {HOW_TO_RAISE}"):
             await member.server.write(KvSet(key=b"a", value=bytes(2 << 20)))
@@ -148,7 +156,8 @@ async def test_a_command_too_large_to_forward_is_refused_with_the_same_advice(
 
 
 async def test_the_leader_stamps_ids_and_runs_the_timers(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await until(lambda: _is_registered(leader))
     session = await follower.server.write(
         SessionCreate(node=leader.name, checks=(), ttl_ns=10 * 10**9)
@@ -165,7 +174,8 @@ def _is_registered(leader: LocalServer) -> bool:
 
 
 async def test_a_write_wakes_a_blocking_read_at_a_follower(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     index = (await follower.server.read(KvGet(key=b"a"), ReadOptions())).index
     async with asyncio.TaskGroup() as group:
         options = ReadOptions(min_index=index, wait_ms=20_000)
@@ -186,7 +196,8 @@ async def test_a_blocking_read_ends_unchanged_at_its_deadline(cluster: LocalClus
 
 
 async def test_a_cancelled_read_also_ends_at_the_leader(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await leader.server.write(KvSet(key=b"a", value=b"1"))
     index = (await leader.server.read(KvGet(key=b"a"), ReadOptions())).index
     async with asyncio.TaskGroup() as group:
@@ -220,7 +231,8 @@ async def test_a_blocking_read_ends_at_a_leader_that_is_cut_off(cluster: LocalCl
 
 async def test_clients_continue_when_the_leader_dies(cluster: LocalCluster) -> None:
     """Unknown outcomes raise an error, acknowledged writes survive, reads keep blocking."""
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await follower.server.write(KvSet(key=b"watched", value=b"before"))
     index = (await follower.server.read(KvGet(key=b"watched"), ReadOptions())).index
     acknowledged: list[bytes] = []
@@ -256,7 +268,8 @@ async def test_clients_continue_when_the_leader_dies(cluster: LocalCluster) -> N
 
 async def test_a_write_with_a_lost_answer_is_not_repeated(cluster: LocalCluster) -> None:
     """The leader receives the write and dies before it answers, so the outcome is unknown."""
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await follower.server.write(KvSet(key=b"warm", value=b""))
     sent = 0
 
@@ -292,7 +305,8 @@ async def test_a_slow_query_is_not_carried_to_the_next_leader(
         raise AssertionError
 
     async with cluster_of(3, hold_timeout_s=LONG_HOLD_S) as cluster:
-        leader, follower = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        follower = await cluster.follower()
         leader.network.rpc.handlers[READ] = swallow
         first = leader if fate == "dies" else follower
         async with client_of([first.address]) as client, asyncio.TaskGroup() as group:
@@ -319,7 +333,8 @@ async def test_a_renewal_with_an_unknown_outcome_is_repeated(
 
 
 async def test_a_deposed_leader_repeats_its_own_renewal(cluster: LocalCluster) -> None:
-    router, lost = (await cluster.leader()).server.write_router, OutcomeUnknown("deposed")
+    router = (await cluster.leader()).server.write_router
+    lost = OutcomeUnknown("deposed")
     with patch.object(
         type(router.here), "write", AsyncMock(side_effect=[lost, lost, "renewed", lost])
     ):
@@ -331,7 +346,8 @@ async def test_a_deposed_leader_repeats_its_own_renewal(cluster: LocalCluster) -
 async def test_requests_at_a_vanished_leader_end_when_another_leads(
     cluster: LocalCluster,
 ) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     asked = 0
 
     async def swallow(caller: Any, body: bytes) -> bytes:
@@ -357,7 +373,8 @@ async def test_requests_at_a_vanished_leader_end_when_another_leads(
 
 @pytest.mark.cluster(hold_timeout_s=0.5)
 async def test_without_a_leader_requests_are_held_then_refused(cluster: LocalCluster) -> None:
-    leader, survivor = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    survivor = await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, survivor))
     await cluster.kill(leader)
     await cluster.kill(third)
@@ -392,9 +409,11 @@ async def test_requests_are_held_until_there_is_a_leader() -> None:
 
 async def test_a_request_is_forwarded_only_once(cluster: LocalCluster) -> None:
     """A server that is wrongly taken for the leader returns an error and does not forward."""
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     connection = await dial(follower.address, Hello("dc1", "test"))
-    command, query = KvSet(key=b"a", value=b""), KvGet(key=b"a")
+    command = KvSet(key=b"a", value=b"")
+    query = KvGet(key=b"a")
     for call in (
         CommandCall(hop=1, command=command).send(connection),
         QueryCall(hop=1, query=query, options=ReadOptions()).send(connection),
@@ -412,7 +431,8 @@ async def test_a_request_is_forwarded_only_once(cluster: LocalCluster) -> None:
 async def test_two_servers_that_each_expect_the_other_to_lead(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, follower))
 
     class Mistaken:
@@ -428,7 +448,8 @@ async def test_two_servers_that_each_expect_the_other_to_lead(
 
 
 async def test_a_follower_forwards_the_dump_of_the_whole_state(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     for number in range(5):
         await leader.server.write(KvSet(key=b"%d" % number, value=bytes(300_000)))
     with (
@@ -479,7 +500,8 @@ async def test_every_server_returns_the_same_facts(cluster: LocalCluster) -> Non
 
 
 async def test_a_follower_forwards_a_leadership_transfer(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await follower.server.ask(TransferCall(server_id=follower.id))
     assert (await cluster.leader()).id == follower.id
     with pytest.raises(Rejected, match="it is not another voter of this cluster"):
@@ -487,7 +509,8 @@ async def test_a_follower_forwards_a_leadership_transfer(cluster: LocalCluster) 
 
 
 async def test_a_follower_forwards_the_removal_of_a_server(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, follower))
     await follower.server.ask(RemoveCall(server_id=third.id))
     assert len(leader.driver.configuration.servers) == 2
@@ -498,7 +521,8 @@ async def test_a_server_is_removed_during_other_configuration_changes(
     cluster: LocalCluster,
 ) -> None:
     """The caller does not notice uncommitted or concurrent changes of the configuration."""
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, follower))
     for number in range(2):
         await leader.driver.barrier()  # so that the leader's own first entry is committed
@@ -514,7 +538,8 @@ async def test_a_server_is_removed_during_other_configuration_changes(
 
 
 async def test_a_write_waits_for_the_end_of_a_transfer(cluster: LocalCluster) -> None:
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     async with asyncio.TaskGroup() as group:
         group.create_task(leader.driver.transfer(follower.id))
         writes = [
@@ -527,7 +552,8 @@ async def test_a_write_waits_for_the_end_of_a_transfer(cluster: LocalCluster) ->
 
 async def test_the_last_refusal_is_raised_after_the_hold_time() -> None:
     async with cluster_of(3, hold_timeout_s=0.3) as cluster:
-        leader, follower = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        follower = await cluster.follower()
 
         async def busy(change: ConfigChange) -> None:
             raise ChangePending("another membership change is not committed yet; retry")
@@ -576,7 +602,8 @@ async def test_the_error_for_a_used_port_names_the_remedy() -> None:
 
 async def test_a_read_with_a_lost_answer_is_repeated(cluster: LocalCluster) -> None:
     """A read whose answer was lost is repeated as often as necessary."""
-    leader, follower = await cluster.leader(), await cluster.follower()
+    leader = await cluster.leader()
+    follower = await cluster.follower()
     await leader.server.write(KvSet(key=b"a", value=b"1"))
     answer = leader.network.rpc.handlers[READ]
     lost = 0

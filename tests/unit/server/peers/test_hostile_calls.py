@@ -82,7 +82,8 @@ async def test_a_server_survives_all_calls(caplog: pytest.LogCaptureFixture) -> 
 
 
 async def test_the_limits_hold_for_the_calls_of_agents() -> None:
-    name, waits = "n" * (limits.NAME.maximum + 1), ReadOptions(min_index=1 << 40, wait_ms=1)
+    name = "n" * (limits.NAME.maximum + 1)
+    waits = ReadOptions(min_index=1 << 40, wait_ms=1)
     checks = (Check(),) * (limits.LIST.maximum + 1)
     tags = ("t" * 1000,) * 100
     refused: list[tuple[Call[Any], str]] = [

@@ -29,7 +29,8 @@ async def test_a_server_does_not_answer_for_the_one_whose_address_it_has(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with cluster_of(2) as cluster:
-        peers, follower = (await cluster.leader()).server.peers, await cluster.follower()
+        peers = (await cluster.leader()).server.peers
+        follower = await cluster.follower()
         address = peers.address_of(follower.id)
         monkeypatch.setattr(peers, "address_of", lambda _: address)
         assert (await peers.ask(follower.id, PeersCall(), limit_s=5)).server_id == follower.id

@@ -59,7 +59,8 @@ class End:
     """The network of one server, without the server itself."""
 
     def __init__(self, name: str, port: int, datacenter: str = "dc1") -> None:
-        self.name, self.address = name, f"127.0.0.1:{port}"
+        self.name = name
+        self.address = f"127.0.0.1:{port}"
         self.receiver = Receiver()
         self.network = ServerNetwork(
             NetworkSettings(
@@ -171,7 +172,8 @@ async def test_unreachable_peers_are_reported_to_the_driver(ends: tuple[End, End
             a.learn_addresses(b)
             await until(lambda: _sent(a, b))
             assert 1 not in b.numbers(), "messages queued for a lost peer are not sent later"
-            lost, dead = len(a.receiver.lost), len(a.receiver.dead)
+            lost = len(a.receiver.lost)
+            dead = len(a.receiver.dead)
         await until(lambda: len(a.receiver.lost) > lost)
         await until(lambda: len(a.receiver.dead) > dead, "it closed its connections")
 
@@ -433,7 +435,8 @@ async def test_a_server_far_behind_gets_a_snapshot() -> None:
         snapshot_chunk_bytes=64 << 10,
     )
     async with cluster_of(3, raft=raft) as cluster:
-        leader, follower = await cluster.leader(), await cluster.follower()
+        leader = await cluster.leader()
+        follower = await cluster.follower()
         await cluster.kill(follower)
         await write_many(cluster, 300, 2000)
         await until(lambda: int(leader.driver.statistics()["last_snapshot_index"]) > 200)

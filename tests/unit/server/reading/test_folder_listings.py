@@ -34,7 +34,8 @@ async def long_listing(replica: Replica, query: KvKeys, permissions: Permissions
 
 def any_change(rng: random.Random) -> Command:
     key = "/".join(rng.choices("abc", k=rng.choice((2, 3, 3, 3)))).encode()
-    write, tree = KvSet(key=key, flags=rng.randrange(2)), key[: rng.randrange(5)]
+    write = KvSet(key=key, flags=rng.randrange(2))
+    tree = key[: rng.randrange(5)]
     changes = [write, KvDelete(key=key), KvDeleteTree(prefix=tree), KvReap()]
     return rng.choices(changes, (20, 5, 1, 3))[0]
 
@@ -46,19 +47,23 @@ async def test_answers_equal_those_of_the_store(
     monkeypatch.setattr(recent, "ROWS_MAX", remembered)
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 3)
     monkeypatch.setattr(key_listings, "_SKIP_AFTER", 1)
-    rng, replica, query = random.Random(1), Replica(), KvKeys(prefix=b"a/", separator=b"/")
+    rng = random.Random(1)
+    replica = Replica()
+    query = KvKeys(prefix=b"a/", separator=b"/")
     for step in range(150):
         replica.now_ms += kv.TOMBSTONE_TTL_MS // 2
         replica.apply_all([any_change(rng) for _ in range(rng.randint(1, 5))])
         permissions = rng.choice((ALL_PERMISSIONS, SOME_PERMISSIONS))
-        skipping, reading = FilteringPermissions(permissions), FilteringPermissions(permissions)
+        skipping = FilteringPermissions(permissions)
+        reading = FilteringPermissions(permissions)
         expected = query.run_as(reading, replica.machine.reader)
         assert await long_listing(replica, query, skipping) == expected, step
         assert skipping.has_hidden == reading.has_hidden, step
 
 
 async def test_few_keys_of_each_folder_are_read() -> None:
-    replica, query = Replica(), KvKeys(prefix=b"a/", separator=b"/")
+    replica = Replica()
+    query = KvKeys(prefix=b"a/", separator=b"/")
     replica.apply_all([KvSet(key=b"a/%d/%d" % (n % 2, n)) for n in range(200)])
     with patch.object(KvKeys, "_cut", autospec=True, side_effect=KvKeys._cut) as cut:
         found = await long_listing(replica, query, ALL_PERMISSIONS)

@@ -99,9 +99,12 @@ async def test_answers_equal_those_of_the_store(
         limits = {"BYTES_MAX": 5000, "ROWS_MAX": 3, "SKIPPED_READS": 1, "_CHANGES_MIN": 1}
         for name, value in limits.items():
             monkeypatch.setattr(list_cache, name, value)
-    rng, replica = random.Random(SEED), filled(0 if is_tight else 6)
-    commands, store = RandomCommands(rng, START_MS), replica.machine.reader
-    reader, dump = CountedSlice(store), replica.dump()
+    rng = random.Random(SEED)
+    replica = filled(0 if is_tight else 6)
+    commands = RandomCommands(rng, START_MS)
+    store = replica.machine.reader
+    reader = CountedSlice(store)
+    dump = replica.dump()
     lists = ListCache(replica.machine, reader)
     seen = Counter[str]()
     for step in range(500):
@@ -137,18 +140,17 @@ async def test_only_the_changed_row_is_encoded_again(
     query: Query, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 1000.0)
-    replica, shown = filled(20), list[Any]()
-    reads, show = (
-        Reads(
-            replica.machine,
-            AlwaysLeader(replica.machine),
-            hold_timeout_s=1.0,
-            access=None,
-            acl_mode_check=None,
-            has_own_checks=None,
-        ),
-        shown.append,
+    replica = filled(20)
+    shown = list[Any]()
+    reads = Reads(
+        replica.machine,
+        AlwaysLeader(replica.machine),
+        hold_timeout_s=1.0,
+        access=None,
+        acl_mode_check=None,
+        has_own_checks=None,
     )
+    show = shown.append
     await reads.read(query, ReadOptions(takes_pages=True))  # the first may keep nothing
     for version, count in ((1, 20), (2, 21), (2, 21)):
         write(replica, 7, version)

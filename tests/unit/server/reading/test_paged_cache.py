@@ -82,10 +82,13 @@ async def test_answers_equal_those_of_the_store(
         monkeypatch.setattr(recent, "ROWS_MAX", 2)
         for name, value in {"BYTES_MAX": 4000, "PAGE_BYTES": 1, "_CHANGES_MIN": 1}.items():
             monkeypatch.setattr(paged_cache, name, value)
-    rng, replica = random.Random(SEED), filled(0 if is_tight else 4)
-    commands, store = RandomCommands(rng, START_MS), replica.machine.reader
+    rng = random.Random(SEED)
+    replica = filled(0 if is_tight else 4)
+    commands = RandomCommands(rng, START_MS)
+    store = replica.machine.reader
     caches = {each.kind: each(replica.machine) for each in (NodeList, CheckLists, ServiceList)}
-    dump, seen = replica.dump(), Counter[str]()
+    dump = replica.dump()
+    seen = Counter[str]()
     for step in range(200):
         batch = [commands.draw(replica.index + 1) for _ in range(rng.randint(1, 4))]
         replica.now_ms = batch[0].now_ms
@@ -101,7 +104,8 @@ async def test_answers_equal_those_of_the_store(
         for query in rng.sample(QUERIES, 3):
             where = f"REGISTRY_PAGED_CACHE_SEED={SEED}, step {step}, {query}"
             rules = rng.choice((ALL_PERMISSIONS, SOME_PERMISSIONS))
-            asked, expected = FilteringPermissions(rules), FilteringPermissions(rules)
+            asked = FilteringPermissions(rules)
+            expected = FilteringPermissions(rules)
             monkeypatch.setattr(long_reads, "FIRST_SLICE_S", -1.0 if step % 7 == 0 else math.inf)
             cache = caches[type(query)]
             index, found = await cache.find(query, asked)
@@ -115,7 +119,8 @@ async def test_answers_equal_those_of_the_store(
             seen["filtered"] += asked.has_hidden
             assert list(found.copy().rows()) == right, where
             if step % 4 == 0:
-                show, pretty = rng.choice((repr, ascii)), rng.random() < 0.3
+                show = rng.choice((repr, ascii))
+                pretty = rng.random() < 0.3
                 body = await body_of(found, show, pretty=pretty, encoding=rng.choice(("", "gzip")))
                 assert body == await body_of(right, show, pretty=pretty), where
     assert min(seen["several pages"], seen["filtered"]) > 10
@@ -135,8 +140,12 @@ async def test_a_compressed_page_is_right_in_each_place_and_format() -> None:
 async def test_only_the_changed_page_is_encoded_and_compressed_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replica, shown, compressed = filled(40), list[Check](), list[bytes]()
-    cache, show, deflated = CheckLists(replica.machine), shown.append, formatting._deflated
+    replica = filled(40)
+    shown = list[Check]()
+    compressed = list[bytes]()
+    cache = CheckLists(replica.machine)
+    show = shown.append
+    deflated = formatting._deflated
 
     def recorded(throttle: Any, text: bytes) -> bytes:
         compressed.append(text)
@@ -160,7 +169,8 @@ async def test_a_read_in_the_background_leaves_no_outdated_list(
     is_restored: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replica = filled(5)
-    cache, before = CheckLists(replica.machine), ALL_CHECKS.run(replica.machine.reader)
+    cache = CheckLists(replica.machine)
+    before = ALL_CHECKS.run(replica.machine.reader)
     monkeypatch.setattr(long_reads, "FIRST_SLICE_S", -1.0)
     async with asyncio.TaskGroup() as group:
         slow = group.create_task(cache.find(ALL_CHECKS, ALL_PERMISSIONS))

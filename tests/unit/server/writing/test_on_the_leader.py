@@ -43,7 +43,8 @@ pytestmark = pytest.mark.cluster(hold_timeout_s=LONG_HOLD_S)
 
 
 async def test_only_the_leader_validates(cluster: LocalCluster) -> None:
-    leader, validators = await cluster.leader(), Validators(cluster)
+    leader = await cluster.leader()
+    validators = Validators(cluster)
     for member in cluster.members:
         refused = await member.server.write(KvSet(key=b"a"))
         assert refused == Refused(f"{leader.name} objects", "bad-request")
@@ -53,7 +54,9 @@ async def test_only_the_leader_validates(cluster: LocalCluster) -> None:
 async def test_the_next_leader_validates_a_write_that_has_waited_at_the_former(
     cluster: LocalCluster,
 ) -> None:
-    old, new, validators = await cluster.leader(), await cluster.follower(), Validators(cluster)
+    old = await cluster.leader()
+    new = await cluster.follower()
+    validators = Validators(cluster)
     validators.refusing = [new]
     async with asyncio.TaskGroup() as group:
         waiting = group.create_task(old.server.write(KvSet(key=b"slow")))

@@ -86,7 +86,8 @@ def operation(key: str, value: str) -> dict[str, Any]:
 
 
 async def test_no_plugin_sees_a_denied_write(agent: Guarded, witness: Witness) -> None:
-    key, session = FOLDER + "a", (await agent.ok("PUT session/create"))["ID"]
+    key = FOLDER + "a"
+    session = (await agent.ok("PUT session/create"))["ID"]
     await agent.ok("PUT kv/config/web/default/b", body="first")
     first = (await agent.ok("GET kv/config/web/default/b"))[0]["ModifyIndex"]
     await agent.ok("PUT kv/config/web/default/b", body="second")
@@ -126,7 +127,8 @@ async def test_an_overtaken_write_is_validated_once(
     status: int,
 ) -> None:
     await agent.register("node", "web")
-    apply, left = Rechecked.apply, [OVERTAKEN] * overtaken
+    apply = Rechecked.apply
+    left = [OVERTAKEN] * overtaken
 
     def overtake(self: Rechecked, tx: Any) -> Any:
         return left.pop() if left and self.writes == ("service:raced",) else apply(self, tx)
@@ -176,7 +178,8 @@ async def test_a_slow_validator_holds_up_no_other_write(agent: Guarded, witness:
 async def test_the_life_of_a_write_names_each_object_on_the_way(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    submit, passed = RaftDriver.submit, list[str]()
+    submit = RaftDriver.submit
+    passed = list[str]()
 
     def noted(driver: RaftDriver, data: bytes, *kind: Any) -> Any:
         if b"followed" in data:

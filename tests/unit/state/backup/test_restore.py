@@ -46,7 +46,8 @@ def filled(keys: int = 50) -> Replica:
 
 def test_a_restore_replaces_everything_at_once(replica: Replica) -> None:
     replica.apply(KvSet(key=b"a", value=b"1"))
-    saved, before = replica.dump(), replica.ask(KvGet(key=b"a"))
+    saved = replica.dump()
+    before = replica.ask(KvGet(key=b"a"))
     replica.apply(KvSet(key=b"a", value=b"2"))
     replica.apply(KvSet(key=b"b", value=b"2"))
     generation = replica.machine.generation
@@ -152,7 +153,9 @@ def test_an_abandoned_restore_is_dropped_unless_another_has_started(replica: Rep
 
 def test_entries_around_the_switch_are_applied_in_order() -> None:
     """All entries are in one batch, as on a server that catches up."""
-    source, replica, other = filled(), Replica(), Replica()
+    source = filled()
+    replica = Replica()
+    other = Replica()
     switch = replica.stage(source.dump(), piece_bytes=500)
     commands = [KvSet(key=b"before"), switch, KvSet(key=b"after"), KvCas(key=b"after", index=0)]
     assert replica.apply_all(commands) == [True, None, True, False]
@@ -220,7 +223,8 @@ class CrashingStore(MemoryStore):
 
 
 def test_a_restart_completes_the_switch_after_a_crash() -> None:
-    source, whole = filled(), Replica()
+    source = filled()
+    whole = Replica()
     whole.apply_all([KvSet(key=b"old"), KvSet(key=b"older")])
     whole.apply(whole.stage(source.dump(), piece_bytes=500))
     crashes = 0

@@ -672,7 +672,8 @@ def _sorted(items: Any) -> list[Any]:
 @settings(max_examples=60, deadline=None)
 @given(st.lists(COMMANDS, max_size=25))
 def test_indexes_agree_and_replicas_are_equal_after_any_history(commands: list[Command]) -> None:
-    one, other = Replica(), Replica()
+    one = Replica()
+    other = Replica()
     for command in commands:
         one.apply(command)
         assert_indexes_agree(one.machine.reader)
@@ -687,7 +688,8 @@ class CountingReader:
     """Counts the rows that are read through it."""
 
     def __init__(self, below: Reader) -> None:
-        self._below, self.count = below, 0
+        self._below = below
+        self.count = 0
 
     def get(self, key: bytes) -> bytes | None:
         self.count += 1
@@ -726,7 +728,8 @@ def test_removing_a_node_takes_linear_time_for_its_instances() -> None:
                 self.pairs += 1
                 yield pair
 
-    count, store = 300, Counted()
+    count = 300
+    store = Counted()
     replica = Replica(store)
     services = (Service(id=f"web{number}", name="web") for number in range(count))
     replica.apply_all([Register(node="n1", address="10.0.0.1", service=each) for each in services])

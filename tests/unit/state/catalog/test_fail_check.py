@@ -24,7 +24,8 @@ def check(check_id: str, service_id: str = "") -> Check:
 def replica() -> Replica:
     replica = newest_replica()
     for name in ("web", "consul"):
-        checks, service = (check("serfHealth"), check(name, name)), Service(name=name)
+        checks = (check("serfHealth"), check(name, name))
+        service = Service(name=name)
         replica.apply(Register(node="n1", address="10.0.0.1", service=service, checks=checks))
     return replica
 
@@ -49,10 +50,8 @@ def test_it_can_only_fail_a_check(replica: Replica, sent: Check, changed: dict[s
 
 
 def test_it_needs_write_on_that_node(replica: Replica) -> None:
-    permissions, reader = (
-        Permissions((AclRule("node", "n1", False, "write"),)),
-        replica.machine.reader,
-    )
+    permissions = Permissions((AclRule("node", "n1", False, "write"),))
+    reader = replica.machine.reader
     FailCheck(node="n1", check=check("web", "web")).authorize(permissions, reader)
     with pytest.raises(PermissionDenied):
         FailCheck(node="n2", check=check("web", "web")).authorize(permissions, reader)

@@ -13,7 +13,8 @@ from registry.features.appconfig.documents.schemas import violations
 from registry.features.appconfig.documents.sources import Source
 from support.inputs.documents import file, override
 
-INTEGER, BOOLEAN = {"type": "integer"}, {"type": "boolean"}
+INTEGER = {"type": "integer"}
+BOOLEAN = {"type": "boolean"}
 OPTIONAL = {"anyOf": [{"type": "null"}, {"properties": {"b": INTEGER}, "required": ["b"]}]}
 
 

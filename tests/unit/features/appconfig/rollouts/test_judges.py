@@ -47,7 +47,8 @@ async def test_registry_rollout_judges(answer: StepVerdict | None) -> None:
     assert result["Reason"].endswith("; the judge mine passed it") == bool(answer)
     baked = {(it.step, len(it.instances), len(it.others)) for it in plugin.steps if it.is_baked}
     assert baked == {(1, 1, 2), (2, 3, 0)}
-    first, last = plugin.steps[0], plugin.steps[-1]
+    first = plugin.steps[0]
+    last = plugin.steps[-1]
     assert first.began_ms == last.began_ms < first.since_ms < last.since_ms
     (one,) = first.instances
     assert (one.address, one.port, one.tags, one.profiles) == ("127.0.0.1", 80, ("t",), ("eu",))
@@ -136,8 +137,10 @@ def test_a_pass_needs_each_judge_this_step_and_the_end_of_its_bake() -> None:
 
 
 def test_a_judge_that_waits_beyond_the_timeout_holds_the_rollout() -> None:
-    terms, watch = DEFAULT_TERMS, Stopwatch()
+    terms = DEFAULT_TERMS
+    watch = Stopwatch()
     rollout = Rollout(app="web", terms=terms, phase=BAKING)
-    limit_ms, waits = terms.bake_ms + terms.timeout_ms, Judgement("wait", "no data")
+    limit_ms = terms.bake_ms + terms.timeout_ms
+    waits = Judgement("wait", "no data")
     due = [decide(rollout, [], [], waits, watch, at_ms) for at_ms in (0, limit_ms - 1, limit_ms)]
     assert due == [None, None, Advance(0, BAKING, held="no data")]

@@ -29,7 +29,8 @@ def adding(line: str, *names: str, files: dict[str, str] = FILES) -> dict[str, s
 
 
 SHORT = BAD | {"Timeout": "1s"}
-NEW, FATAL = adding("new: true"), adding("fatal: true")
+NEW = adding("new: true")
+FATAL = adding("fatal: true")
 
 
 def have(programs: list[Program], name: str) -> int:
@@ -53,7 +54,8 @@ async def reported(agent: Guarded, number: int) -> None:
 
 async def test_a_fatal_value_of_one_profile_is_tried_there(agent: Guarded) -> None:
     async with fleet_of(agent, FILES) as fleet:
-        us, eu = await fleet.start(3, profile="us"), await fleet.start(2, profile="eu")
+        us = await fleet.start(3, profile="us")
+        eu = await fleet.start(2, profile="eu")
         ended = await fleet.result(await fleet.apply(adding("fatal: true", "web/eu"), BAD))
         assert [each["Profiles"] for each in ended["Instances"]] == [["eu"]]
         await until(lambda: not have(eu, "fatal"))
@@ -111,7 +113,8 @@ async def test_an_overloaded_database_rolls_it_back(agent: Guarded, limit: int) 
 
 
 async def test_programs_that_restart_do_so_one_at_a_time(agent: Guarded) -> None:
-    beats, most_down = dict[Program, int](), 0
+    beats = dict[Program, int]()
+    most_down = 0
 
     def check(program: Program) -> bool:
         nonlocal most_down
@@ -220,7 +223,8 @@ async def test_a_step_chooses_by_tag_or_zone(agent: Guarded, step: str) -> None:
 async def test_a_paused_rollout_takes_no_instance_but_still_goes_back(agent: Guarded) -> None:
     async with fleet_of(agent, FILES) as fleet:
         programs = await fleet.start(2, check=lambda _: None)
-        number, path = await fleet.apply(NEW, BAD), "release/rollout/web"
+        number = await fleet.apply(NEW, BAD)
+        path = "release/rollout/web"
         await until(lambda: have(programs, "new"))
         await agent.ok("PUT release/pause/web")
         for each in programs:

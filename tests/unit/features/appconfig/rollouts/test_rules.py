@@ -35,11 +35,14 @@ class WebFleet:
     """Instances of `web`, each on a node of its name. They report what they are served."""
 
     def __init__(self, count: int, **report: Any) -> None:
-        self.replica, self.report = newest_replica(), report
+        self.replica = newest_replica()
+        self.report = report
         self.reader = self.replica.machine.reader
         self.health: dict[str, str] = {}
         self.has_heartbeats = True
-        self._watch, self._now_ms, self._values = Stopwatch(), 0, 0
+        self._watch = Stopwatch()
+        self._now_ms = 0
+        self._values = 0
         self.replica.apply(release_of({"web": {}}))
         for number in range(count):
             self.set(f"i{number}", PASSING)
@@ -103,7 +106,8 @@ class WebFleet:
         end_ms = self._now_ms + duration_s * 1000
         while rollout := attended_rollout(self.reader, "web"):
             self._confirm()
-            at_ms, watch = self._now_ms, self._watch
+            at_ms = self._now_ms
+            watch = self._watch
             if command := next_command(
                 self.reader, rollout, self.health, Judgement(), watch, at_ms
             ):
@@ -394,7 +398,8 @@ def test_a_release_with_nothing_new_restarts_no_wait(status: str, state: State) 
 
 def restarts_together(site: WebFleet, number: int) -> list[int]:
     """Each instance needs 5 s to start once it has lost the release with this number."""
-    batches, restarted = [], set[str]()
+    batches = []
+    restarted = set[str]()
     site.has_heartbeats = False
     while site.run(0) and (batch := set(site.health) - set(site.holders(number)) - restarted):
         batches.append(len(batch))
@@ -446,7 +451,8 @@ def test_instances_that_do_not_recover_delay_the_return_by_the_grace_time() -> N
 def test_the_work_of_a_release_grows_in_line_with_its_rollouts() -> None:
     def cpu_s(count: int) -> float:
         """To begin a rollout for each application, and to replace them all."""
-        replica, values = newest_replica(), {f"app{number}": {"a": 1} for number in range(count)}
+        replica = newest_replica()
+        values = {f"app{number}": {"a": 1} for number in range(count)}
         commands = [release_of(values, terms=Terms())] * 2
         began_s = time.process_time()
         replica.apply_all(commands)

@@ -152,7 +152,8 @@ async def test_a_default_read_has_the_last_write_although_its_view_is_not_cached
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As on a follower that lags, and caches nothing because it records the usage of tokens."""
-    results, read = [], Views.read
+    results = []
+    read = Views.read
 
     async def lagging(*arguments: Any) -> object:
         results.append(await read(*arguments))
@@ -323,7 +324,8 @@ async def test_only_its_own_release_ends_a_wait(
 async def test_a_shared_response_reaches_only_the_requests_that_it_fits(
     agent: Guarded, waits: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    finished, format_body = [], pipeline.format_body
+    finished = []
+    format_body = pipeline.format_body
     first = await get(agent, "web")
     variants = ("instance=a", "instance=b", "pretty=false", "format=env")
     async with asyncio.TaskGroup() as group:

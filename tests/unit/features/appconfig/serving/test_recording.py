@@ -24,7 +24,8 @@ def report(replica: Replica, app: str = "web", **fields: Any) -> Any:
     return replica.apply(StoreReports(app=app, notices=notices, now_ms=60_000))
 
 
-ONE, TWO = {"release": 1, "digest": "a"}, {"release": 2, "digest": "b"}
+ONE = {"release": 1, "digest": "a"}
+TWO = {"release": 2, "digest": "b"}
 FETCH = {"is_fetch": True}
 
 

@@ -254,7 +254,8 @@ async def test_a_known_instance_needs_the_permission_again(agent: Guarded) -> No
 async def test_a_read_does_not_depend_on_its_report(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answered, write = asyncio.Event(), Outbox._write
+    answered = asyncio.Event()
+    write = Outbox._write
 
     async def fail_once(*arguments: object) -> None:
         await answered.wait()
