@@ -479,10 +479,24 @@ def test_a_renewal_in_the_last_year_extends_the_authority_on_all_hosts(site: Hos
 
 def test_a_local_agent_that_cannot_verify_tokens_is_reloaded_by_signal(site: Hosts) -> None:
     (site.files.admin / "management.token").write_text("unknown")
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:  # the agent is only a thread
+    stand_in = ["sh", "-c", "read line", "agent"]  # the real agent is only a thread
+    with subprocess.Popen(stand_in, stdin=subprocess.PIPE) as process:
         (site.files.data / "a.pid").write_text(str(process.pid))
         Rotation(site.files, "certificates", "", 0).deploy([site.files.hosts / "a"])
     assert process.returncode == -signal.SIGHUP
+
+
+def test_a_stale_pid_file_ends_no_other_program(site: Hosts) -> None:
+    (site.files.admin / "management.token").write_text("unknown")
+    rotation = Rotation(site.files, "certificates", "", 0)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        (site.files.data / "a.pid").write_text(str(process.pid))
+        with pytest.raises(ApiError) as refusal:
+            rotation.deploy([site.files.hosts / "a"])
+    assert "a refuses to reload" in refusal.value.text
+    assert process.returncode == 0
+    with pytest.raises(ApiError):  # now no process has that id
+        rotation.deploy([site.files.hosts / "a"])
 
 
 def test_a_renewal_does_not_bring_back_a_replaced_authority(site: Hosts, capsys: Output) -> None:

@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
+import psutil
 
 from registry.api_objects.keys import FingerprintsObject
 from registry.cli.command import CommandError, Invocation
@@ -181,12 +182,23 @@ class Rotation:
         except AgentUnreachable:
             pass  # a stopped agent reads the files when it starts
         except ApiError as error:
-            if error.status != 403 or "pid_file" not in config:
+            # Without a leader, as after certificates have expired, an agent cannot verify a token.
+            if error.status != 403 or not _reload_by_signal(config.get("pid_file", "")):
                 error.text = f"{folder.name} refuses to reload: {error.text}"
                 raise
-            # Without a leader, as after certificates have expired, an agent cannot verify a token.
-            # It has just answered, so its process id is current.
-            os.kill(read_json(Path(config["pid_file"]), int), signal.SIGHUP)
+
+
+def _reload_by_signal(pid_file: str) -> bool:
+    """Send SIGHUP if the file names a running agent, and return whether it was sent.
+
+    A killed agent leaves its file behind, and SIGHUP would end a program that now has its id.
+    """
+    with suppress(OSError, ValueError, psutil.Error):
+        process = psutil.Process(int(Path(pid_file).read_text()))
+        if "agent" in process.cmdline():
+            process.send_signal(signal.SIGHUP)
+            return True
+    return False
 
 
 def has_directory(call: Invocation) -> bool:
