@@ -82,7 +82,7 @@ async def test_the_warning_begins_30_days_before_the_end_and_is_repeated(
         await clock.advance(28.1 * DAY_S + 1)
         assert caplog.records[-1].levelname == "ERROR"
         assert "The certificate of a expired on " in caplog.messages[-1]
-        assert caplog.messages[-1].endswith(f"`registry reload`: file={keys['cert_file']}")
+        assert caplog.messages[-1].endswith(f"reload the agent: file={keys['cert_file']}")
         assert len(caplog.messages) < 50
         assert [list(tags) for tags in announced] == [["cert_expires"]]
 
