@@ -38,9 +38,10 @@ from registry.state.sessions import (
     SessionDestroy,
     SessionRenew,
     SessionsWithTtl,
+    ended_session_ids,
     find_session,
 )
-from registry.state.topics import ALL
+from registry.state.topics import ALL, Topic
 from registry.values.reporting.recorder import Recorder, timed
 from registry.values.session import Session
 from registry.values.text.durations import SECOND
@@ -111,8 +112,12 @@ class SessionTimers:
             self._deadlines[session_id] = deadline
 
     def forget(self, session_id: str) -> None:
-        """Stop the timer of an ended session. Its heap entry stays, and is skipped when due."""
+        """Stop the timer of an ended session. Its heap entry is removed later."""
         self._deadlines.pop(session_id, None)
+        # An entry may not be due for two days, so ended sessions must not pile up until then.
+        if len(self._heap) > 2 * len(self._deadlines):
+            self._heap = list(zip(self._deadlines.values(), self._deadlines, strict=True))
+            heapq.heapify(self._heap)
 
     async def run(self) -> None:
         """Destroy sessions as they expire, until cancelled."""
@@ -185,6 +190,7 @@ class SessionExpiry:
         self._expiring: set[str] = set()
         self._time_renewal = recorder.timer(SessionRenew.timer).add
         proposer.subscribe((SessionCreate, SessionRenew, SessionDestroy), self.observe)
+        machine.topics.listen(self._forget_ended)
 
     async def renew(self, write: Write, proceed: Proceed) -> Any:
         """The write step that renews a session: in memory if safe, else through the log."""
@@ -244,6 +250,12 @@ class SessionExpiry:
                 self._restart_timer(find_session(self._machine.reader, command.id))
             else:
                 self.timers.forget(command.id)
+
+    def _forget_ended(self, topics: frozenset[Topic]) -> None:
+        """Stop the timers of sessions that ended in any way, such as with their node or check."""
+        if self.timers:
+            for session_id in ended_session_ids(self._machine.reader, topics):
+                self.timers.forget(session_id)
 
     async def _expire(self, session_id: str) -> object:
         with timed(self._recorder, "session_ttl.invalidate"):

@@ -33,8 +33,11 @@ from registry.state.kv import session_locks_topic
 from registry.state.sessions import node_sessions_topic
 from registry.state.topics import ALL, Topic, feed_topic, kv_topic, kv_tree_topic
 
-#: How many recently changed names are remembered per kind of topic, at about 200 bytes each.
-ROWS_MAX: Final = 20_000
+#: How many recently changed names are remembered per kind of topic, at about 200 bytes each. There
+#: are a dozen kinds, and nodes and services that come and go fill nearly all of them.
+ROWS_MAX: Final = 5_000
+#: The same limit for keys, which change much faster.
+KEY_ROWS_MAX: Final = 20_000
 #: The limit on the total length of the remembered names, per kind of topic.
 NAMES_LENGTH_MAX: Final = 4 << 20
 
@@ -96,9 +99,10 @@ class Followed(msgspec.Struct, frozen=True, array_like=True):
 class _LastIndexes:
     """Maps each recently changed key or name to the index of its last change, oldest first."""
 
-    __slots__ = ("_length", "_rows", "since")
+    __slots__ = ("_length", "_rows", "_rows_max", "since")
 
-    def __init__(self, since: int) -> None:
+    def __init__(self, since: int, rows_max: int) -> None:
+        self._rows_max = rows_max
         #: The table has all changes after this index.
         self.since = since
         self._rows: OrderedDict[Any, int] = OrderedDict()
@@ -109,7 +113,7 @@ class _LastIndexes:
             self._length += len(name)
         self._rows[name] = index
         self._rows.move_to_end(name)
-        while len(self._rows) > ROWS_MAX or self._length > NAMES_LENGTH_MAX:
+        while len(self._rows) > self._rows_max or self._length > NAMES_LENGTH_MAX:
             oldest, self.since = self._rows.popitem(last=False)
             self._length -= len(oldest)
 
@@ -131,7 +135,10 @@ class RecentChanges:
         self._reset(index)
 
     def _reset(self, index: int) -> None:
-        self._last = {kind: _LastIndexes(index) for kind in _KEPT_KINDS}
+        self._last = {
+            kind: _LastIndexes(index, KEY_ROWS_MAX if kind == _KEY else ROWS_MAX)
+            for kind in _KEPT_KINDS
+        }
 
     def note(self, topics: frozenset[Topic], index: int) -> None:
         """Record the topics of a batch whose last index is `index`."""

@@ -88,6 +88,16 @@ def find_session(reader: Reader, session_id: str) -> Session | Refused | None:
     return SESSIONS.get(reader, _normalized_id(session_id))
 
 
+def ended_session_ids(reader: Reader, topics: frozenset[Topic]) -> Iterator[str]:
+    """Yield the ids of the sessions that ended in the batch that touched these topics."""
+    if table_topic("sessions") not in topics:
+        return
+    kind = _session_topic("")[0]
+    for topic in topics:
+        if topic[0] == kind and SESSIONS.get(reader, key := str(topic[1])) is None:
+            yield "-".join((key[:8], key[8:12], key[12:16], key[16:20], key[20:]))
+
+
 def sessions_of_node(reader: Reader, node: str) -> Iterator[Session]:
     return _sessions_under(reader, _NODES + encode_parts(fold(node)))
 

@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from functools import partial
 from typing import Generic, TypeVar
+from weakref import ref
 
 import msgspec
 from msgspec.structs import replace
@@ -194,7 +195,13 @@ class ResponseCache:
         response = cached.response
         contact_ms = result.last_contact_ms
         source = FromState(
-            validator, Demand.of(options), agent.token, permissions, index, response, contact_ms
+            validator,
+            Demand.of(options),
+            agent.token,
+            ref(permissions),
+            index,
+            response,
+            contact_ms,
         )
         response.headers.clear()  # saves memory: `head` has the headers too
         self._table.complete(entry, cached, source, size_of(read.key, response))

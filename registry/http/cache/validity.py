@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Final
+from weakref import ref
 
 import msgspec
 
@@ -27,7 +28,9 @@ class FromState(msgspec.Struct, gc=False):
     validator: CacheValidator
     demand: Demand
     token: str
-    permissions: object  # see `CacheValidator.permissions_of`
+    #: See `CacheValidator.permissions_of`. The reference is weak, because the permissions of a
+    #: deleted token are several times as large as a response, and the cache does not count them.
+    permissions: ref[object]
     #: If set, the response is valid only while this is the applied index, so any write invalidates
     #: it. If None, only writes to the response's topics do.
     applied_index: int | None
@@ -46,7 +49,8 @@ class FromState(msgspec.Struct, gc=False):
         if contact_ms is None or not (index is None or index == validator.machine.applied_index):
             return False
         mode = "consistent" if has_quorum else proof.mode
-        has_permissions = validator.permissions_of(self.token) is self.permissions
+        current = validator.permissions_of(self.token)
+        has_permissions = current is not None and current is self.permissions()
         if not may_answer(self.demand, mode, contact_ms / 1000, has_permissions):
             return False
         if contact_ms != self.contact_ms:

@@ -11,6 +11,7 @@ import math
 import time
 import zlib
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final, Protocol
 
 import msgspec
@@ -30,9 +31,11 @@ from registry.values.sizes.bounded_dict import BoundedDict
 
 #: Tokens whose permissions are cached; the oldest is dropped. Unknown tokens are never cached.
 TOKENS_MAX: Final = 8192
+#: For each token that enters the cache, this many cached tokens are checked for their deletion.
+_SWEPT_PER_TOKEN: Final = 2
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, weakref_slot=True)
 class ResolvedToken:
     """The compiled permissions of one token, reused until the token's rules change."""
 
@@ -148,11 +151,23 @@ class Authorizer:
         grant = self._grants.find(token)
         if grant is None:
             return None
+        if known is None:
+            self._sweep()
         if known is None or known.grant != grant:
             known = self.compile(grant)
         known.version = self._version
         self._known[token] = known
         return known
+
+    def _sweep(self) -> None:
+        """Drop the oldest cached tokens if they were deleted, and move the others to the end.
+
+        A deleted token is rarely sent again, so short-lived tokens would otherwise fill the cache.
+        """
+        for token in list(islice(self._known, _SWEPT_PER_TOKEN)):
+            known = self._known.pop(token)
+            if known.version == self._version or self._grants.find(token) is not None:
+                self._known[token] = known
 
     def compile(self, grant: Grant) -> ResolvedToken:
         permissions = permissions_of(grant, self._default_policy, self._datacenter)

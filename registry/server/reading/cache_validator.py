@@ -24,8 +24,12 @@ if TYPE_CHECKING:  # client agents do not load the server
 #: distinct prefix length costs every write a lookup, so the lengths must be limited.
 PREFIX_BYTES_MAX: Final = 64
 
-#: Stands in for every token's permissions while access control is off.
-_UNCHECKED: Final = object()
+
+class _Unchecked:
+    """Stands in for every token's permissions while access control is off."""
+
+
+_UNCHECKED: Final = _Unchecked()  # a plain `object` would allow no weak reference
 
 
 def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:

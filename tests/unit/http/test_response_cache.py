@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import random
 from collections.abc import AsyncIterator
@@ -22,6 +23,7 @@ from registry.http.cache.table import ResponseTable
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.runtime.single_flight import WOKEN_AT_ONCE, SingleFlight
+from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.cache_validator import PREFIX_BYTES_MAX
 from registry.server.server import Server
 from registry.state.base import ReadOptions
@@ -497,6 +499,20 @@ async def test_a_cached_response_follows_the_permissions_of_its_token() -> None:
         assert await statuses(reader.secret) == {200}
         await api.ok(f"DELETE acl/policy/{reader.policy}")
         assert await statuses(reader.secret) == {403}
+
+
+async def test_a_cached_response_does_not_keep_the_permissions_of_a_deleted_token() -> None:
+    async with guarded_agent() as api:
+        await api.ok("PUT kv/a", body=1)
+        reader = await api.issue(rules(key=":read"))
+        for _ in range(3):
+            await api.ok("GET kv/a", reader.secret)
+        await api.ok(f"DELETE acl/token/{reader.accessor}")
+        assert await api.status("GET kv/b", reader.secret) == 403
+        gc.collect()
+        grants = [each.grant for each in gc.get_objects() if type(each) is ResolvedToken]
+        assert reader.accessor not in {each.accessor for each in grants if each}
+        assert await api.status("GET kv/a", reader.secret) == 403
 
 
 async def test_watchers_end_with_the_permissions_of_their_own_token() -> None:

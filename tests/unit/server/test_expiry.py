@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -196,3 +197,21 @@ async def test_a_session_that_could_not_be_destroyed_is_tried_again(
         await log.advance(RETRY_SECONDS)
         await log.commit()
     assert log.ended == names(3)
+
+
+async def test_ended_sessions_take_no_memory_and_the_others_still_expire() -> None:
+    log = Log()
+    async with running(log):
+        log.timers.renew("later", 100 * TTL)
+        log.timers.renew("abandoned", TTL)
+        tracemalloc.start()
+        try:
+            for name in names(5000):
+                log.timers.renew(name, 24 * 3600)
+                log.timers.forget(name)
+            kept_bytes, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert kept_bytes < 100_000
+        await log.advance(3 * TTL)
+        assert list(log.under_way) == ["abandoned"]

@@ -21,7 +21,7 @@ from registry.raft.shell.settings import RaftSettings
 from registry.server.leader import Housekeeping
 from registry.server.server import Server
 from registry.state.base import ReadOptions, Refused
-from registry.state.catalog.commands import Register
+from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
@@ -181,6 +181,16 @@ async def test_a_session_keeps_a_timer_if_its_expiry_is_refused() -> None:
         session = await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
         server.sessions.timers.forget(session.id)
         assert await server.sessions.timers.destroy(session.id) is False
+        assert len(server.sessions.timers) == 1
+
+
+async def test_a_session_that_ends_with_its_node_leaves_no_timer() -> None:
+    async with one_server() as server:
+        for node in ("stays", "goes"):
+            await server.write(Register(node=node, address="10.0.0.2"))
+            await server.write(SessionCreate(node=node, node_checks=(), ttl_ns=60 * 10**9))
+        assert len(server.sessions.timers) == 2
+        await server.write(Deregister(node="goes"))
         assert len(server.sessions.timers) == 1
 
 

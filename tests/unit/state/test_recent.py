@@ -54,7 +54,7 @@ def test_changes_before_the_start_of_the_table_are_unknown() -> None:
 
 
 def test_a_full_table_drops_the_oldest_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recent, "ROWS_MAX", 2)
+    monkeypatch.setattr(recent, "KEY_ROWS_MAX", 2)
     made = table(*((11 + at, kv_topic(b"%d" % at)) for at in range(4)))
     assert after(made, 11, "prefix") is None
     assert after(made, 12, "prefix") == (b"3", b"2")

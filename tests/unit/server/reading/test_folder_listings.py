@@ -44,7 +44,7 @@ def any_change(rng: random.Random) -> Command:
 async def test_answers_equal_those_of_the_store(
     remembered: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recent, "ROWS_MAX", remembered)
+    monkeypatch.setattr(recent, "KEY_ROWS_MAX", remembered)
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 3)
     monkeypatch.setattr(key_listings, "_SKIP_AFTER", 1)
     rng = random.Random(1)

@@ -96,6 +96,7 @@ async def test_answers_equal_those_of_the_store(
     if is_tight:
         monkeypatch.setattr(kv, "TREE_KEYS_MAX", 0)
         monkeypatch.setattr(recent, "ROWS_MAX", 2)
+        monkeypatch.setattr(recent, "KEY_ROWS_MAX", 2)
         limits = {"BYTES_MAX": 5000, "ROWS_MAX": 3, "SKIPPED_READS": 1, "_CHANGES_MIN": 1}
         for name, value in limits.items():
             monkeypatch.setattr(list_cache, name, value)
