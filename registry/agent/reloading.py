@@ -45,6 +45,7 @@ from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, r
 from registry.config.skipped_files import PLUGIN_SUFFIXES
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
+from registry.plugins.collection import FORMATS_HOOK
 from registry.plugins.lifecycle import Lifecycle
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.values.catalog import fold
@@ -267,6 +268,8 @@ class Reloader:
             return await asyncio.to_thread(files.definitions, settings, validator), True
         except ConfigError as error:
             await self._configure_plugins(before)
+            if self._plugins.readers_of_settings(FORMATS_HOOK):  # they saw the refused settings
+                files = await asyncio.to_thread(self._select)
             validator = self._validator(self._facade.config)
             return await asyncio.to_thread(files.definitions, self.loaded, validator, error), False
 
@@ -288,12 +291,14 @@ class Reloader:
 
     def _enable_plugins(self) -> None:
         # Enable the plugins whose required settings have just been added. The files may
-        # contain keys that only these plugins know.
+        # contain keys that only these plugins know. File formats need their new settings now too.
         selection = plugin_selection(self._flags, file_formats(self._plugins))
         in_force = self._plugins.settings
+        formats = {each.name for each in self._plugins.readers_of_settings(FORMATS_HOOK)}
+        kept = in_force.keys() - formats
         with suppress(ConfigError):  # reported in full with the settings
             judged = self._plugins.validated_settings(selection.settings)
-            if new := {name: each for name, each in judged.items() if name not in in_force}:
+            if new := {name: each for name, each in judged.items() if name not in kept}:
                 self._plugins.configure(in_force | new)
 
     def _needing_restart(self) -> tuple[str, ...]:

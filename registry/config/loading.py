@@ -56,6 +56,7 @@ from registry.config.values import DEV, AgentConfig
 from registry.config.watched_paths import FileVersion, file_versions
 from registry.errors import ConfigError
 from registry.plugins import Plugins
+from registry.plugins.collection import FORMATS_HOOK, HOOK_NAMES
 from registry.plugins.settings import PluginSelection
 from registry.values.catalog import fold
 from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
@@ -262,6 +263,27 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
     for source in read_sources(flags, formats, ErrorCollector()):
         section = merged(section, source.decoded.values.get("plugins", {}))
     return overlaid(PluginSelection(), section)
+
+
+def preview_plugin_settings(flags: AgentFlags, plugins: Plugins) -> None:
+    """Give the plugins their settings before they help to read the configuration.
+
+    The settings can be in a file of a plugin's format. So this reads the built-in formats first,
+    then adds the formats that need no settings, and then the others.
+    """
+    if not plugins.readers_of_settings(*HOOK_NAMES):
+        return
+    plugins.preview_settings(plugin_selection(flags).settings)
+    formats = file_formats(plugins)
+    dependent = {
+        source.suffix
+        for record in plugins.readers_of_settings(FORMATS_HOOK)
+        for source in plugins.contributions_of(FORMATS_HOOK, record)
+    }
+    if dependent:
+        independent = {suffix: load for suffix, load in formats.items() if suffix not in dependent}
+        plugins.preview_settings(plugin_selection(flags, independent).settings)
+    plugins.preview_settings(plugin_selection(flags, formats).settings)
 
 
 def read_sources(

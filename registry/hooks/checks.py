@@ -6,7 +6,7 @@ from collections.abc import (
     Callable,
     Iterable,
 )
-from typing import Annotated, Generic, Protocol
+from typing import Annotated, Any, Generic, Protocol
 
 import msgspec
 
@@ -57,7 +57,7 @@ class CheckType(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_check_types() -> Iterable[CheckType]:
+def registry_check_types(get_settings: Callable[[], Any]) -> Iterable[CheckType]:
     """Return types of checks.
 
     Called once at start, on every agent. If it raises, this plugin's types are not available, and

@@ -192,7 +192,7 @@ class LoginType(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_login_types() -> Iterable[LoginType]:
+def registry_login_types(get_settings: Callable[[], Any]) -> Iterable[LoginType]:
     """Return types of the auth methods that exchange bearer tokens for ACL tokens.
 
     Called once at start, on servers with access control; install the plugin on each. The functions
@@ -228,7 +228,7 @@ class DiscoveryProvider(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_discovery_providers() -> Iterable[DiscoveryProvider]:
+def registry_discovery_providers(get_settings: Callable[[], Any]) -> Iterable[DiscoveryProvider]:
     """Return providers that find the agents to join, for example in a cloud.
 
     Called once at start, and by `registry validate`, if a join address names a provider. The

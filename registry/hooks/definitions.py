@@ -34,7 +34,7 @@ class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_definition_sources() -> Iterable[DefinitionSource]:
+def registry_definition_sources(get_settings: Callable[[], Any]) -> Iterable[DefinitionSource]:
     """Return formats of configuration and definition files.
 
     Called once at start, and by `registry validate`, before configuration files are read. If it
@@ -59,7 +59,7 @@ class ServiceTransform(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_service_transforms() -> Iterable[ServiceTransform]:
+def registry_service_transforms(get_settings: Callable[[], Any]) -> Iterable[ServiceTransform]:
     """Return functions that change service definitions.
 
     Called once at start, on every agent, before configuration files are read. `transform` runs in a

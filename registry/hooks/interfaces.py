@@ -19,7 +19,12 @@ from registry.acl.permissions import ALL_PERMISSIONS
 from registry.hooks.lifecycle import (
     PluginContext,
 )
-from registry.hooks.markers import MANAGEMENT_ONLY, RequiredPermission, hookspec
+from registry.hooks.markers import (
+    MANAGEMENT_ONLY,
+    RequiredPermission,
+    hookspec,
+    validate_placeholder,
+)
 from registry.plugin_api import Api, Permissions
 from registry.values.wire.first_bytes import is_own_first_byte
 
@@ -117,6 +122,8 @@ class HttpRoute(msgspec.Struct, frozen=True):
             raise TypeError(
                 f"HttpRoute.route: returned {type(route).__name__}, not a Route or Mount"
             )
+        argument = ["{argument}"] if route.param_convertors else []
+        validate_placeholder("HttpRoute", self.needs, *argument, "{node}", "{each}")
 
     @property
     def name(self) -> str:
@@ -181,6 +188,8 @@ class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError(f"there is no page {self.page!r} for panels")
         if not isinstance(self.title, str) or not isinstance(self.height_px, int):
             raise ValueError(f"the title of {self.slug!r} must be text, its height a number")
+        argument = [] if self.page == "overview" else ["{argument}"]
+        validate_placeholder("UiPanel", self.needs, *argument, "{node}", "{each}")
 
 
 @hookspec

@@ -17,7 +17,12 @@ from typing import Any, Literal, Protocol, get_origin
 import msgspec
 
 from registry.hooks.generics import SettingsT_co
-from registry.hooks.markers import MANAGEMENT_ONLY, RequiredPermission, hookspec
+from registry.hooks.markers import (
+    MANAGEMENT_ONLY,
+    RequiredPermission,
+    hookspec,
+    validate_placeholder,
+)
 from registry.plugin_api import Api, HttpRelay, PluginStore, Rule
 
 #: Marks a field of a plugin's settings as secret, whatever its name: `Annotated[str, Secret]`. Its
@@ -56,9 +61,7 @@ class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
         for field, kind in (("request", self.request), ("response", self.response)):
             if not (kind is None or isinstance(kind, type) or get_origin(kind)):
                 raise TypeError(f"CallHandler.{field}: returned {type(kind).__name__}, not a type")
-        match self.needs:
-            case (_, "{argument}" | "{each}" as name, _):
-                raise ValueError(f"CallHandler.needs: a call has no {name}")
+        validate_placeholder("CallHandler", self.needs, "{node}")
 
 
 class PluginTasks(Protocol):
@@ -198,6 +201,10 @@ def registry_settings() -> type[msgspec.Struct]:
 
     The settings are required if a field has no default, or if `__post_init__` rejects the defaults
     with `ValueError`. The plugin is then inactive until the configuration has settings for it.
+
+    Read the settings from `context.settings`. The hooks for stores, checks and the like have the
+    argument `get_settings`, which returns the same in any thread, also before `registry_start`. It
+    raises `ConfigError` if a required setting is missing.
 
     If the hook raises, the plugin has no settings, and a configuration with settings for it is
     rejected.

@@ -36,7 +36,7 @@ class StorageEngine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_storage_engines() -> Iterable[StorageEngine]:
+def registry_storage_engines(get_settings: Callable[[], Any]) -> Iterable[StorageEngine]:
     """Return storage engines.
 
     Called once at start, before any store is opened. If it raises, this plugin's engines are not
@@ -209,7 +209,7 @@ class KeyService(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_key_services() -> Iterable[KeyService]:
+def registry_key_services(get_settings: Callable[[], Any]) -> Iterable[KeyService]:
     """Return services that protect the keys that encrypt the secrets of releases.
 
     Called once at start, on servers with access control. The functions run on the plugin's own

@@ -36,7 +36,7 @@ class WatchHandler(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True
 
 
 @hookspec
-def registry_watch_handlers() -> Iterable[WatchHandler]:
+def registry_watch_handlers(get_settings: Callable[[], Any]) -> Iterable[WatchHandler]:
     """Return actions that watches can trigger.
 
     Called once at start, on every agent. If it raises, watches that use these actions are rejected.
@@ -174,7 +174,7 @@ class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @hookspec
-def registry_kv_validators() -> Iterable[KvValidator]:
+def registry_kv_validators(get_settings: Callable[[], Any]) -> Iterable[KvValidator]:
     """Return functions that accept or refuse writes of keys.
 
     Called once at start, on servers; install the plugin on each, since any may become the leader.

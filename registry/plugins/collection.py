@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, ParamSpec, TypeVar, cast
@@ -47,6 +48,9 @@ COLLECT_LIMIT_S = 10.0
 #: hooks are used as soon as their plugin is configured.
 AT_START = frozenset({"registry_storage_engines"})
 
+#: The hook whose contributions read the files that hold the settings.
+FORMATS_HOOK = "registry_definition_sources"
+
 HOOK_NAMES = [name for name in hooks.__all__ if name.startswith("registry_")]
 _DECLARATIONS = {name: getattr(hooks, name) for name in HOOK_NAMES}
 _LIST_HOOKS = {"registry_permissions", *(rule.hook for rule in isolation.RULES.values())}
@@ -82,6 +86,8 @@ class Plugins:
         self._required: Sequence[str] = ()
         #: Each plugin's settings, by plugin name. None until the configuration has been read.
         self._settings: dict[str, msgspec.Struct] | None = None
+        #: `plugins.settings` as written, for `get_settings` while the configuration is being read.
+        self._previewed: Mapping[str, Any] = {}
 
     @classmethod
     def load(
@@ -309,6 +315,30 @@ class Plugins:
         """The plugin's settings in use, or None."""
         return (self._settings or {}).get(name)
 
+    def readers_of_settings(self, *hook_names: str) -> list[PluginRecord]:
+        """The plugins that take the argument `get_settings` in one of these hooks."""
+        return [
+            record
+            for hook in hook_names
+            for record in self.records(hook)
+            for function in getattr(self._managers[record.name].hook, hook).get_hookimpls()
+            if "get_settings" in function.argnames
+        ]
+
+    def preview_settings(self, given: Mapping[str, Any]) -> None:
+        """Let `get_settings` answer from this `plugins.settings` until `configure` is called."""
+        self._previewed = given
+
+    def _get_settings(self, record: PluginRecord) -> msgspec.Struct:
+        """The hooks' argument `get_settings`. Raises `ConfigError` if the plugin lacks settings."""
+        if "registry_settings" not in record.hooks:
+            raise TypeError("get_settings needs the hook registry_settings")
+        if (settings := self.settings_of(record.name)) is not None:
+            return settings
+        if self._settings is None and (kind := self._settings_type(record)):
+            return read_settings(record.name, kind, self._previewed.get(record.name, {}))
+        raise ConfigError("the plugin lacks its settings", field=f"{SETTINGS_KEY}.{record.name}")
+
     def redacted_settings(self) -> dict[str, dict[str, Any]]:
         """All settings in use by plugin, as JSON data without secrets."""
         redacted = {}
@@ -525,7 +555,8 @@ class Plugins:
         collected: list[T] = []
         for record in filter(self.is_configured, self.records(hook)):
             if (hook, record.name) not in self._isolated_items:
-                given = self._contribution(hook, kind, record)
+                get_settings = partial(self._get_settings, record)
+                given = self._contribution(hook, kind, record, get_settings=get_settings)
                 if record.source != BUILTIN:
                     given = [isolate(each, record, hook) for each in given]
                 self._isolated_items[hook, record.name] = given

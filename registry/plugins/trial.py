@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from registry.errors import PluginError, RegistryError
+from registry.errors import ConfigError, PluginError, RegistryError
 from registry.plugins.collection import Plugins
 from registry.plugins.record import BUILTIN, PluginRecord
 from registry.storage.sizes import sizes_error
@@ -27,15 +27,18 @@ def try_out(plugins: Plugins) -> None:
     builds each command's parser.
     """
     plugins.collect_all()
-    plugins.validated_settings({})
+    defaults = plugins.validated_settings({})
     for hook, try_one in ((_ENGINES, _open), (_COMMANDS, _configure)):
         for record in plugins.records(hook):
             if record.source == BUILTIN:
                 continue
+            lacks_settings = "registry_settings" in record.hooks and record.name not in defaults
             for contribution in plugins.contributions_of(hook, record):
                 try:
                     try_one(contribution, record)
                 except RegistryError as error:
+                    if lacks_settings and isinstance(error, ConfigError):
+                        continue  # from `get_settings`: only an agent has them
                     if not isinstance(error, PluginError):  # a PluginError is already recorded
                         record.failed(hook, error)
 

@@ -25,6 +25,7 @@ from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup, prepare
 from registry.config.flags import parse_agent_flags
+from registry.config.loading import preview_plugin_settings
 from registry.http.front_ends import front_ends
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
@@ -95,6 +96,7 @@ async def agent_in_process(
         loaded_plugins = Plugins.load(directories, replaced, builtins=builtins.load())
         for name, plugin in (plugins or {}).items():
             loaded_plugins.add(name, plugin, source="test")
+        preview_plugin_settings(flags, loaded_plugins)
         loaded = prepare(flags, loaded_plugins)
         node = AgentNode(AgentStartup(flags, loaded_plugins, loaded), front_ends(), LogTap())
         async with asyncio.TaskGroup() as group:

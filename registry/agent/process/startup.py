@@ -21,6 +21,7 @@ from registry.config.loading import (
     LoadedConfig,
     load_flags,
     plugin_selection,
+    preview_plugin_settings,
 )
 from registry.errors import ConfigError
 from registry.plugins import Plugins
@@ -53,9 +54,11 @@ def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> Ag
 
 def load_plugins(flags: AgentFlags, builtins: Mapping[str, object]) -> Plugins:
     """Load the plugins that the flags and the configuration files select."""
-    return Plugins.load(
+    plugins = Plugins.load(
         [Path(path) for path in flags.plugin_dirs], plugin_selection(flags), builtins=builtins
     )
+    preview_plugin_settings(flags, plugins)
+    return plugins
 
 
 def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:

@@ -123,6 +123,15 @@ def test_invalid_values_are_reported(hook: str, fields: dict[str, Any], reason: 
     assert error.startswith(f"{hook}: {reason}")
 
 
+@pytest.mark.parametrize("hook", ["registry_http_routes", "registry_ui_panels", "registry_calls"])
+@pytest.mark.parametrize("name", ["{name}", "app/{argument}", "{node}-a", "{Node}", "{argument}"])
+def test_a_placeholder_that_nothing_fills_is_refused(hook: str, name: str) -> None:
+    kind, good = GOOD[hook]
+    (error,) = errors_of(giving(hook, kind, **good, needs=("service", name, "read")))
+    assert f"{kind}.needs: cannot fill in {name!r}" in error
+    assert errors_of(giving(hook, kind, **good, needs=("service", "{node}", "read"))) == []
+
+
 # -- required plugins
 
 
