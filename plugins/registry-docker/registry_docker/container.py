@@ -26,6 +26,7 @@ class State(msgspec.Struct, rename="pascal"):
     health: Health | None = None
     exit_code: int = 0
     oom_killed: bool = msgspec.field(default=False, name="OOMKilled")
+    started_at: datetime = datetime.fromtimestamp(0, UTC)
     finished_at: datetime = datetime.fromtimestamp(0, UTC)
 
     @property

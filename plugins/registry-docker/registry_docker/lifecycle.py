@@ -78,6 +78,9 @@ class Lifecycle:
         """Take Docker's description of the container, and the instances that follow from it."""
         self.container = container
         state = container.state
+        # When Docker restarts, it starts its containers before anybody can follow its events.
+        if state.started_at.timestamp() > max(self.signalled_s.values(), default=0):
+            self.signalled_s.clear()
         if state.is_running:
             self.services = services
             self.exited_s = None

@@ -183,11 +183,16 @@ def test_an_unusable_check_is_critical(labels: dict[str, str], reason: str) -> N
         ({}, "kill=15 die=1", ""),
         ({}, "kill=15 wait=10 kill=9 die=137", ""),
         ({}, "kill=15 wait=60 kill=9 stop die=137", ""),
+        ({}, "kill=15 wait=60 kill=9 read die=137 stop", ""),
+        ({}, "kill=15 wait=30 die=143 stop", ""),
         ({}, "kill=15 die=143 stop start", ""),
         ({}, "kill=15 die=143 stop start read die=1", "critical"),
         ({}, "kill=15 wait=13", "passing"),
         ({}, "kill=15 wait=13 die=1", "critical"),
         ({"StopTimeout": 60}, "kill=15 wait=59", ""),
+        ({"StopTimeout": 60}, "unseen-start wait=1 kill=15 read", ""),
+        ({"StopTimeout": 60}, "kill=15 die=0 stop wait=5 unseen-start read", "passing"),
+        ({"StopTimeout": -1}, "kill=15 wait=5 unseen-start read die=1", "critical"),
         ({"StopSignal": "SIGQUIT"}, "kill=15", "passing"),
         ({"StopSignal": "quit"}, "kill=3", ""),
         ({"StopSignal": "3"}, "kill=3", ""),
@@ -206,6 +211,9 @@ def test_a_failure_is_told_from_a_stop(options: Json, story: str, expected: str)
         action, _, value = step.partition("=")
         if action == "wait":
             now_s += int(value)
+        elif action == "unseen-start":
+            answer["State"]["StartedAt"] = datetime.fromtimestamp(now_s, UTC).isoformat()
+            running = msgspec.convert(answer, Container)
         elif action == "read":
             lifecycle.note_state(running, instances(answer), missed_events=False)
         else:
