@@ -58,7 +58,9 @@ class Backlog:
 
     def note_refused(self, refused: Delivery, *, is_final: bool) -> None:
         refused.refusals += 1
-        if is_final or (refused.is_overtaken and refused.refusals >= REFUSALS_MAX):
+        # The newest message stays, because only a retry can show that the receiver works again.
+        is_superseded = is_final and refused is not self._deliveries[-1]
+        if is_superseded or (refused.is_overtaken and refused.refusals >= REFUSALS_MAX):
             self._finish(refused)
 
     def _finish(self, delivery: Delivery) -> None:

@@ -20,8 +20,7 @@ from .settings import Settings, apprise_for
 TIMEOUT_S = 10.0
 RETRY = Backoff(1.0, 60.0)
 
-#: A message refused with one of these HTTP statuses is skipped. A retry would fail too, and hold up
-#: all later messages.
+#: A message refused with one of these HTTP statuses is skipped as soon as a later one waits.
 BAD_CONTENT = (400, 413, 422)
 #: These HTTP statuses say nothing about the message, so no later message is tried in its place.
 UNAVAILABLE = (429, 502, 503, 504)

@@ -261,7 +261,9 @@ async def test_a_refused_message_does_not_hold_up_the_next(chat: Chat, agent: Gu
     await until(lambda: chat.stub.requests)
     await put(agent, "web", "n1", "passing")
     await until(lambda: b"web is back" in chat.stub.requests[-1].body)
-    assert len(chat.stub.requests) == 2
+    chat.status = 200
+    await until(lambda: chat.messages)
+    assert re.findall(r"web is (\w+)", str(chat.messages)) == ["back"]
 
 
 @pytest.mark.parametrize("is_signed", [True, False])
@@ -286,7 +288,6 @@ async def test_status_shows_the_last_attempt(chat: Chat, status: int) -> None:
         await put(agent, "web", "n1", "passing", "critical")
         await agent.until(FINDINGS, lambda it: f"notify (the receiver answered {status}" in str(it))
         chat.status = 200
-        await put(agent, "web", "n1", "passing")
         await agent.until(FINDINGS, lambda it: "plugin notify" not in str(it))
 
 
