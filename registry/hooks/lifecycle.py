@@ -85,7 +85,7 @@ class PluginTasks(Protocol):
 
         Use it in a task that retries by itself. `registry status` warns, also for a client agent,
         until the task reports None or ends. It shows the first 60 characters to everybody who may
-        read the node, so leave out secrets and URLs.
+        read the node, so leave out secrets. URLs are hidden.
         """
         ...
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
@@ -11,6 +12,7 @@ from typing import Any
 
 from registry.errors import Unavailable
 from registry.plugins.record import PluginRecord, TaskStatus
+from registry.redaction import MASK
 from registry.runtime.backoff import Backoff
 from registry.runtime.supervisor import RECOVERY_S, current_supervisor
 
@@ -60,6 +62,8 @@ class PluginSupervisor:
             if task not in self._problems:
                 task.add_done_callback(self._clear_problem)
             self._problems[task] = problem
+            # Any part of a URL can be a secret, such as the path of a webhook.
+            problem = re.sub(r"://\S+", f"://{MASK}", problem)
             self._note_failing(task, problem[:PROBLEM_LENGTH_MAX])
             self._on_agent_loop(self._record.failed, f"task {task.get_name()}", problem)
 

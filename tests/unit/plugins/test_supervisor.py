@@ -12,6 +12,7 @@ from registry.plugins import supervisor
 from registry.plugins.record import HookEvent, PluginRecord
 from registry.plugins.supervisor import PluginSupervisor
 from registry.runtime.backoff import Backoff
+from registry.runtime.supervisor import current_supervisor
 from support.timing.waiting import until
 
 
@@ -127,3 +128,17 @@ async def test_a_coroutine_cannot_be_supervised(record: PluginRecord) -> None:
     with pytest.raises(TypeError, match="needs a function"):
         PluginSupervisor(record).supervise(coroutine, name="work")  # type: ignore[arg-type]
     coroutine.close()
+
+
+async def test_a_reported_problem_shows_no_url(
+    record: PluginRecord, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    of_agent = current_supervisor()
+    monkeypatch.setattr(supervisor, "current_supervisor", lambda: of_agent)
+    tasks = PluginSupervisor(record)
+    tasks.report_attempt("403 from https://chat.example/s3cret today")
+    await until(lambda: record.errors)
+    shown = str([of_agent.failing(), record.errors])
+    tasks.report_attempt(None)
+    assert shown.count("403 from https://") == 2
+    assert "s3cret" not in shown
