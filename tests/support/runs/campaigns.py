@@ -256,7 +256,7 @@ CAMPAIGNS = {
         _simulation,
     ),
     "soak": Campaign(
-        "30 minutes of steady load; memory, descriptors and threads stay flat",
+        "30 minutes of ever new names; memory, disk and CPU time level off; see build/soak",
         _tests("tests/cluster/test_soak.py -s"),
     ),
     "stranger": Campaign(

@@ -1,0 +1,37 @@
+"""Runs an agent with a planted leak, which the campaign must notice.
+
+For each new token, the agent keeps 32 KiB in memory and on disk, and reads all that it has kept.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import sys
+from pathlib import Path
+from unittest.mock import patch
+
+from registry.agent.facade import AgentFacade
+from support.soak import small_limits
+
+#: For `Host.prefix`.
+PREFIX = (*small_limits.PYTHON, "-m", __name__)
+
+_acting_as = AgentFacade.acting_as
+_kept: dict[str, list[bytes]] = {}
+
+
+def _leaking(agent: AgentFacade, token: str) -> AgentFacade:
+    if token not in _kept:
+        _kept[token] = [os.urandom(256) for _ in range(128)]
+        with Path("data", "leak").open("ab") as file:
+            file.writelines(_kept[token])
+        for pieces in _kept.values():
+            for piece in pieces:
+                hashlib.sha3_256(piece).digest()
+    return _acting_as(agent, token)
+
+
+if __name__ == "__main__":
+    with patch.object(AgentFacade, "acting_as", _leaking):
+        sys.exit(small_limits.run_agent())

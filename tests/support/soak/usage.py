@@ -1,0 +1,87 @@
+"""Measures what an agent uses, and decides whether that has levelled off."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+import psutil
+
+from registry.testing.process import AgentProcess
+
+#: The share of a run in which the limits are being reached. It is not judged.
+WARM_UP = 0.4
+
+
+class Usage(NamedTuple):
+    memory_mib: float
+    objects: float  # Python's memory blocks, which show a small leak long before `memory_mib` does
+    disk_mib: float
+    round_cost: float  # the CPU time of a round, divided by that of the reference
+    descriptors: float
+    threads: float
+
+
+def cpu_s_of(agent: AgentProcess) -> float:
+    times = _process_of(agent).cpu_times()
+    return float(times.user + times.system)
+
+
+def usage_of(agent: AgentProcess, round_cost: float) -> Usage:
+    process = _process_of(agent)
+    gauges = agent.client.get("/v1/agent/metrics").json()["Gauges"]
+    (objects,) = (each["Value"] for each in gauges if each["Name"].endswith(".heap_objects"))
+    memory = process.memory_info()
+    return Usage(
+        # Mapped files do not count: the kernel evicts their pages at will, which would hide a leak.
+        memory_mib=(memory.rss - getattr(memory, "shared", 0)) / 2**20,
+        objects=objects,
+        disk_mib=_bytes_in(agent.data_dir) / 2**20,
+        round_cost=round_cost,
+        descriptors=process.num_fds(),
+        threads=process.num_threads(),
+    )
+
+
+def growth(samples: Sequence[Usage]) -> dict[str, float]:
+    """Return each excessive growth between the first and the last third after the warm-up."""
+    judged = samples[int(len(samples) * WARM_UP) :]
+    third = len(judged) // 3
+    # Idle threads end and start again, so only a number above the earlier peak is growth.
+    threads_max = max(each.threads for each in samples[: -len(judged) + third])
+    early = _medians(judged[:third])._replace(threads=threads_max)
+    late = _medians(judged[-third:])
+    allowed = Usage(
+        memory_mib=3,
+        objects=5000,
+        disk_mib=3,
+        round_cost=early.round_cost / 5,
+        descriptors=6,
+        threads=2,
+    )
+    return {
+        name: after - before
+        for name, before, after, limit in zip(Usage._fields, early, late, allowed, strict=True)
+        if after - before > limit
+    }
+
+
+def _medians(samples: Sequence[Usage]) -> Usage:
+    return Usage(*map(median, zip(*samples, strict=True)))
+
+
+def _process_of(agent: AgentProcess) -> psutil.Process:
+    agent.check_running()
+    assert agent.process is not None
+    return psutil.Process(agent.process.pid)
+
+
+def _bytes_in(directory: Path) -> int:
+    total = 0
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError):  # the agent removes files meanwhile
+            total += path.stat().st_size
+    return total
