@@ -33,7 +33,7 @@ def registry_self_checks() -> list[SelfCheck]:
     return [SelfCheck(name="vault-releases", run=_findings, where="leader")]
 
 
-async def _follow(context: PluginContext, term: int) -> None:
+async def _follow(context: PluginContext[Settings], term: int) -> None:
     # Imported here, because hvac would slow the start of every agent.
     from .following import Follower
 

@@ -40,13 +40,13 @@ class Record(msgspec.Struct, frozen=True):
 class Follower:
     """Follows all paths during one leadership."""
 
-    def __init__(self, context: PluginContext) -> None:
+    def __init__(self, context: PluginContext[Settings]) -> None:
         self._context = context
         self._renew_at_s = time.monotonic()
 
     async def look(self) -> list[Finding]:
         """Release what is new in Vault, and return what the operator should know."""
-        settings: Settings = self._context.settings
+        settings = self._context.settings
         try:
             findings = [await self._look_at(settings, path) for path in settings.paths]
             if time.monotonic() >= self._renew_at_s:
@@ -117,7 +117,7 @@ class Follower:
     ) -> Record:
         version = f"{path.name} v{metadata.version} of {metadata.created_time.isoformat()}"
         made = await self._context.api.releases.as_client(path.token).set_secrets(
-            path.application, dict(_flatten(fields)), profile=path.profile, version=version
+            path.application, _secrets(fields), profile=path.profile, version=version
         )
         self._context.logger.info("%s is release %d of %s", version, made.release, path.target)
         return Record(metadata, made.release, made.state)
@@ -128,6 +128,15 @@ def _is_other_rollout_running(states: Mapping[int, str], last: Record | None) ->
     if last and states.get(last.release) == "running":
         return False  # other changes wait for this path's rollout, which a new version replaces
     return "running" in states.values()
+
+
+def _secrets(fields: Mapping[str, object]) -> dict[str, str]:
+    """Return the secrets by name. Raises `InvalidInput` if one field would hide another."""
+    secrets: dict[str, str] = {}
+    for name, text in _flatten(fields):
+        if secrets.setdefault(name, text) != text:
+            raise InvalidInput(f"{name!r} has two values, in a nested and in a dotted field")
+    return secrets
 
 
 def _flatten(fields: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, str]]:

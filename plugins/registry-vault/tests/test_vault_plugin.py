@@ -110,6 +110,8 @@ async def test_fields_become_secrets_and_nothing_removes_them(vault: Vault, tmp_
         await agent.until("release/list", lambda it: "secret/web v2" in str(it))
         vault.put("web", {"pin": "3", "keys": ["hunter2"]})
         assert "hunter2" not in await finding(agent, "must be text")
+        vault.put("web", {"db": {"port": "new"}, "db.port": "old"})
+        await finding(agent, "has two values")
         assert await agent.ok("GET appconfig/web") == {"db": db, "pin": "2"}
     assert vault.ok("POST auth/token/lookup", token=vault.token)["data"]["last_renewal"]
 
