@@ -1,8 +1,7 @@
 """All exceptions that this project raises on purpose, as one tree.
 
 Errors have fields; the message is made from them and names the remedy. Exceptions of other
-libraries are translated where they enter. `registry.http.responses.errors` maps errors to HTTP
-statuses.
+libraries are translated where they enter. The HTTP API maps errors to statuses.
 """
 
 from __future__ import annotations
@@ -24,6 +23,7 @@ __all__ = [
     "InvalidInput",
     "Locked",
     "NotFound",
+    "OtherFormat",
     "OutcomeUnknown",
     "Overloaded",
     "Permission",
@@ -443,7 +443,7 @@ class ConfigError(RegistryError):
 
     @property
     def errors(self) -> Sequence[ConfigError]:
-        """The individual errors: just this error, unless it is a `ConfigErrors`."""
+        """The individual errors: just this error, unless it combines several."""
         return (self,)
 
     def text(self) -> str:

@@ -2,8 +2,8 @@
 
 A plugin is a module or object with functions that are marked with `@hookimpl` and named like one of
 the specifications below. The agent finds it by entry point (group `registry`) or in a
-`-plugin-dir`. An implementation may omit arguments that it does not need. `registry.builtins`
-registers the built-in features through the same hooks.
+`-plugin-dir`. An implementation may omit arguments that it does not need. The built-in features
+use the same hooks.
 
 The docstring of each hook says when it is called, where it runs, whether it may block, what it may
 return, and the effect of an exception. In all cases the log, the metrics and `/v1/agent/plugins`
@@ -24,6 +24,7 @@ Built-in features come first, then installed plugins by name, then plugin direct
 from registry.hooks.checks import (
     CheckResult,
     CheckRunner,
+    CheckStatus,
     CheckType,
     registry_check_types,
 )
@@ -155,6 +156,7 @@ __all__ = [  # noqa: RUF022 - reports list the hooks in this order
     "CheckDefinition",
     "CheckResult",
     "CheckRunner",
+    "CheckStatus",
     "CheckType",
     "CliCommand",
     "CursorLost",

@@ -6,7 +6,7 @@ from collections.abc import (
     Callable,
     Iterable,
 )
-from typing import Annotated, Any, Generic, Protocol
+from typing import Any, Generic, Literal, Protocol
 
 import msgspec
 
@@ -14,19 +14,22 @@ from registry.hooks.generics import SettingsT, TypeForm
 from registry.hooks.markers import hookspec
 from registry.values.definitions import CheckDefinition
 
+#: The status in a `CheckResult`.
+CheckStatus = Literal["passing", "warning", "critical"]
+
 
 class CheckResult(msgspec.Struct, frozen=True):
     """The result of one run of a check: "passing", "warning" or "critical", and its output."""
 
-    status: Annotated[str, msgspec.Meta(pattern="^(passing|warning|critical)$")]
+    status: CheckStatus
     output: str = ""
 
 
 class CheckRunner(Protocol):
     """Runs one check. A new runner is created when the check's definition changes.
 
-    `registry.agent.checks.base` describes optional methods: `bind` receives objects of the agent,
-    and `follow` reports results by itself instead of at an interval.
+    If it has the method `async def follow(self, report)`, the agent calls that once in place of
+    `run`. It calls `report(result)` at each change, until it is cancelled.
     """
 
     async def run(self) -> CheckResult:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, TypeVar
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS
+from registry.hooks.generics import SettingsT_co
 from registry.hooks.lifecycle import (
     PluginContext,
 )
@@ -64,8 +65,11 @@ class RouteCaller(Protocol):
         ...
 
 
-class RouteState(Protocol):
-    """The `request.state` of a route. For types, write `state: RouteState = request.state`."""
+class RouteState(Protocol[SettingsT_co]):
+    """The `request.state` of a route.
+
+    For types, write `state: RouteState[Settings] = request.state`.
+    """
 
     @property
     def api(self) -> Api:
@@ -73,7 +77,7 @@ class RouteState(Protocol):
         ...
 
     @property
-    def context(self) -> PluginContext: ...
+    def context(self) -> PluginContext[SettingsT_co]: ...
     @property
     def caller(self) -> RouteCaller: ...
 

@@ -51,6 +51,8 @@ from registry.http.endpoints import (
 from registry.http.extensions import HttpExtension
 from registry.http.middleware import MATCH, AdmissionMiddleware, CacheMiddleware
 from registry.http.plugin_routes import plugin_route
+from registry.plugins import Plugins
+from registry.plugins.applications import IsolatedRoute
 
 #: The routes of the core that are the same on every agent.
 TABLES: tuple[Routes, ...] = (
@@ -120,15 +122,23 @@ def application_routes(
     """Return the Starlette routes. The core's come first, so that no plugin can shadow them."""
     agent = pipeline.agent
     mounts = [create(pipeline) for each in extensions for create in each.mounts]
-    routes: list[routing.BaseRoute] = [CoreEndpoints(pipeline), *mounts]
-    for given in agent.plugins.http_routes():
+    free = refuse_taken_routes(agent.plugins, pipeline.router, [each.pattern for each in mounts])
+    return [CoreEndpoints(pipeline), *mounts, *(plugin_route(pipeline, each) for each in free)]
+
+
+def refuse_taken_routes(
+    plugins: Plugins, core: Router, mounted: Sequence[str] = ()
+) -> list[IsolatedRoute]:
+    """Record an error for each route of a plugin that the core serves. Return the other routes."""
+    free = []
+    for given in plugins.http_routes():
         pattern = pattern_of(given.route)
-        is_mounted = any(pattern.startswith(mount.pattern) for mount in mounts)
-        if is_mounted or (pattern != "/" and pipeline.router.find(pattern) is not None):
-            agent.plugins.refuse(given.hook, given, f"{given.name} is served twice")
+        is_mounted = pattern.startswith(tuple(mounted))
+        if is_mounted or (pattern != "/" and core.find(pattern) is not None):
+            plugins.refuse(given.hook, given, f"{given.name} is served twice")
         else:
-            routes.append(plugin_route(pipeline, given))
-    return routes
+            free.append(given)
+    return free
 
 
 class CoreEndpoints(routing.BaseRoute):

@@ -26,7 +26,7 @@ from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import IsolatedCallHandler
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.features import FeatureHook, implementations_in
-from registry.plugins.fields import struct_error
+from registry.plugins.fields import functions_error, struct_error
 from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.hook_options import options_error
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
@@ -577,7 +577,11 @@ class Plugins:
         def items() -> list[Any]:
             # Consume the result within the call: it may be a generator, which runs plugin code.
             joined: list[Any] = []
-            for result in getattr(self._managers[record.name].hook, hook)(**arguments):
+            caller = getattr(self._managers[record.name].hook, hook)
+            results = caller(**arguments)
+            if len(results) < len(caller.get_hookimpls()):  # pluggy leaves out None
+                raise TypeError(f"returned None, expected a list of {kind.__name__}")
+            for result in results:
                 if not isinstance(result, Iterable):
                     raise TypeError(
                         f"returned {type(result).__name__}, expected a list of {kind.__name__}"
@@ -590,7 +594,10 @@ class Plugins:
         except RegistryError:
             return []
         for item in given:
-            if error := struct_error(item, kind):
+            error = struct_error(item, kind)
+            if not error and record.source != BUILTIN:  # features have other signatures
+                error = functions_error(item)
+            if error:
                 record.failed(hook, error)
                 return []
         return list(given)

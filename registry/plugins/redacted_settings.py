@@ -12,6 +12,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 from functools import lru_cache
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -79,8 +80,8 @@ def _value(value: object, depth: int) -> Any:
         return [_value(item, depth + 1) for item in value]
     if isinstance(value, enum.Enum):
         return _value(value.value, depth + 1)
-    if isinstance(value, str):
-        return redact_urls(value)
+    if isinstance(value, str | Path):
+        return redact_urls(str(value))
     try:
         return msgspec.to_builtins(value)
     except (TypeError, msgspec.ValidationError):

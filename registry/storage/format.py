@@ -13,7 +13,7 @@ FORMAT_KEY = META + b"format"
 
 
 def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
-    """Reject a store that this program would misread; write `FORMAT` into an empty one.
+    """Reject a store that this program would misread; write the format version into an empty one.
 
     Every durable engine calls this before it returns a store. The version is synced, so that no
     directory has data without one. If `stamp` is False (read-only), an empty store stays empty.

@@ -185,12 +185,6 @@ class _StagedPages:
     def __init__(self) -> None:
         self.pages: list[_Page] = []
 
-    @property
-    def pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """The staged pairs in order, for engines based on this one."""
-        for page in self.pages:
-            yield from zip(page.keys, page.values, strict=True)
-
     def discard(self) -> None:
         self.pages = []
 
@@ -229,6 +223,12 @@ class MemoryStore(_View):
             staged.pages[-1].keys.append(key)
             staged.pages[-1].values.append(value)
         return staged
+
+    def pairs_of(self, staged: Staged) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the pairs that `stage` has collected, in order, for a subclass's `replace`."""
+        assert isinstance(staged, _StagedPages)
+        for page in staged.pages:
+            yield from zip(page.keys, page.values, strict=True)
 
     def replace(self, before: Batch, staged: Staged) -> None:
         assert isinstance(staged, _StagedPages)

@@ -26,6 +26,7 @@ class AgentThread:
     """A running agent, with a client of its HTTP API and a report about its plugins."""
 
     def __init__(self, agent: InProcessAgent) -> None:
+        """Private: the fixture `registry_agent` creates it."""
         self._agent = agent
         #: `host:port`, as `REGISTRY_HTTP_ADDR` expects it.
         self.http_address = f"127.0.0.1:{agent.node.config.ports.http}"

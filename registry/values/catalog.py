@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from socket import AF_INET, AF_INET6, inet_pton
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -14,11 +14,11 @@ from registry.values.sizes.limits import CHECK_NAME
 from registry.values.text.quote import quote
 
 #: The status of a healthy check.
-PASSING = "passing"
+PASSING: Final = "passing"
 #: The status of a check that reports trouble, while discovery still returns its instance.
-WARNING = "warning"
+WARNING: Final = "warning"
 #: The status of a failed check.
-CRITICAL = "critical"
+CRITICAL: Final = "critical"
 
 #: The check that shows whether the node is alive in the gossip pool.
 SERF_CHECK_ID = "serfHealth"
@@ -226,8 +226,7 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
     node: Node
     service: Service
     checks: list[Check]
-    #: True if discovery returns this instance although it is unhealthy, because too few are healthy
-    #: (`registry.state.catalog.fail_open`).
+    #: True if discovery returns this unhealthy instance because too few are healthy.
     fails_open: bool = False
 
 

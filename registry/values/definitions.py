@@ -10,7 +10,6 @@ import msgspec
 
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.sizes.limits import CHECK_NAME
-from registry.values.text.durations import SECOND
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -108,7 +107,7 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     http_path: str = ""
     http_method: str = "POST"
     http_header: dict[str, list[str]] = msgspec.field(default_factory=dict)
-    http_timeout_ns: int = 10 * SECOND
+    http_timeout_ns: int = 10_000_000_000
     http_tls_skip_verify: bool = False
     #: For the agent's own use: the key and the stored settings of a plugin's handler.
     plugin_handler: str = ""

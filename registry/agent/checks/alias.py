@@ -179,7 +179,8 @@ def worst(checks: list[LocalCheck | Check]) -> CheckResult:
     if not critical and not warning:
         return CheckResult(PASSING, "All checks passing." if checks else "No checks found.")
     check = critical[0] if critical else warning[-1]
-    return CheckResult(check.status, f'Aliased check "{check.name}" failing: {check.output}')
+    output = f'Aliased check "{check.name}" failing: {check.output}'
+    return CheckResult(CRITICAL if critical else WARNING, output)
 
 
 CHECK_TYPE = check_types.ALIAS.run_by(AliasRunner, type_name="alias")

@@ -21,7 +21,7 @@ from registry.agent.outbound.http_client import (
 )
 from registry.agent.outbound.output import SearchedTail
 from registry.config import check_types
-from registry.hooks import CheckResult
+from registry.hooks import CheckResult, CheckStatus
 from registry.redaction import redact_url
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.text.quote import quote
@@ -115,7 +115,7 @@ class HttpRunner(BoundRunner):
         output = f"HTTP {self._method} {self._redacted_url}: {code} {phrase}{note} Output: {text}"
         return CheckResult(status, output)
 
-    def _verdict(self, response: Response) -> tuple[str, str]:
+    def _verdict(self, response: Response) -> tuple[CheckStatus, str]:
         """The status of the check, and a note if the response is not as expected."""
         assert isinstance(response.body, SearchedTail)
         expected = self.definition.expect_status

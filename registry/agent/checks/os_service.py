@@ -6,13 +6,13 @@ from registry.agent.checks.base import BoundRunner
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
-from registry.hooks import CheckResult
+from registry.hooks import CheckResult, CheckStatus
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 SYSTEMCTL = "systemctl"
 
 #: States that `systemctl is-active` prints; any other state is critical.
-_STATES = {
+_STATES: dict[str, CheckStatus] = {
     "active": PASSING,
     "reloading": PASSING,
     "activating": WARNING,

@@ -9,12 +9,12 @@ from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
 from registry.errors import Overloaded
-from registry.hooks import CheckResult
+from registry.hooks import CheckResult, CheckStatus
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.definitions import CheckDefinition
 
 #: States by exit status; any other status, or an exit by a signal, is critical.
-EXIT_STATUSES = {0: PASSING, 1: WARNING}
+EXIT_STATUSES: dict[int, CheckStatus] = {0: PASSING, 1: WARNING}
 #: How long a check keeps its status while the agent lacks the processes or files to run it.
 BLOCKED_S_MAX = 30.0
 

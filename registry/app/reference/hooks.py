@@ -95,8 +95,14 @@ class _Source:
             lines = [f"{lines[0]}:", *self._lines[first - 1 : fields[-1].end_lineno]]
         yield code_block("python", "\n".join(lines))
         for method in node.body:
-            if isinstance(method, _Function) and not re.match("_(?!_init__)|test_", method.name):
+            if isinstance(method, _Function) and _is_public(method):
                 yield from self.function(method)
+
+
+def _is_public(method: _Function) -> bool:
+    if (ast.get_docstring(method) or "").startswith("Private"):
+        return False
+    return method.name in ("__init__", "__call__") or not method.name.startswith(("_", "test_"))
 
 
 _source = cache(_Source)

@@ -8,14 +8,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from registry import builtins
 from registry.app.reference.writing import blocks, escaped, link, table
-from registry.config.values import AgentConfig
+from registry.app.routes import default_routes
 from registry.http import openapi
-from registry.http.app import build_routes
-from registry.http.extensions import http_hook
 from registry.http.requests.params import ABSENT, PRETTY
-from registry.plugins import Plugins
 
 #: Maps each OpenAPI tag to the title of its section, in page order. A tag that is not listed here
 #: is used as the title.
@@ -55,17 +51,9 @@ class _Operation(NamedTuple):
     fields: dict[str, Any]
 
 
-class _Agent(NamedTuple):
-    config: AgentConfig
-    plugins: Plugins
-
-
 def document() -> dict[str, Any]:
     """Return the OpenAPI document of an agent without plugins."""
-    builtins.register_state()
-    agent = _Agent(AgentConfig(), Plugins())
-    router = build_routes(builtins.from_all_features(http_hook, agent))
-    return openapi.document(router.endpoints())
+    return openapi.document(default_routes().endpoints())
 
 
 def page() -> str:

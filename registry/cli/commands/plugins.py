@@ -126,9 +126,11 @@ def check(call: Invocation) -> int:
     has errors.
     """
     from registry.app.plugins import load_all  # imported here: it loads the agent
+    from registry.app.routes import try_routes
 
     plugins = load_all(call.arguments)
     try_out(plugins)
+    try_routes(plugins)
     loaded = decode(plugins.report(), list[PluginObject])
     if call.wants_json:
         print_json(loaded)

@@ -7,7 +7,6 @@ import logging
 from contextlib import closing
 from functools import partial
 from itertools import islice
-from typing import cast
 from weakref import WeakValueDictionary
 
 from registry.agent.checks.base import CheckContext
@@ -165,7 +164,7 @@ class _Prober:
 
     def _report(self, number: int, result: CheckResult) -> None:
         is_refused = result.output.startswith(NOT_ALLOWED)
-        outcome = cast("Outcome", "refused" if is_refused else result.status)
+        outcome: Outcome = "refused" if is_refused else result.status
         if self._outcomes.get(number, outcome) == outcome:
             return
         output = redact_urls(result.output)[:OUTPUT_MAX].encode(errors="replace").decode()

@@ -84,7 +84,7 @@ class SimulatedStore(MemoryStore):
 
     def replace(self, before: Batch, staged: Any) -> None:
         self.write(before)
-        self.write(_puts(staged.pairs))
+        self.write(_puts(self.pairs_of(staged)))
         staged.discard()
 
     def _show(self, batch: Batch) -> None:

@@ -10,7 +10,16 @@ from collections.abc import Callable
 
 import msgspec
 
-from registry.hooks import CheckRunner, CheckType, LeaderTask, PluginContext, WatchHandler, hookimpl
+from registry.hooks import (
+    CheckResult,
+    CheckRunner,
+    CheckType,
+    LeaderTask,
+    PluginContext,
+    RouteState,
+    WatchHandler,
+    hookimpl,
+)
 
 
 class Disk(msgspec.Struct):
@@ -66,3 +75,11 @@ async def lead(context: PluginContext[Disk], term: int) -> None:
 
 def a_typed_context_is_no_mistake() -> LeaderTask:
     return LeaderTask(name="a", run=lead)
+
+
+def serve(state: RouteState[Disk]) -> None:
+    runner(state.context.settings.pth, state)  # type: ignore[attr-defined]
+
+
+def a_misspelt_status() -> CheckResult:
+    return CheckResult("pasing")  # type: ignore[arg-type]

@@ -196,6 +196,25 @@ def test_plugins_check(cli: RunCommand, plugin_dir: Path) -> None:
     assert "out of order" in bad.out
 
 
+ROUTES = """
+from registry.hooks import HttpRoute, hookimpl
+from starlette.routing import Route
+
+@hookimpl
+def registry_http_routes():
+    return [HttpRoute(Route(path, lambda _: 1)) for path in ("/v1/kv/x", "/v1/query", "/v1/own")]
+"""
+
+
+def test_plugins_check_reports_routes_of_the_core(cli: RunCommand, plugin_dir: Path) -> None:
+    (plugin_dir / "routes.py").write_text(ROUTES)
+    checked = cli("plugins", "check", str(plugin_dir))
+    assert checked.status == 1
+    assert "GET /v1/kv/x is served twice" in checked.out
+    assert "GET /v1/query is served twice" in checked.out
+    assert "/v1/own" not in checked.out
+
+
 def test_plugins_check_of_a_directory_shows_only_its_plugins(
     cli: RunCommand, plugin_dir: Path
 ) -> None:

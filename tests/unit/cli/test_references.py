@@ -130,3 +130,11 @@ def test_the_short_form_in_the_file_is_current(name: str, pytestconfig: pytest.C
     elif text != expected:
         command = ".venv/bin/python -m pytest tests/unit/cli/test_references.py --rewrite"
         pytest.fail(f"registry/docs/{name} is out of date. Run: {command}", pytrace=False)
+
+
+def test_the_reference_of_hooks_shows_how_to_call_a_fixture() -> None:
+    assert "servers: int = 3" in entries("hooks")["StartCluster"]
+
+
+def test_the_reference_of_hooks_names_no_private_module() -> None:
+    assert set(re.findall(r"`(registry\.\w+)", page("hooks"))) <= set(PUBLIC_MODULES)

@@ -299,7 +299,7 @@ class StatusRun:
         (NumberRun, "CheckResult.output: Expected `str`, got `int`"),
         (
             StatusRun,
-            "CheckResult.status: Expected `str` matching regex '^(passing|warning|critical)$'",
+            "CheckResult.status: Invalid enum value 'ok'; available: passing, warning, critical",
         ),
     ],
 )

@@ -117,3 +117,7 @@ def test_reports_contain_the_current_settings() -> None:
     assert reported() == (False, None)
     plugins.configure({"mine": Needy("x")})
     assert reported() == (True, {"secret": "hidden", "path": None, "count": 3})
+
+
+def test_a_path_is_shown_as_text() -> None:
+    assert shown_field("a", [Path("/run/a")]) == ["/run/a"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,10 @@ from registry.storage.memory import MemoryStore
 
 def _nothing(*arguments: Any) -> None:
     """A function of the plugin that does nothing."""
+
+
+async def _later(*arguments: Any) -> None:
+    """An async function of the plugin that does nothing."""
 
 
 def _full_disk(directory: Path) -> None:
@@ -114,6 +119,12 @@ def test_every_field_is_validated(hook: str) -> None:
         ("registry_log_engines", {"name": "raft"}, "LogEngine.name: Expected `str` matching"),
         ("registry_storage_engines", {"open": _nothing}, "returned NoneType, expected a Store"),
         ("registry_storage_engines", {"open": _full_disk}, "StorageError: store: no room"),
+        ("registry_check_types", {"create": lambda one: 1}, "CheckType.create: must take 2 arg"),
+        ("registry_kv_validators", {"validate": lambda a, b: 1}, "KvValidator.validate: must take"),
+        ("registry_login_types", {"probe": lambda: 1}, "LoginType.probe: must take 1 argument:"),
+        ("registry_check_types", {"create": _later}, "CheckType.create: must be `def`"),
+        ("registry_watch_handlers", {"create": _later}, "WatchHandler.create: must be `def`"),
+        ("registry_definition_sources", {"load": _later}, "DefinitionSource.load: must be `def`"),
         ("registry_cli_commands", {"configure": lambda parser: parser.add("x")}, "AttributeError"),
     ],
 )
@@ -130,6 +141,12 @@ def test_a_placeholder_that_nothing_fills_is_refused(hook: str, name: str) -> No
     (error,) = errors_of(giving(hook, kind, **good, needs=("service", name, "read")))
     assert f"{kind}.needs: cannot fill in {name!r}" in error
     assert errors_of(giving(hook, kind, **good, needs=("service", "{node}", "read"))) == []
+
+
+def test_a_forgotten_return_is_reported() -> None:
+    (error,) = errors_of(SimpleNamespace(registry_check_types=hookimpl(lambda: None)))
+    assert "returned None, expected a list of CheckType" in error
+    assert errors_of(SimpleNamespace(registry_check_types=hookimpl(lambda: ()))) == []
 
 
 # -- required plugins

@@ -20,7 +20,7 @@ from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import run_process
 from registry.agent.telemetry.metrics import Metrics
 from registry.errors import Overloaded
-from registry.hooks import CheckResult
+from registry.hooks import CheckResult, CheckStatus
 from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import MILLISECOND, SECOND
 from support.agents.probes import run_once, with_reaper
@@ -70,7 +70,7 @@ async def output_at_timeout(text: str, timeout_ns: int, is_ready: Callable[[], b
     ("status", "state"),
     [(0, "passing"), (1, "warning"), (2, "critical"), (7, "critical"), (255, "critical")],
 )
-async def test_the_exit_status_is_the_state(status: int, state: str) -> None:
+async def test_the_exit_status_is_the_state(status: int, state: CheckStatus) -> None:
     result = await run(f"echo out of script; exit {status}")
     assert result == CheckResult(state, "out of script\n")
 
@@ -307,7 +307,7 @@ async def test_docker_runs_the_arguments_in_the_container(
     ],
 )
 async def test_docker_cannot_reach_the_container(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, output: str, state: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, output: str, state: CheckStatus
 ) -> None:
     client = tmp_path / "docker"
     client.write_text(f"#!/bin/sh\necho '{output}' >&2\nexit 1\n")

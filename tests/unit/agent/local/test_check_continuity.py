@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from registry.agent.local import check_states
 from registry.agent.local.check_states import OVERDUE_S_MAX
 from registry.agent.local.state import LocalState
-from registry.hooks import CheckResult
+from registry.hooks import CheckResult, CheckStatus
 from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import CONFIG, KINDS, SECOND, running, service, state_of, ttl
 from support.timing import manual_clock
@@ -32,7 +32,7 @@ class Host:
         self.data_dir = data_dir
         self.clock = clock
         self.uses_files = uses_files
-        self.status = "passing"
+        self.status: CheckStatus = "passing"
         self.runs: list[float] = []
         self.stack = AsyncExitStack()
         self.files: list[Any] = []
@@ -120,7 +120,7 @@ async def test_counters_stay(host: Host, how: str) -> None:
 
 
 @pytest.mark.parametrize("status", ["passing", "critical"])
-async def test_checks_run_at_once_after_a_crash(host: Host, status: str) -> None:
+async def test_checks_run_at_once_after_a_crash(host: Host, status: CheckStatus) -> None:
     async with started(host):
         await host.define(probe(failures_before_critical=3))
         await host.clock.advance(2)

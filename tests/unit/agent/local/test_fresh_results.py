@@ -15,7 +15,7 @@ from registry.agent.checks.scheduler import EARLY_RUN_S
 from registry.agent.clock import pause
 from registry.agent.local.fresh_results import demand_passes
 from registry.agent.local.state import LocalState
-from registry.hooks import CheckResult
+from registry.hooks import CheckResult, CheckStatus
 from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import CONFIG, KINDS, SECOND, make_local, running, service, ttl
 from support.timing.manual_clock import ManualClock
@@ -26,7 +26,7 @@ class Program:
 
     def __init__(self, clock: ManualClock) -> None:
         self.clock = clock
-        self.status = "passing"
+        self.status: CheckStatus = "passing"
         self.runs = 0
         self.run_s = 0
         kinds = {**KINDS, "tcp": replace(KINDS["tcp"], create=lambda _: self)}
