@@ -23,7 +23,7 @@ from registry.http.connections import heads
 from registry.http.connections.admission import Admission
 from registry.http.connections.deadlines import Deadlines
 from registry.http.connections.exchange import Exchange
-from registry.http.connections.memory import FREE_BYTES, ClientMemory, ConnectionMemory
+from registry.http.connections.memory import ClientMemory, ConnectionMemory
 from registry.http.connections.output import Output
 from registry.http.connections.unparsed import Unparsed
 from registry.runtime.listener import Accepted
@@ -38,11 +38,6 @@ UNREAD_BYTES_MAX = 512 * 1024
 
 #: More lines take over a millisecond to parse, so the rest of the input waits for another turn.
 _LINES_MAX = 1024
-
-#: A new request up to this size is charged to the memory budget one loop iteration late. If it is
-#: refused on arrival, it has ended by then, which saves the work of charging it. One iteration
-#: parses few packets (`Admission.pace`), so little memory goes uncounted.
-_CHARGED_LATE_BYTES_MAX = 16 * 1024
 
 #: How long to discard further input of a rejected client, in seconds.
 LINGER_S = 1.0
@@ -152,7 +147,6 @@ class LimitedProtocol(HttpToolsProtocol):
         if self.transport.is_closing():
             return
         was_idle = not self._queue
-        charges_late = was_idle and FREE_BYTES < len(self._unparsed) <= _CHARGED_LATE_BYTES_MAX
         lines = 0
         while self._unparsed and self._farewell is None:
             if lines > _LINES_MAX or len(self._queue) > PIPELINED_MAX:
@@ -166,12 +160,9 @@ class LimitedProtocol(HttpToolsProtocol):
         if self._farewell is not None:
             self._unparsed.clear()
         self._has_backlog = bool(self._unparsed)
+        self._apply_limits()
         if was_idle:
             self._start()
-        if charges_late:
-            self.loop.call_soon(self._apply_limits)  # after the first step of the request's task
-        else:
-            self._apply_limits()
         if self._has_backlog and lines > _LINES_MAX:
             self._awaits_turn = True
             call_in_turn(len(self._unparsed), self._parse)

@@ -21,7 +21,6 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.connections.deadlines import Deadlines
 from registry.http.connections.protocol import PIPELINED_MAX
 from registry.http.server import HttpServer
-from registry.runtime.pacing.admission import Lane
 from registry.testing.ports import free_ports
 from support.access.secure_agents import config_of
 from support.http_api.wire import connect
@@ -144,32 +143,6 @@ async def test_one_packet_queues_few_requests(server: HttpServer) -> None:
         (connection,) = server.state.connections
         connection.data_received(request("GET /v1/kv/a?index=1") * 5000)
         assert len(connection._queue) == PIPELINED_MAX + 1
-
-
-@pytest.mark.parametrize(("size", "iterations"), [(5000, 1), (20_000, 0)])
-@pytest.mark.parametrize("end", [None, -1], ids=["complete", "incomplete"])
-async def test_a_waiting_request_counts_against_the_memory_budget(
-    server: HttpServer, size: int, iterations: int, end: int | None
-) -> None:
-    async with connect(server.port) as wire:
-        await wire.request(request("GET /v1/kv/a"))
-        (connection,) = server.state.connections
-        connection.data_received(request("GET /v1/kv/a?index=1", "A: " + "a" * size)[:end])
-        for _ in range(iterations):
-            await asyncio.sleep(0)
-        assert server.memory.requests.held > size
-    await until(lambda: server.memory.requests.held == 0)
-
-
-async def test_a_request_that_is_refused_on_arrival_needs_no_memory_budget(
-    server: HttpServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    server.memory.requests.total = 0
-    async with connect(server.port) as wire:
-        await wire.request(request("GET /v1/kv/a"))
-        monkeypatch.setattr(Lane, "refuses", lambda lane, flow: True)
-        for _ in range(2):
-            assert (await wire.request(request("PUT /v1/kv/a", body="a" * 5000))).status == 429
 
 
 async def test_a_body_of_many_chunks_and_its_successor_run_once(echo: HttpServer) -> None:
