@@ -42,7 +42,7 @@ class Host:
         return CheckResult(self.status, f"run {len(self.runs)}")
 
     async def start(self) -> None:
-        kinds = {**KINDS, "tcp": replace(KINDS["tcp"], create=lambda definition: self)}
+        kinds = {**KINDS, "tcp": replace(KINDS["tcp"], create=lambda *_: self)}
         rng = random.Random(1)
         self.local = LocalState(CONFIG, kinds.get, None, self.data_dir, self.clock, rng)
         await self.local.start(self.files)

@@ -29,7 +29,7 @@ class Program:
         self.status: CheckStatus = "passing"
         self.runs = 0
         self.run_s = 0
-        kinds = {**KINDS, "tcp": replace(KINDS["tcp"], create=lambda _: self)}
+        kinds = {**KINDS, "tcp": replace(KINDS["tcp"], create=lambda *_: self)}
         self.local = LocalState(CONFIG, kinds.get, None, None, clock, random.Random(1))
 
     async def run(self) -> CheckResult:
