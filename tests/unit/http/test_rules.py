@@ -393,7 +393,7 @@ def reads_of_datacenters() -> Iterator[str]:
 
 @pytest.mark.parametrize("path", sorted(set(reads_of_datacenters())))
 async def test_every_read_uses_the_requested_datacenter(path: str) -> None:
-    config = AgentConfig(acl=Acl(enabled=path.startswith("/v1/acl/")))
+    config = AgentConfig(acl=Acl(enabled="/acl/" in path))
     facade = make_facade(config=config, datacenters=UnknownDatacenters())
     api = Handlers(facade, *TABLES)
     response = await api.request("GET", f"{path}&dc=nowhere")

@@ -157,7 +157,8 @@ def test_ci_fails_for_a_missing_program(
 @pytest.mark.parametrize("name", campaigns.CAMPAIGNS)
 def test_the_files_of_a_campaign_exist(name: str) -> None:
     words = [word for line in campaigns.CAMPAIGNS[name].commands(0.01) for word in line.split()]
-    paths = [REPOSITORY / word for word in words if word.startswith(("tests/", "plugins/"))]
+    files = [word.partition("::")[0] for word in words if word.startswith(("tests/", "plugins/"))]
+    paths = [REPOSITORY / file for file in files]
     assert paths or name in (
         "simulation",
         "engine-simulation",
