@@ -11,7 +11,6 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-
 from registry.__main__ import main
 from support import DIRECTORY
 
