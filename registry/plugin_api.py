@@ -449,6 +449,8 @@ class ReleaseDetails(msgspec.Struct, frozen=True, kw_only=True):
     undoes: int = 0  # for a rollback: the release that was served before it
     #: The node and id of each instance that failed, left, or did not take the release.
     failing: Sequence[tuple[str, str]] = ()
+    #: The release and name of each override or secret that is set or dropped in the same rollout.
+    overrides: Sequence[tuple[int, str]] = ()
 
 
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):

@@ -272,6 +272,49 @@ async def test_files_applied_by_hand_stay_until_the_next_commit(
         assert "by Ada <ada@example.com> was overtaken: release 3" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("flags", [[], ["-app=web"]])
+async def test_a_stale_clone_overtakes_a_running_commit(
+    host: GitHost, capsys: pytest.CaptureFixture[str], flags: list[str]
+) -> None:
+    async with agent_with_release(host) as agent:
+        await release_api.follow(agent, "web")
+        head = host.push({WEB: "pool: 2"})
+        await news(agent, "is running")
+        host.git("checkout", "HEAD~")
+        assert await agent.run_command(ROOT, "release apply", str(host.clone), "-m=x", *flags) == 0
+        assert capsys.readouterr().out.endswith("The unfinished release was replaced for web\n")
+        assert await waited(agent, head) == 4
+        await news(agent, "applied by hand")
+        entries = (await agent.ok("GET timeline"))["Entries"]
+        assert {it["Action"] for it in entries} & {"aborted", "overtaken"} == {"overtaken"}
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+async def test_a_commit_is_rolled_back_beside_a_secret(
+    host: GitHost, tmp_path: Path, capsys: pytest.CaptureFixture[str], is_queued: bool
+) -> None:
+    secret = release_api.setting("pw", "x", Secret=True)
+    first = host.push({WEB: "pool: 1"})
+    async with guarded_agent(
+        {"git": registry_git},
+        selection={"settings": {"git": host.settings(token=ROOT, **ON_ANNOUNCEMENT)}},
+        secrets={"key_file": write_keys(tmp_path / "keys", new_key())},
+    ) as agent:
+        await released(agent, first)
+        await release_api.follow(agent, "web")
+        if is_queued:
+            await agent.ok(release_api.APPLY, body=secret)
+        head = host.push({WEB: "pool: 2"})
+        number = (await released(agent, head))["Number"]
+        assert ("is queued" in await news(agent, "for web")) == is_queued
+        await agent.ok(release_api.APPLY, body=secret)
+        await agent.run_command(ROOT, "release rollback", "web")
+        assert await waited(agent, head) == 3
+        assert f"this ends the rollout of release {number}" in capsys.readouterr().out
+        await agent.run_command(ROOT, "release plan", str(host.clone))
+        assert "Nothing would be released" in capsys.readouterr().out
+
+
 @pytest.mark.slow
 async def test_a_pipeline_waits_for_a_commit_that_is_unfetched_or_skipped(host: GitHost) -> None:
     async with agent_with_release(host) as agent:

@@ -103,7 +103,10 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.commit and (entry.action == "applied" or not details.undoes):
         author = details.commit_author and f" by {details.commit_author}"
         text += f" (commit {details.commit[:8]}{author})"
-    text += f" {words}: {entry.reason}" if entry.reason else f" {words}"
+    text += f" {words}" if entry.reason in ("", f"it {words}") else f" {words}: {entry.reason}"
+    if names := [f"{name} (release {release})" for release, name in details.overrides]:
+        noun = "override" if len(names) == 1 else "overrides"
+        text += f". The {noun} {_names_are(names)} part of it"
     if details.failing and entry.action in ("failed", "unconfirmed"):
         instances = [f"{instance} on {node}" for node, instance in details.failing]
         text += f". {_names_are(instances)} affected"

@@ -25,6 +25,7 @@ from registry.plugins import supervisor
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
 from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.inputs import release_api
 from support.platforms.git_host import git_host
 from support.timing.waiting import until
 
@@ -230,6 +231,17 @@ async def test_the_author_reads_why_a_commit_is_not_served(chat: Chat, tmp_path:
     ]
     for pattern, text in zip(expected, texts, strict=True):
         assert re.match(pattern, text)
+
+
+async def test_a_message_names_the_overrides_that_went_back(chat: Chat, agent: Guarded) -> None:
+    await release_api.apply(agent, {"web/default.yaml": "a: 1"})
+    await release_api.follow(agent, "web")
+    await release_api.apply(agent, {"web/default.yaml": "a: 2"})
+    for body in (release_api.setting("b", "5"), release_api.rollback()):
+        await agent.ok(release_api.APPLY, body=body)
+    assert await chat.texts(1) == [
+        "release 3 of web was rolled back. The override b (release 3) is part of it"
+    ]
 
 
 async def test_a_receiver_that_is_down_gets_a_bounded_backlog(

@@ -45,6 +45,7 @@ _STATES: Final = {
     CommitState.SERVED: (0, "is served to {}"),
     CommitState.UNSEEN: (NO_RESULT, "is not fetched yet for {}"),
     CommitState.WAITING: (NO_RESULT, "waits for approval for {}"),
+    CommitState.QUEUED: (NO_RESULT, "is queued for {}"),
     CommitState.RUNNING: (NO_RESULT, "is being rolled out to {}"),
     CommitState.PAUSED: (NO_RESULT, "is paused for {}"),
     CommitState.WATCHED: (NO_RESULT, "is served untried to {}, and still watched"),

@@ -129,7 +129,7 @@ def plan(call: Invocation) -> int:
         if found.changed:
             print(f"To refuse it if another release comes first, apply with -base={found.base}")
         elif not found.stopped:
-            print("No changes.")
+            print("Nothing would be released." if found.behind else "No changes.")
     print_stopped(found)
     return REFUSED if found.stopped else HAS_CHANGES if found.changed else 0
 
@@ -374,9 +374,11 @@ def _print_without_rollouts(outcome: ReleaseOutcomeObject, *, is_success: bool) 
     """Print the parts of the outcome that have no rollout to follow."""
     success = "Success! " * is_success
     apps = outcome.applications
-    if ended := [each.application for each in apps if each.action == "ends"]:
-        screen.say(f"{success}The unfinished release was taken back from {names_text(ended)}")
-    if outcome.number and all(each.release != outcome.number for each in apps):
+    if ended := [each for each in apps if each.action == "ends"]:
+        words = "replaced for" if ended[0].state == "replaced" else "taken back from"
+        names = names_text([each.application for each in ended])
+        screen.say(f"{success}The unfinished release was {words} {names}")
+    elif outcome.number and all(each.release != outcome.number for each in apps):
         result = (
             "is stored, but no known application gets it."
             if outcome.stopped

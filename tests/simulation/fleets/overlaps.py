@@ -57,6 +57,8 @@ class _Week:
         self._fatal: set[int] = set()
         self._changes: list[_Change] = []  # of this day
         self._lost: set[int] = set()  # the secrets from which a program has gone back today
+        self._taken_back: set[int] = set()  # the tags of files that no program may get again
+        self._accepted = 0  # the tag of the last files that were not stopped
         size = self._rng.choice((1, 2, 2, 3, 5))
         self._got: dict[str, dict[str, int]] = {f"p{number}": {} for number in range(size)}
 
@@ -75,9 +77,11 @@ class _Week:
             await asyncio.sleep(2 * _CHECK_S)
             await self._verify_secrets()
             self._verify_result()
+            await self._verify_files_stay_back()
             self._changes.clear()
             self._lost.clear()
-            self._files["file"] = self._got["p0"]["file"]  # the team reverts what has failed
+            self._taken_back.clear()
+            await self._revert()
 
     # Programs
 
@@ -112,6 +116,10 @@ class _Week:
         old = self._got[name]
         self._got[name] = new
         self._lost.update(old[each] for each in _SECRETS if new.get(each, 0) < old.get(each, 0))
+        if new["file"] in self._taken_back:
+            self._fail("files returned", f"tag {new['file']} had been taken back")
+        if old.get("file") in self._fatal and new["file"] < old["file"]:
+            self._taken_back.add(old["file"])
         for tag in self._fatal.intersection(new.values()):
             if sum(tag in each.values() for each in self._got.values()) > 1:
                 self._fail("first step", f"the fatal tag {tag} has reached a second program")
@@ -142,10 +150,17 @@ class _Week:
         reply = await self._put("release/apply", **self._body(kind, tag), Now=manner == "now")
         if reply.status == 200:
             answer = reply.json()
+            if kind in self._files and not answer["Stopped"]:
+                self._accepted = self._files["file"]
             shares_fate = any("the secret joins" in each for each in answer["Warnings"])
             self._changes.append(_Change(kind, tag, answer["Number"], shares_fate))
         elif not (kind == "rollback" and reply.status in (400, 404)):  # nothing to go back to
             self._fail("change refused", str(reply))
+
+    async def _revert(self) -> None:
+        """Take what went back out of the team's files."""
+        staging = await self._cluster.read(f"/v1/appconfig/{_APP}?profile=staging")
+        self._files = {"file": self._got["p0"]["file"], "staging": staging.json()["file"]}
 
     async def _unfinished(self) -> str:
         releases = (await self._cluster.read(f"/v1/release/list?app={_APP}")).json()
@@ -175,6 +190,18 @@ class _Week:
             if not any([await self._has_failed(each) for each in at_risk]):
                 self._fail("secret lost", f"tag {change.tag}")
             self._cluster.note("secrets taken back")
+
+    async def _verify_files_stay_back(self) -> None:
+        """Neither an empty nor an unrelated commit brings back files that were taken back."""
+        tag = self._files["file"]
+        if tag != self._accepted or tag == self._got["p0"]["file"]:
+            return
+        self._taken_back.add(tag)
+        for staging in (self._files["staging"], next(self._tags)):
+            reply = await self._put("release/apply", **self._body("staging", staging))
+            if reply.status != 200 or not reply.json()["Stopped"]:
+                self._fail("files returned", f"tag {tag} was not stopped: {reply}")
+        self._cluster.note("files kept back")
 
     def _verify_result(self) -> None:
         """No fatal value stays, and a day without a mistake loses no change."""

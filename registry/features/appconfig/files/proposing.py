@@ -20,6 +20,7 @@ from registry.features.appconfig.files.content import DEFAULT, MANIFEST, is_name
 from registry.features.appconfig.files.layouts import survey
 from registry.features.appconfig.files.manifest import Rule, read_manifest
 from registry.features.appconfig.files.paths import (
+    Place,
     is_documentation,
     is_hidden,
     is_project_file,
@@ -153,12 +154,21 @@ def _summary(manifest: str, paths: list[str]) -> Iterator[str]:
     found = survey(paths, read_manifest(manifest.encode()))
     places = [it for it in found.places if it.role == "values" or found.layout != "spring"]
     by_app = defaultdict(list)
-    for place in sorted(places, key=lambda each: each.profile):
+    named = _unambiguous(places) if found.layout == "spring" else places
+    for place in sorted(named, key=lambda each: each.profile):
         for app in place.owners or ["Each application"]:
             by_app[app].append(place.path + f" (profile {place.profile})" * bool(place.profile))
     yield from (f"{app} gets {first_few(it, _SHOWN_MAX)}" for app, it in sorted(by_app.items()))
+    if ambiguous := sorted({each.path for each in places} - {each.path for each in named}):
+        yield f"A client's name and profiles select among {first_few(ambiguous, _SHOWN_MAX)}"
     if unused := sorted({*filter(_has_values, paths)} - {each.path for each in places}):
         yield f"No application gets the values of {first_few(unused, _SHOWN_MAX)}"
+
+
+def _unambiguous(places: list[Place]) -> list[Place]:
+    """Leave out a file such as `api-gateway.yml`, which may be an application's or a profile's."""
+    readings = Counter(each.path for each in places)
+    return [each for each in places if readings[each.path] == 1 or not each.owners]
 
 
 def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.releases.branches import note_files
+from registry.features.appconfig.releases.branches import BY_HAND, note_files
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
 from registry.features.appconfig.rollouts import queueing
@@ -107,6 +107,8 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     continuations: Annotated[tuple[Continuation, ...], Since(2)] = ()
     #: The queued release whose turn has come. `rollouts` has its rollout, planned afresh.
     dequeued: Annotated[int, Since(2)] = 0
+    #: Whether files are applied by hand over a followed branch, whose commit they then overtake.
+    is_by_hand: Annotated[bool, Since(2)] = False
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -153,6 +155,8 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
                 not (it.files_number or it.is_removal) for it in prepared.rollouts
             ):
                 note_files(tx, release)
+        elif prepared.is_by_hand and (apps := (*prepared.ended, *prepared.overruled)):
+            note_files(tx, replace(self._release(tx, prepared), number=0, applications=apps))
         for app, repeated in prepared.repeated:
             if (withdrawn := get_rollout(tx, app, repeated)) is not None:
                 put_rollout(tx, replace(withdrawn, changes=()))
@@ -197,13 +201,17 @@ def _has_moved(reader: Reader, prepared: Prepared) -> bool:
 def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
     is_rollback = prepared.is_rollback
     reason = (message or ROLLED_BACK) if is_rollback else "the change was reverted"
+    state = State.ABORTED
+    if prepared.is_by_hand:
+        state = State.REPLACED
+        reason = f"it gave way to {BY_HAND}"
     for app, edit in prepared.overruled.items():
         queueing.overrule(tx, app, edit, is_rollback=is_rollback)
     for app in prepared.set_aside:
         queueing.set_aside(tx, app)
     for app in prepared.ended:
         if (rollout := unfinished_rollout(tx, app)) is not None:
-            end_rollout(tx, rollout, State.ABORTED, reason, withdraws=is_rollback)
+            end_rollout(tx, rollout, state, reason, withdraws=is_rollback)
             if prepared.is_immediate:
                 end_activity(tx, app)
 

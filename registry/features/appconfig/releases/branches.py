@@ -28,6 +28,8 @@ _ENTRIES_MAX: Final = 10
 #: The timeline cuts longer reasons.
 _REASON_MAX: Final = 256
 
+BY_HAND: Final = "files that were applied by hand, and they stay until the next commit"
+
 
 class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True):
     """Store the new head of a branch. A repetition, as by a new leader, changes nothing."""
@@ -66,16 +68,17 @@ def is_by_plugin(release: Release) -> bool:
 
 
 def note_files(tx: Transaction, release: Release) -> None:
-    """Tell the timeline if this release of files makes a repository leave its branch's head."""
+    """Tell the timeline if this release of files makes a repository leave its branch's head.
+
+    Its number is 0 if the files only end unfinished releases, so that no release is stored.
+    """
     last = last_commit(tx, release.repository)
     if last is None or is_by_plugin(release):
         return
     is_set_aside = release.commit != last.id
     if is_set_aside and not last.is_set_aside:
-        reason = (
-            f"release {release.number} has files that were applied by hand, and they stay until "
-            f"the next commit ({release.message or 'no message'})"
-        )
+        subject = f"release {release.number} has" if release.number else "it gave way to"
+        reason = f"{subject} {BY_HAND} ({release.message or 'no message'})"
         _note(tx, last, "overtaken", reason, release.applications)
     put_commit(tx, replace(last, is_set_aside=is_set_aside))
 

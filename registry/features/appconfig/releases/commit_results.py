@@ -16,7 +16,7 @@ from registry.api_objects.commits import CommitObject, CommitStandingObject, Com
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.files.tree import ANY, Tree
-from registry.features.appconfig.releases.branches import is_by_plugin
+from registry.features.appconfig.releases.branches import BY_HAND, is_by_plugin
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.rollouts import storage
 from registry.features.appconfig.rollouts.queries import may_read_instance
@@ -194,6 +194,9 @@ def _standing(
     for each in reversed(storage.rollouts_of(reader, app)):
         brings_files = not each.is_queued or each.edits[0].has_files
         if each.state.is_unfinished and brings_files and _files(reader, each) == wanted:
+            if each.is_queued and each.state is State.RUNNING:
+                reason = f"it waits for the rollout of release {pending.number}" if pending else ""
+                return CommitStandingObject(app, CommitState.QUEUED, reason, each.number)
             state = CommitState.PAUSED if each.is_paused else CommitState.RUNNING
             state = CommitState.WAITING if each.state is State.WAITING else state
             return CommitStandingObject(app, state, "", each.number)
@@ -226,6 +229,8 @@ def _why_not_served(
     rollouts = storage.rollouts_of(reader, app)
     last = next((each for each in reversed(rollouts) if _files(reader, each) == wanted), None)
     own = [each for each in rollouts if last and each.files_number == last.files_number]
+    # A secret that had joined these files is "replaced" when it goes on without them.
+    last = next((each for each in reversed(own) if each.is_withdrawn), last)
     has_stayed = any(each.state.is_published and not each.is_withdrawn for each in own)
     if last and not has_stayed and last.state is not State.REPLACED:
         reason = "it was served, and later rolled back" if last.state.is_published else last.reason
@@ -234,6 +239,11 @@ def _why_not_served(
     if newest > commit.head:
         is_served = current.files_number > commit.head
         return _overtaken(reader, app, current.files_number if is_served else newest)
+    if last and last.state is State.REPLACED:  # by the files that were already served
+        head = get_repository(reader, commit.repository).head
+        if head > commit.head:
+            return _overtaken(reader, app, head)
+        return CommitStandingObject(app, CommitState.OVERTAKEN, last.reason, last.number)
     state = CommitState.TAKEN_BACK if any(it.rollback_of for it in rollouts[-1:]) else None
     reason = "it has older files: `registry release plan` shows why"
     return CommitStandingObject(app, state or CommitState.STOPPED, reason)
@@ -243,7 +253,7 @@ def _overtaken(reader: Reader, app: str, number: int) -> CommitStandingObject:
     release = get_release(reader, number)
     files = "other files"
     if release and not is_by_plugin(release) and last_commit(reader, release.repository):
-        files = "files that were applied by hand, and they stay until the next commit"
+        files = BY_HAND
     elif release and release.commit:
         files = f"the files of commit {release.commit[:8]}"
     return CommitStandingObject(app, CommitState.OVERTAKEN, f"release {number} has {files}", number)
@@ -256,6 +266,7 @@ class ReleaseOrigin(msgspec.Struct, frozen=True):
     commit_author: str = ""
     undoes: int = 0
     failing: tuple[Instance, ...] = ()
+    overrides: tuple[tuple[int, str], ...] = ()
 
 
 class GetReleaseOrigin(
@@ -284,7 +295,10 @@ class GetReleaseOrigin(
         evidence = storage.RESULTS.get(reader, self.app, part_of(self.number))
         trials = evidence.trials if evidence else ()
         failing = [each.instance for each in trials if not each.runs_release or each.failures]
+        edits = () if rollout.rollback_of else rollout.edits
+        overrides = {(each.number, name) for each in edits for _, name in each.targets}
         return 0, ReleaseOrigin(
+            overrides=tuple(sorted(overrides)),
             commit=release.commit if release and changes_files else "",
             commit_author=release.commit_author if release and changes_files else "",
             undoes=rollout.former if rollout.rollback_of else 0,

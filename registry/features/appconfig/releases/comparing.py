@@ -187,8 +187,12 @@ def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
     return [(name,) if name else () for name in names]
 
 
-def compare(case: Case, room_bytes: int) -> Comparison:
-    """Compare the old and new revision for each set of profiles. Return changes and new errors."""
+def compare(case: Case, room_bytes: int, hashes_files: bool = False) -> Comparison:
+    """Compare the old and new revision for each set of profiles. Return changes and new errors.
+
+    `hashes_files` hashes changed files without the overrides. It needs feature level 2, because an
+    older leader would not recognize these hashes.
+    """
     merger = _Merger(case)
     found = Comparison(room_bytes)
     validated = _configurations(case.new)
@@ -214,10 +218,40 @@ def compare(case: Case, room_bytes: int) -> Comparison:
     found.hidden = dict(_hidden_changes(merger, case))
     for texts in found.errors, found.override_errors, found.warnings:
         del texts[ERRORS_MAX:]
-    found.fingerprints = tuple(heapq.nsmallest(_FINGERPRINTS_MAX, done))
-    found.undone = tuple(heapq.nsmallest(_FINGERPRINTS_MAX, undone))
+    in_files = _file_fingerprints(merger, case, case.old, case.new) if hashes_files else {}
+    undone_in_files = _file_fingerprints(merger, case, case.new, case.old) if in_files else {}
+    found.fingerprints = _sample(case, in_files, done)
+    found.undone = _sample(case, undone_in_files, undone)
+    done.update(*in_files.values())
     found.repeated = [number for number, own in case.withdrawn.items() if done.issuperset(own)]
     return found
+
+
+def _file_fingerprints(
+    merger: _Merger, case: Case, old: Revision, new: Revision
+) -> dict[Profiles, set[int]]:
+    """Hash what changes in the files alone, for each set of profiles in which anything does."""
+    if old.content == new.content:
+        return {}
+    single = (it for each in (old, new) for it in _configurations(Revision(each.content)))
+    found = {}
+    for profiles in {*single, *_combinations(case)}:
+        before = merger.files_alone(old, profiles)
+        after = merger.files_alone(new, profiles)
+        if before.identity != after.identity:
+            found[profiles] = set(_fingerprints(profiles, before, after))
+    return found
+
+
+def _sample(case: Case, in_files: dict[Profiles, set[int]], in_all: set[int]) -> tuple[int, ...]:
+    """Choose the hashes by which later files are recognized as a repetition.
+
+    Later files must have all of them. So overrides, and profiles that no instance uses, count only
+    if nothing else has changed.
+    """
+    used = [it for it in in_files if any(map(set(it).issubset, case.reported))]
+    hashes = {each for profiles in used or in_files for each in in_files[profiles]}
+    return tuple(heapq.nsmallest(_FINGERPRINTS_MAX, hashes or in_all))
 
 
 def _add_changes(
@@ -317,6 +351,20 @@ def needs_approval(case: Case) -> bool:
         return merger.result(revision, profiles).identity, secrets
 
     return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
+
+
+def shares_change(case: Case, other: Case) -> bool:
+    """Whether both cases change some setting to the same value."""
+
+    def hashes(each: Case) -> Iterator[int]:
+        merger = _Merger(each)
+        for profiles in {*_configurations(each.new), *each.reported}:
+            old = merger.result(each.old, profiles)
+            new = merger.result(each.new, profiles)
+            if old.identity != new.identity:
+                yield from _fingerprints(profiles, old, new)
+
+    return not set(hashes(case)).isdisjoint(hashes(other))
 
 
 def without_contained(case: Case) -> Revision:

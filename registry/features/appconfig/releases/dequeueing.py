@@ -18,7 +18,7 @@ from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft
-from registry.features.appconfig.releases.judging import Judge
+from registry.features.appconfig.releases.judging import Judge, Repetition
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts import storage
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
@@ -69,8 +69,10 @@ async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepare
     try:
         await Judge(attempt, attesting, judges, room_bytes=0, salt=attempt.draft.base).judge(draft)
         prepared = await attempt.read(attempt.draft.prepared)
-    except (InvalidInput, OverLimit):  # the text may quote a value, so it is not stored
-        ended = replace(queued, state=State.ABORTED, reason=_INVALID, is_queued=False)
+    except (InvalidInput, OverLimit) as error:
+        # Any other text may quote a value, so it is not stored.
+        reason = str(error) if isinstance(error, Repetition) else _INVALID
+        ended = replace(queued, state=State.ABORTED, reason=reason, is_queued=False)
         prepared = Prepared(expected={app: draft.current.modify_index}, rollouts=(ended,))
     return replace(prepared, makes_release=False, dequeued=queued.number)
 

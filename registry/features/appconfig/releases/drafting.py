@@ -22,6 +22,7 @@ from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.current import Current, current_of, known_applications
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import (
@@ -121,6 +122,8 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     parsed = await in_sandbox(attempt.team, uploads.parse, upload, stored, only)
     attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
     plan.warnings += parsed.warnings
+    head = await attempt.read(lambda reader: last_commit(reader, attempt.proposal.repository))
+    attempt.draft.is_by_hand = head is not None and head.plugin != attempt.sender
     await attempt.read(_take_some if only else _take_all, attempt, parsed.tree)
     return parsed.meanings
 

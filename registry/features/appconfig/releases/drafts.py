@@ -147,6 +147,7 @@ class Draft:
     objects: dict[str, Stored] = field(default_factory=dict)
     #: The values of new secrets, by id.
     secrets: dict[str, str] = field(default_factory=dict, repr=False)
+    is_by_hand: bool = False  # whether these are files for a repository that a plugin follows
 
     @property
     def base(self) -> str:
@@ -225,6 +226,7 @@ class Draft:
             overruled={each.app: each.edit for each in apps if each.overrules_queue},
             set_aside=tuple(each.app for each in apps if each.sets_aside),
             continuations=tuple(continuations),
+            is_by_hand=self.is_by_hand,
         )
 
 

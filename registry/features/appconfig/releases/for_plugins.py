@@ -146,6 +146,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 commit=found.commit,
                 commit_author=found.commit_author,
                 undoes=found.undoes,
+                overrides=found.overrides,
                 failing=tuple((each.node, each.id) for each in shown),
             )
 

@@ -44,6 +44,10 @@ _NAMED_MAX, _ERRORS_MAX = 5, 3
 _IMMEDIATE: Final = "it was asked for without a rollout"
 
 
+class Repetition(InvalidInput):
+    """Queued files repeat changes that were rolled back while they waited."""
+
+
 @dataclass(slots=True)
 class Judge:
     attempt: Attempt
@@ -79,7 +83,9 @@ class Judge:
         draft.ends_pending |= draft.pending is not None and draft.new is not None
         await fit_in(self.attempt, draft)
         if draft.pending and (draft.ends_pending or draft.remainder):
-            self._describe_unfinished(draft.pending, "ends")
+            ended = [it.number for it in draft.running_edits if it not in draft.carried_edits]
+            number = ended[0] if draft.remainder and ended else draft.pending.number
+            self._describe_unfinished(replace(draft.pending, number=number), "ends")
         elif draft.overrules_queue:
             self._describe_unfinished(overruled(self.attempt, draft)[0], "ends")
         draft.repeated = await self._forgotten(draft)
@@ -124,7 +130,9 @@ class Judge:
         case = await attempt.read(self._case, draft, new)
         is_shown = may_read_folder(attempt.permissions, draft.app)
         room_bytes = self.room_bytes if is_shown else 0
-        found = await in_sandbox(attempt.team, comparing.compare, case, room_bytes)
+        found = await in_sandbox(
+            attempt.team, comparing.compare, case, room_bytes, draft.can_overlap
+        )
         if is_shown:
             self._describe_values(draft, new, found)
         attempt.plan.has_more |= not is_shown
@@ -157,6 +165,9 @@ class Judge:
         errors = found.errors + ([] if draft.edit.has_files else found.override_errors)
         if errors and (proposal.assignments or (self.attempt.dequeued and not proposal.rollback)):
             raise InvalidInput(f"invalid configuration of {draft.app}: {errors[0]}")
+        has_files = draft.edit.has_files and not proposal.rollback
+        if self.attempt.dequeued and has_files and found.repeated:
+            raise Repetition(_repetition_text(found))
         if not proposal.upload or draft.is_removal:
             return False
         if found.errors:
@@ -169,10 +180,7 @@ class Judge:
             remedy = "run `registry release apply -retry`"
             if draft.can_overlap and self.attempt.sender.startswith("plugin:"):
                 remedy = "wait until the revert is applied, and then revert the revert"
-            text = (
-                "the files repeat changes that were rolled back (see release "
-                f"{min(found.repeated)}): revert them. To try them again, {remedy}"
-            )
+            text = f"{_repetition_text(found)}. To try them again, {remedy}"
             self._stop(draft, "withdrawn", [text])
         else:
             return False
@@ -235,12 +243,13 @@ class Judge:
     # Describing the outcome in the plan
 
     def _describe_unfinished(self, rollout: Rollout, action: Action) -> None:
+        ending = State.REPLACED if self.attempt.draft.is_by_hand else State.ABORTED
         self.attempt.plan.applications.append(
             PlannedApplication(
                 application=rollout.app,
                 action=action,
                 release=rollout.number,
-                state=State.ABORTED if action == "ends" else rollout.state,
+                state=ending if action == "ends" else rollout.state,
             )
         )
 
@@ -288,6 +297,11 @@ class Judge:
                 gaps=list(rollout.gaps),
             )
         )
+
+
+def _repetition_text(found: Comparison) -> str:
+    number = min(found.repeated)
+    return f"the files repeat changes that were rolled back (see release {number}): revert them"
 
 
 def _remembered(reader: Reader, app: str) -> list[Rollout]:

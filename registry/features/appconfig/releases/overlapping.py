@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput
 from registry.features.appconfig.releases import comparing
-from registry.features.appconfig.releases.comparing import Comparison
+from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft, Remainder
 from registry.features.appconfig.rollouts.fleet import reported_profiles
@@ -138,7 +138,15 @@ async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None
                 f"{draft.app}: no instance sees a difference from release {pending.number}, "
                 "so its rollout goes on at the same step"
             )
-    draft.rollout = rollout
+    keeps_pause = bool(rollout.keeps_step or draft.carried_edits)
+    if not keeps_pause:
+        running = await _case(attempt, draft.app, draft.old, draft.pending_revision)
+        wanted = await _case(attempt, draft.app, draft.old, draft.new)
+        keeps_pause = await in_sandbox(attempt.team, comparing.shares_change, running, wanted)
+    if keeps_pause and pending.is_paused and rollout.state is State.RUNNING:
+        text = f"the rollout stays paused until `registry release resume {draft.app}`"
+        attempt.plan.warnings.append(f"{draft.app}: {text}")
+    draft.rollout = replace(rollout, keeps_pause=keeps_pause)
 
 
 async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
@@ -197,6 +205,12 @@ def _profiles_in_use(app: str, reader: Reader) -> list[Profiles]:
 
 
 async def _compare(attempt: Attempt, app: str, old: Revision, new: Revision) -> Comparison:
+    case = await _case(attempt, app, old, new)
+    hashes_files = attempt.draft.apps[app].can_overlap
+    return await in_sandbox(attempt.team, comparing.compare, case, 0, hashes_files)
+
+
+async def _case(attempt: Attempt, app: str, old: Revision, new: Revision) -> Case:
     case = await attempt.read(attempt.draft.case, app, old, new)
     reported = (await attempt.read(_profiles_in_use, app))[: comparing.REPORTED_MAX]
-    return await in_sandbox(attempt.team, comparing.compare, replace(case, reported=reported), 0)
+    return replace(case, reported=reported)

@@ -67,7 +67,7 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
             # profiles is unchanged only if neither release changes it.
             unchanged = tuple(each for each in rollout.unchanged if each in earlier.unchanged)
             rollout = replace(rollout, unchanged=unchanged)
-            if rollout.keeps_step or _keeps_pause(rollout):
+            if rollout.keeps_pause:
                 rollout = replace(rollout, is_paused=earlier.is_paused)
             is_taking_over = rollout.keeps_step and _has_instances(tx, earlier)
             _put_verdict(tx, earlier, State.REPLACED, reason)
@@ -351,11 +351,6 @@ def end_switching(tx: Transaction, app: str) -> None:
 def _has_instances(tx: Transaction, rollout: Rollout) -> bool:
     """False while a running rollout waits for the instances of a withdrawn release to return."""
     return activity_of(tx, rollout.app).number == rollout.number
-
-
-def _keeps_pause(rollout: Rollout) -> bool:
-    """Whether the release adds an override to the running rollout, which does not end a pause."""
-    return len(rollout.edits) > 1 and not rollout.edits[-1].has_files
 
 
 def _take_over(tx: Transaction, earlier: Rollout, rollout: Rollout) -> Rollout:

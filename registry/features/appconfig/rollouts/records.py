@@ -184,7 +184,9 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     carried_by: Annotated[int, Since(2)] = 0
     #: Whether it brings the instances nothing new, and so takes over the running rollout's step.
     keeps_step: Annotated[bool, Since(2)] = False
-    #: After such a takeover: the releases from this one up to `number` are the same for instances.
+    #: Whether it has a change of the running rollout, and so takes over that rollout's pause.
+    keeps_pause: Annotated[bool, Since(2)] = False
+    #: After `keeps_step`: the releases from this one up to `number` are the same for instances.
     first_number: Annotated[int, Since(2)] = 0
     #: During a rollback beneath this running rollout: release -> the one its instances switch to.
     switches: Annotated[dict[int, int], Since(2)] = {}

@@ -18,6 +18,12 @@ def files(value: int, staging: int = 0) -> dict[str, Any]:
     return {"Files": {"web/default.yaml": f"a: {value}", "web/staging.yaml": f"s: {staging}"}}
 
 
+def unrelated(value: int, other: int = 1) -> dict[str, Any]:
+    """Return `files(value)` with many further settings."""
+    more = "".join(f"\nc{number}: {other}" for number in range(200))
+    return {"Files": files(value)["Files"] | {"web/default.yaml": f"a: {value}{more}"}}
+
+
 def secret(value: str, name: str = "password") -> dict[str, Any]:
     return setting(name, value, Secret=True)
 
@@ -174,6 +180,54 @@ async def test_only_corrected_files_end_a_pause(
     await team.send(body)
     rollout = await team.agent.ok("GET release/rollout/web")
     assert (rollout["State"], rollout["Paused"]) == ("running", is_paused)
+
+
+@pytest.mark.parametrize(("body", "value"), [(files(2), 2), (setting("b", "5"), 1)])
+async def test_unrelated_files_leave_a_pause(team: Team, body: dict[str, Any], value: int) -> None:
+    await team.begin(body)
+    await team.agent.ok("PUT release/pause/web")
+    for other in (1, 2):
+        answer = await team.send(unrelated(value, other))
+        assert (await team.agent.ok("GET release/rollout/web"))["Paused"]
+        assert "stays paused" in answer["Warnings"][-1]
+
+
+@pytest.mark.parametrize(
+    ("bodies", "fails"),
+    [
+        ([files(2), setting("b", "5")], True),
+        ([files(2), setting("a", "5")], True),
+        ([files(2), secret("new")], True),
+        ([setting("b", "5"), files(2, staging=1)], True),
+        ([files(2), setting("b", "5"), rollback()], False),
+        ([secret("new"), files(2), rollback()], False),
+    ],
+)
+async def test_files_stay_back_whatever_went_back_with_them(
+    team: Team, bodies: list[dict[str, Any]], fails: bool
+) -> None:
+    answers = [await team.send(each) for each in bodies]
+    if fails:
+        await team.end(answers[-1]["Number"], "failed")
+    else:
+        await team.send(secret("newer") | NOW)
+    for body in (files(2), files(2, staging=2), unrelated(2)):
+        assert stops(await team.send(body)) == {"web": "withdrawn"}
+    assert states(await team.send(files(3))) == {"web": "running"}
+
+
+async def test_queued_files_do_not_bring_back_what_has_failed_meanwhile(team: Team) -> None:
+    await team.begin(files(2))
+    number = await team.begin(secret("new"))
+    later = (await team.send(unrelated(2)))["Number"]
+    await team.end(number, "failed")
+    await team.agent.until(f"release/state/{later}", lambda it: states(it)["web"] == "aborted")
+    assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
+
+
+async def test_files_that_drop_a_part_of_a_failure_are_tried(team: Team) -> None:
+    await team.end(await team.begin(unrelated(2)), "failed")
+    assert states(await team.send(files(2))) == {"web": "running"}
 
 
 async def test_an_urgent_override_outlives_the_files_beneath_it(team: Team) -> None:

@@ -197,3 +197,12 @@ def test_a_script_of_node_config_is_named_as_left_out():
 def test_each_folder_is_searched_but_the_resources_of_a_program():
     files = empty("c/order/a-dev.properties c/gate/b.yml app/src/main/resources/application.yml")
     assert proposal_for(files, "spring")[0].endswith("search_paths:\n  - c/gate\n  - c/order\n")
+
+
+def test_the_summary_does_not_split_the_names_of_springs_files() -> None:
+    paths = ["application.yml", "application-dev.yml", "api-gateway.yml", "web.yml"]
+    assert propose_manifest(paths, {})[1][1:] == [
+        "Each application gets application.yml, application-dev.yml (profile dev)",
+        "web gets web.yml",
+        "A client's name and profiles select among api-gateway.yml",
+    ]
