@@ -134,6 +134,8 @@ class AgentNode:
                 self._fail(found)  # the real cause is a damaged row, read outside the server's task
             raise
         finally:
+            # This cancels what still runs in a plugin, so no task of the role may be awaiting it.
+            self.resources.plugins.close()
             role.close()
 
     async def _run_vital(self, work: Work) -> None:
@@ -236,7 +238,6 @@ class AgentNode:
             for front_end in parts.front_ends:
                 await front_end.stop()
             pools.close()
-            resources.plugins.close()
 
     async def _stop_gracefully(self, role: AgentRole, parts: AgentParts) -> None:
         """Transfer leadership and, if requested, leave the cluster.

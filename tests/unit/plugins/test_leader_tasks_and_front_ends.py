@@ -12,10 +12,11 @@ import msgspec
 import pytest
 
 from registry.hooks import FrontEnd, LeaderTask, PluginContext, hookimpl
-from registry.plugins import supervisor
+from registry.plugins import lifecycle, supervisor
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.record import PluginRecord
 from registry.plugins.supervisor import PluginSupervisor
+from registry.runtime.supervisor import FAILED
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.timing.waiting import until
 
@@ -117,6 +118,23 @@ async def test_registry_leader_tasks() -> None:
         restarts = 'consul_plugin_task_restarts{hook="task lead",plugin="mine"} 2'
         assert restarts in (await agent.http.get("/metrics")).text
     assert plugin.notes[2:] == ["registry_stop", "cancelled"]
+
+
+async def test_a_leader_task_that_ends_late_fails_no_task_of_the_agent(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Lingers(Leads):
+        async def lead(self, context: PluginContext, term: int) -> None:
+            try:
+                await super().lead(context, term)
+            finally:
+                await asyncio.Event().wait()
+
+    monkeypatch.setattr(lifecycle, "STOP_LIMIT_S", 0.05)
+    plugin = Lingers()
+    async with agent_with(plugin, "a"):
+        await until(lambda: len(plugin.notes) == 2)
+    assert FAILED not in caplog.text
 
 
 async def test_a_leader_task_follows_reloads() -> None:
