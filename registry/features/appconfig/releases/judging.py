@@ -42,6 +42,7 @@ from registry.storage.store import Reader
 _NAMED_MAX, _ERRORS_MAX = 5, 3
 
 _IMMEDIATE: Final = "it was asked for without a rollout"
+_REVERT_TWICE: Final = "wait until the revert is applied, and then revert the revert"
 
 
 class Repetition(InvalidInput):
@@ -167,7 +168,7 @@ class Judge:
             raise InvalidInput(f"invalid configuration of {draft.app}: {errors[0]}")
         has_files = draft.edit.has_files and not proposal.rollback
         if self.attempt.dequeued and has_files and found.repeated:
-            raise Repetition(_repetition_text(found))
+            raise Repetition(_repetition_text(found, _REVERT_TWICE))
         if not proposal.upload or draft.is_removal:
             return False
         if found.errors:
@@ -179,9 +180,8 @@ class Judge:
         elif found.repeated and not proposal.is_retry:
             remedy = "run `registry release apply -retry`"
             if draft.can_overlap and self.attempt.sender.startswith("plugin:"):
-                remedy = "wait until the revert is applied, and then revert the revert"
-            text = f"{_repetition_text(found)}. To try them again, {remedy}"
-            self._stop(draft, "withdrawn", [text])
+                remedy = _REVERT_TWICE
+            self._stop(draft, "withdrawn", [_repetition_text(found, remedy)])
         else:
             return False
         return True
@@ -299,9 +299,11 @@ class Judge:
         )
 
 
-def _repetition_text(found: Comparison) -> str:
-    number = min(found.repeated)
-    return f"the files repeat changes that were rolled back (see release {number}): revert them"
+def _repetition_text(found: Comparison, remedy: str) -> str:
+    return (
+        f"the files repeat changes that were rolled back (see release {min(found.repeated)}): "
+        f"revert them. To try them again, {remedy}"
+    )
 
 
 def _remembered(reader: Reader, app: str) -> list[Rollout]:

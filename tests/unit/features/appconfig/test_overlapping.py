@@ -223,6 +223,8 @@ async def test_queued_files_do_not_bring_back_what_has_failed_meanwhile(team: Te
     await team.end(number, "failed")
     await team.agent.until(f"release/state/{later}", lambda it: states(it)["web"] == "aborted")
     assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
+    rollout = await team.agent.ok(f"GET release/rollout/web?release={later}")
+    assert rollout["Reason"].endswith("revert the revert")
 
 
 async def test_files_that_drop_a_part_of_a_failure_are_tried(team: Team) -> None:
@@ -243,6 +245,15 @@ async def test_a_failure_is_forgotten_after_its_revert(team: Team) -> None:
     await team.end(await team.begin(files(2)), "failed")
     assert stops(await team.send(files(2, staging=1))) == {"web": "withdrawn"}
     await team.send(setting("b", "5") | NOW)
+    assert stops(await team.send(files(2))) == {"web": "withdrawn"}
+    await team.send(files(1))
+    assert states(await team.send(files(2))) == {"web": "running"}
+
+
+async def test_files_that_went_back_with_a_wrong_secret_can_be_tried_again(team: Team) -> None:
+    await team.begin(files(2))
+    await team.end(await team.begin(secret("wrong")), "failed")
+    await team.send(secret("right"))
     assert stops(await team.send(files(2))) == {"web": "withdrawn"}
     await team.send(files(1))
     assert states(await team.send(files(2))) == {"web": "running"}
