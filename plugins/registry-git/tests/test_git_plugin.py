@@ -315,6 +315,35 @@ async def test_a_commit_is_rolled_back_beside_a_secret(
         assert "Nothing would be released" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("is_overtaken", [False, True])
+@pytest.mark.slow
+async def test_a_revert_is_not_served_while_a_canary_keeps_the_reverted_files(
+    host: GitHost, is_overtaken: bool
+) -> None:
+    canary = "appconfig/web?instance=web&node=n1"
+    async with agent_with_release(host) as agent:
+        await release_api.follow(agent, "web")
+        await agent.ok(release_api.APPLY, body=release_api.setting("size", "x"))
+        await agent.until(canary, lambda it: "size" in it)
+        assert await waited(agent, host.git("rev-parse", "HEAD")) == 0
+        await released(agent, host.push({WEB: "pool: 2"}))
+        await agent.until(canary, lambda it: it["pool"] == 2)
+        await agent.ok("PUT release/pause/web")
+        revert = host.push({WEB: "pool: 1"})
+        await released(agent, revert)
+        (head,) = await agent.until("release/commits", lambda it: it[0]["Commit"] == revert)
+        assert (await agent.ok(f"GET {canary}"))["pool"] == 2
+        assert release_api.states(head)["web"] == "paused"
+        urgent = {**release_api.setting("other", "x"), "Now": True}
+        assert "stays paused" in str(await agent.ok(release_api.PLAN, body=urgent))
+        if is_overtaken:
+            await released(agent, host.push({WEB: "pool: 3"}))
+        else:
+            await agent.ok("PUT release/resume/web")
+            await agent.until(canary, lambda it: it["pool"] == 1)
+        assert await waited(agent, revert) == (4 if is_overtaken else 0)
+
+
 @pytest.mark.slow
 async def test_a_pipeline_waits_for_a_commit_that_is_unfetched_or_skipped(host: GitHost) -> None:
     async with agent_with_release(host) as agent:

@@ -172,7 +172,7 @@ def _standings(reader: Reader, commit: Commit) -> Iterator[CommitStandingObject]
             yield _overtaken(reader, claim, repository.head)
 
 
-def _files(reader: Reader, holder: Rollout | Current) -> Content:
+def _files(reader: Reader, holder: Rollout | Current | storage.Pin) -> Content:
     return get_revision(reader, holder.revision).content
 
 
@@ -185,6 +185,8 @@ def _standing(
         return None
     is_current = revision_of(reader, current).content == wanted
     pending = storage.unfinished_rollout(reader, app)
+    if is_current and pending and _keeps_older_files(reader, pending, commit, wanted):
+        is_current = False
     # The revert of a running rollout has the current files, but may have to wait for its turn.
     is_leaving = (
         pending and pending.files_number < commit.head and _files(reader, pending) != wanted
@@ -201,6 +203,13 @@ def _standing(
             state = CommitState.WAITING if each.state is State.WAITING else state
             return CommitStandingObject(app, state, "", each.number)
     return _served(reader, commit, current, wanted) if is_current else None
+
+
+def _keeps_older_files(reader: Reader, rollout: Rollout, commit: Commit, wanted: Content) -> bool:
+    """Whether the rollout has inherited canaries that still get files from before the commit."""
+    activity = storage.activity_of(reader, rollout.app)
+    older = (each for each in activity.pins if each.number < min(rollout.number, commit.head))
+    return activity.number == rollout.number and any(_files(reader, it) != wanted for it in older)
 
 
 def _served(

@@ -185,7 +185,8 @@ async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
         rollout, {}, is_rollback=bool(proposal.rollback), is_paced=not proposal.is_immediate
     )
     draft.remainder = Remainder(continuation, revision, pins)
-    text = f"the rollout of release {edits[0].number} goes on, on top of this change"
+    progress = "stays paused" if pending.is_paused else "goes on"
+    text = f"the rollout of release {edits[0].number} {progress}, on top of this change"
     if proposal.rollback:
         text += ", because a rollback never changes a secret. To undo a secret, set it again"
     attempt.plan.warnings += (f"{draft.app}: {each}" for each in (text, *found.errors))
