@@ -15,9 +15,11 @@ def main() -> int:
             # Block these signals until `registry.agent.process.signals` has installed its handlers.
             held = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
             signal.pthread_sigmask(signal.SIG_BLOCK, held)
+            from registry.agent.process.allocator import use_one_arena
             from registry.agent.process.collector import pause_collector
 
             pause_collector()
+            use_one_arena()
         from registry.cli.main import main as run
     except KeyboardInterrupt:
         return 130
