@@ -185,6 +185,7 @@ class SharedResults:
         del result.audiences[audience.key]
         result.due.pop(audience, None)
         _leave_variant(audience)
+        audience.history = None  # free the rows now: the audience and its claim form a cycle
         audience.memory.release()
         if not result.audiences:
             del self._results[result.key]

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from itertools import cycle
 from typing import Any
 from unittest.mock import Mock, patch
+from weakref import WeakSet
 
 import pytest
 from msgspec.structs import replace
@@ -39,6 +40,7 @@ from registry.server.acl.stored_grants import StoredGrants
 from registry.server.reading.reads import Reads
 from registry.server.server import Server
 from registry.server.views import subscriptions
+from registry.server.views.history import History
 from registry.server.views.messages import (
     Current,
     Ended,
@@ -49,6 +51,7 @@ from registry.server.views.messages import (
     Update,
     Updates,
 )
+from registry.server.views.rows import Content
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import (
@@ -231,6 +234,21 @@ async def test_agents_share_a_result_and_it_ends_with_them(member: LocalServer) 
         assert len(results) == 1
     await until(lambda: not results)
     assert member.server.subscriptions.memory.held == 0
+
+
+async def test_the_rows_of_an_ended_view_are_freed_at_once(member: LocalServer) -> None:
+    histories = WeakSet[History]()
+
+    def new_history(content: Content) -> History:
+        histories.add(history := History(content))
+        return history
+
+    with patch("registry.server.views.results.History", new_history):
+        async with views_at([member.address]) as views:
+            await followed(views, KEY)
+            assert histories
+    await until(lambda: not member.server.subscriptions.results)
+    assert not histories
 
 
 async def test_an_idle_view_is_dropped_on_both_sides(
