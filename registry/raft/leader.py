@@ -52,6 +52,10 @@ from registry.raft.transfer import Transfer, TransferInProgress, best_target, ch
 _LEARNER_SHARE = 4
 _LEARNER_MESSAGES_MIN = 8
 
+#: The entries of appends and their size in bytes, by their first index. Several peers usually need
+#: the same entries. The slices are valid only until the log grows.
+_Slices = dict[int, tuple[tuple[Entry, ...], int]]
+
 
 class Leader:
     """The leader's state for one term. It ends at a higher term, or when `resign_reason` is set."""
@@ -66,7 +70,6 @@ class Leader:
         "_proposed_count",
         "_removal_round",
         "_replica",
-        "_slices",
         "_transfer",
         "_voting",
         "noop_index",
@@ -88,7 +91,6 @@ class Leader:
         self._proposed: deque[tuple[int, int, int]] = deque()  # (last index, count, bytes)
         self._proposed_count = 0
         self._proposed_bytes = 0
-        self._slices: dict[int, tuple[tuple[Entry, ...], int]] = {}
         self.noop_index = replica.log.last_index + 1
         replica.append([Entry(self.noop_index, replica.term, EntryKind.NOOP)])
         self.peers: dict[str, Progress] = {}
@@ -433,10 +435,11 @@ class Leader:
         if rounds.waiting and rounds.confirmed == rounds.current and self._read_index() is not None:
             self._begin_round()
         last_index = self._replica.log.last_index
+        slices: _Slices = {}
         for peer, progress in self.peers.items():
-            while self._may_send(progress, last_index) and self._send_append(peer, progress):
-                pass
-        self._slices.clear()
+            while self._may_send(progress, last_index):
+                if not self._send_append(peer, progress, slices):
+                    break
         if self._transfer is not None:
             self._continue_transfer(self._transfer)
 
@@ -448,7 +451,7 @@ class Leader:
         is_unproven = progress.state is ProgressState.PROBE and progress.match < last_index
         return progress.next <= last_index or is_unproven
 
-    def _send_append(self, peer: str, progress: Progress) -> bool:
+    def _send_append(self, peer: str, progress: Progress, slices: _Slices) -> bool:
         """Send the next entries to `peer`, or an empty append. False if the peer must wait."""
         replica = self._replica
         log = self._replica.log
@@ -458,7 +461,9 @@ class Leader:
         if prev_term is None:
             self._request_snapshot(peer, progress)
             return False
-        entries, size = self._slice(progress.next)
+        if progress.next not in slices:
+            slices[progress.next] = self._slice(progress.next)
+        entries, size = slices[progress.next]
         if len(progress.inflight) and size > progress.inflight.room_bytes:
             return False
         commit_index = log.commit_index
@@ -482,17 +487,12 @@ class Leader:
         return True
 
     def _slice(self, low: int) -> tuple[tuple[Entry, ...], int]:
-        """Return the entries for one append that starts at index `low`, and their size in bytes.
-        Cached, because several peers usually need the same entries."""
-        found = self._slices.get(low)
-        if found is None:
-            config = self._replica.config
-            log = self._replica.log
-            high = min(log.last_index + 1, low + config.max_entries_per_append)
-            entries = tuple(log.entries(low, high, config.max_append_bytes)) if low < high else ()
-            size = sum([len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in entries])
-            found = self._slices[low] = entries, size
-        return found
+        """Return the entries for one append that starts at index `low`, and their size in bytes."""
+        config = self._replica.config
+        log = self._replica.log
+        high = min(log.last_index + 1, low + config.max_entries_per_append)
+        entries = tuple(log.entries(low, high, config.max_append_bytes)) if low < high else ()
+        return entries, sum([len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in entries])
 
     def _request_snapshot(self, peer: str, progress: Progress) -> None:
         # Skip silent peers: a transfer to a dead peer would block log compaction (R-54).
@@ -529,7 +529,7 @@ class Leader:
         if is_waiting and progress.next > log.last_index and not progress.is_paused:
             # All entries are sent, but some are unanswered. An empty append finds out whether any
             # were lost.
-            self._send_append(reply.sender, progress)
+            self._send_append(reply.sender, progress, slices={})
         self._handle_round(reply.round, progress)
 
     def _handle_round(self, number: int, progress: Progress) -> None:

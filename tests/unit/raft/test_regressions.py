@@ -1203,6 +1203,19 @@ def test_33_without_the_rule_it_stalls() -> None:
     assert leader.commit_index < leader.last_index
 
 
+def test_33_a_heartbeat_reply_causes_one_empty_append_and_delays_no_entry() -> None:
+    cores = Cores("a", "b")
+    leader = cores.elect("a")
+    cores.run(1)
+    leader.propose([b"unanswered"])
+    cores.handle()
+    cores.drop()
+    leader.receive(HeartbeatReply(sender="b", receiver="a", term=leader.term))
+    leader.propose([b"in the same step"])
+    cores.handle()
+    assert [len(m.entries) for m in cores.network if isinstance(m, AppendRequest)] == [0, 1]
+
+
 def test_33_reordered_appends_cost_one_probe() -> None:
     cores = Cores("a", "b", max_entries_per_append=1)
     leader = cores.elect("a")
