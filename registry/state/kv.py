@@ -422,6 +422,7 @@ def release_keys(tx: Transaction, session: str, release: LockRelease) -> None:
     keys = held_keys(tx, session, room + 1)
     if len(keys) > room:
         tx.put(_RELEASES + session.lower().encode(), _encode(release))
+        tx.decoded.pop(_RELEASES, None)  # see `has_ended_locks`
         tx.touch(RELEASES_TOPIC)
         return
     tx.released += len(keys)
@@ -468,6 +469,13 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
 def is_release_due(reader: Reader) -> bool:
     """Whether any ended session still has locks, which `KvRelease` must release."""
     return any(rows_under(reader, _RELEASES, limit=1))
+
+
+def has_ended_locks(tx: Transaction) -> bool:
+    """Like `is_release_due`, for commands. To save them the scan, the answer False is cached."""
+    if tx.decoded.get(_RELEASES) is not False:
+        tx.decoded[_RELEASES] = is_release_due(tx)
+    return bool(tx.decoded[_RELEASES])
 
 
 def delay_lock(tx: Transaction, key: bytes, until_ms: int) -> None:

@@ -235,7 +235,7 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> TxnOutcome:
         # First release any locks that ended sessions still have on these keys.
-        if kv.is_release_due(tx):
+        if kv.has_ended_locks(tx):
             for operation in self.operations:
                 if isinstance(operation, KvOperation):
                     kv.entry_to_change(tx, operation.key)

@@ -6,6 +6,7 @@ A write that changes nothing, the renewal of a session and a new output of a che
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Annotated, Any, Final
 
 from registry.acl.permissions import Permissions
@@ -86,11 +87,8 @@ def after_command(tx: Transaction) -> None:
     for event in tx.events:
         _record_event(tx, writer, origin, event, sequence)
         sequence += 1
-    for key, old, new in tx.key_changes:
-        for what in _key_actions(old, new):
-            entry = Entry(*what, sequence=sequence, key=key, is_prefix=old is new)
-            _record_key(tx, writer, origin, entry, new)
-            sequence += 1
+    if tx.key_changes:
+        _record_keys(tx, writer, origin, sequence)
 
 
 def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
@@ -145,35 +143,49 @@ def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[str, s
     return (_ACQUIRED,) if new.session else (_RELEASED,)
 
 
-def _record_key(
-    tx: Transaction, writer: Writer, origin: WriteOrigin, entry: Entry, new: KvEntry | None
-) -> None:
-    if len(entry.key) > _KEY_MAX:
-        entry.key = entry.key[:_KEY_MAX]
-        entry.is_prefix = True
-    who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
-    sources = _key_sources(who, entry.key)
-    # The fast path for a busy key: count the write in the existing entry, without looking up its
-    # author.
-    if entry.kind == "key" and writer.grow(tx, sources, entry, origin.reason[:TEXT_MAX]):
-        return
+def _record_keys(tx: Transaction, writer: Writer, origin: WriteOrigin, sequence: int) -> None:
+    """Record the command's changes of keys and locks, numbered from `sequence`."""
+    key_author = _who("key", origin)
+    for whole_key, old, new in tx.key_changes:
+        key = whole_key[:_KEY_MAX]
+        is_prefix = old is new or key != whole_key
+        for kind, action in _key_actions(old, new):
+            who = key_author if kind == "key" else _who(kind, origin)
+            if is_prefix:
+                who += b"*"
+            sources = _key_sources(who, key)
+            # A write of a busy key only counts in the existing entry, which has its author already.
+            if kind != "key" or not writer.grow(tx, sources, action, sequence):
+                entry = Entry(kind, action, sequence=sequence, key=key, is_prefix=is_prefix)
+                _name_holder(tx, entry, new)
+                writer.add(tx, _completed(tx, entry, origin), who, sources)
+            sequence += 1
+    writer.save_grown(tx, origin.reason[:TEXT_MAX])
+
+
+def _name_holder(tx: Transaction, entry: Entry, new: KvEntry | None) -> None:
+    """Add the node and the name of the session to an entry about an acquired lock."""
     held = find_session(tx, new.session) if new and entry.action == "acquired" else None
     if isinstance(held, Session):
         entry.node, entry.name = held.node, held.name
-    writer.add(tx, _completed(tx, entry, origin), who, sources)
 
 
 def _key_sources(who: bytes, key: bytes) -> list[Source]:
     """Return the sources that count a write, narrowest first: its key, its folders, all keys."""
     folder = key[: key.rfind(b"/") + 1]
-    tree = key[: key.find(b"/") + 1]
-    sources = [(who + b"k" + key, SUBJECT_LIMIT, None), (who + b"f" + folder, FOLDER_LIMIT, folder)]
-    if subtree := key[: key.find(b"/", len(tree)) + 1]:
+    return [(who + b"k" + key, SUBJECT_LIMIT, None), *_folder_sources(who, folder)]
+
+
+@lru_cache(maxsize=256)  # at most 2 MB, because both arguments are cut
+def _folder_sources(who: bytes, folder: bytes) -> tuple[Source, ...]:
+    tree = folder[: folder.find(b"/") + 1]
+    sources = [(who + b"f" + folder, FOLDER_LIMIT, folder)]
+    if subtree := folder[: folder.find(b"/", len(tree)) + 1]:
         sources.append((who + b"t" + subtree, _SUBTREE_LIMIT, subtree))
     if tree:
         sources.append((who + b"t" + tree, _TREE_LIMIT, tree))
     sources.append((who + b"t", _ALL_KEYS_LIMIT, b""))
-    return sources
+    return tuple(sources)
 
 
 # The catalog

@@ -26,7 +26,7 @@ import struct
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Final
 
 import msgspec
@@ -218,6 +218,8 @@ class Writer:
 
     lanes: Lanes
     folds: dict[bytes, Fold]
+    #: The folds that the current command has grown, until `save_grown` stores them.
+    _grown: dict[bytes, Fold] = field(default_factory=dict)
 
     @classmethod
     def of(cls, tx: Transaction) -> Writer:
@@ -230,27 +232,34 @@ class Writer:
             writer._tidy(tx)
         return writer
 
-    def grow(self, tx: Transaction, sources: Sequence[Source], change: Entry, reason: str) -> bool:
+    def grow(self, tx: Transaction, sources: Sequence[Source], action: str, sequence: int) -> bool:
         """Merge a change into an existing entry of a busy source. Return False if there is none.
 
         This is a fast path for `add`, for a change that differs from the previous change only in
-        its action, sequence and reason.
+        its action, sequence and reason. Call `save_grown` after the last change of the command.
         """
         if not (busy := self._folded(sources)):
             return False
         fold = self.folds[name := busy[0]]
         if (entry := fold.entry) is None:
             return False
-        if _is_news(entry, change.action, tx.now_ms):
+        if _is_news(entry, action, tx.now_ms):
             tx.touch(TOPIC, kind_topic(entry.kind))
         entry.index = tx.index
-        entry.sequence = change.sequence
+        entry.sequence = sequence
         entry.time_ms = tx.now_ms
-        entry.action = change.action
-        entry.reason = reason
+        entry.action = action
         entry.count += 1
-        tx.put(_FOLDS + name, _encode(fold))
+        self._grown[name] = fold
         return True
+
+    def save_grown(self, tx: Transaction, reason: str) -> None:
+        """Store each entry that the command has grown, with the command's reason."""
+        for name, fold in self._grown.items():
+            assert fold.entry is not None, "only an existing entry grows"
+            fold.entry.reason = reason
+            tx.put(_FOLDS + name, _encode(fold))
+        self._grown.clear()
 
     def add(self, tx: Transaction, entry: Entry, group: bytes, sources: Sequence[Source]) -> None:
         """Store an entry, or merge it into a summary if one of its `sources` changes too often.

@@ -83,6 +83,17 @@ def test_sessions_that_end_together_share_the_limit() -> None:
     assert released(replica) == [100]
 
 
+def test_a_transaction_scans_for_ended_locks_only_while_there_may_be_some() -> None:
+    replica, session = holding(kv.RELEASED_MAX + 1)
+    fenced = Txn(operations=(KvOperation(verb="check-session", key=b"k/0000", session=session),))
+    replica.apply(fenced)
+    with patch.object(MemoryStore, "scan", autospec=True, side_effect=MemoryStore.scan) as scan:
+        assert not replica.apply(fenced).errors
+    scan.assert_not_called()
+    replica.apply(SessionDestroy(id=session))
+    assert replica.apply(fenced).errors
+
+
 class Histories:
     """Random commands for two replicas. One releases locks immediately, the other one by one."""
 

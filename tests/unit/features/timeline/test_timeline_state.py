@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -35,6 +36,7 @@ from registry.state.catalog.history import HOUR_MS, history_of
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
+from registry.state.txn import KvOperation, Txn
 from registry.storage.store import Store
 from registry.testing.consensus import AlwaysLeader
 from registry.values.acl import ANONYMOUS_ACCESSOR, Token
@@ -112,6 +114,21 @@ def test_noise_is_folded_and_hides_no_edit_beside_it(
     *first, fold, edit, by_another = entries(replica)
     assert (len(first), fold.key, fold.count) == (single, folded, 300 - single)
     assert (edit.key, edit.count, by_another.count) == (b"app/db/pool", 0, 0)
+
+
+def test_a_transaction_in_a_busy_folder_counts_each_key_and_stores_each_row_once() -> None:
+    def writing(numbers: range, reason: str) -> Txn:
+        operations = tuple(KvOperation(verb="set", key=b"a/%d" % n) for n in numbers)
+        return Txn(operations=operations, origin=WriteOrigin(reason=reason))
+
+    replica = newest_replica()
+    replica.apply(writing(range(FOLDER_LIMIT + 1), "first"))
+    with patch.object(Transaction, "put", autospec=True, side_effect=Transaction.put) as put:
+        replica.apply(writing(range(100, 110), "second"))
+    rows = [call.args[1] for call in put.call_args_list]
+    assert len(rows) == len(set(rows))
+    (merged,) = [each for each in entries(replica) if each.is_prefix]
+    assert (merged.count, merged.position, merged.reason) == (11, (replica.index, 9), "second")
 
 
 def test_a_source_has_one_entry_in_each_window_until_it_calms_down() -> None:
