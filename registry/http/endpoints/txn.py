@@ -20,7 +20,7 @@ from registry.http.endpoints.kv import (
 )
 from registry.http.operations import ErrorResponse, SuccessResponse
 from registry.http.reads import ask
-from registry.http.requests.bodies import decode_json, json_body, validate_shape, wait_if_large
+from registry.http.requests.bodies import decode_json, json_body, wait_if_large
 from registry.http.requests.costly_writes import write_long
 from registry.http.requests.params import (
     BLOCKING,
@@ -167,7 +167,6 @@ async def run(request: ApiRequest) -> ApiResponse:
 
 async def _answer(request: ApiRequest, body: bytes) -> ApiResponse:
     await wait_if_large(body)
-    validate_shape(body, _UNREADABLE)
     operations = _operations(request, _decoded(body))
     request.declare(each for operation in operations for each in _subjects(operation))
     try:

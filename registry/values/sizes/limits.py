@@ -86,6 +86,7 @@ _NAME_FIELDS: Final = frozenset(
 )
 _KEY_FIELDS: Final = frozenset(("key", "prefix"))
 
+_TEXTS: Final = (str, bytes)
 _COLLECTIONS: Final = (dict, list, tuple)
 
 _CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
@@ -102,7 +103,7 @@ def validate_sizes(value: Any, where: str = "", levels: int = NESTING.maximum) -
         for field in value.__struct_fields__:
             if not (part := getattr(value, field)):
                 continue
-            if not isinstance(part, str | bytes):
+            if not isinstance(part, _TEXTS):
                 length += validate_sizes(part, field, levels)
                 continue
             length += len(part)
