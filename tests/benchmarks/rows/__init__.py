@@ -166,6 +166,7 @@ SCENES = [
     Scene("Keys, on one server", scenes.one_server, _KEYS),
     Scene("Discovery and sessions, on one server", scenes.one_server, _DISCOVERY),
     Scene("HTTPS and 200 tokens, on one server", scenes.acl_server, _ACCESS_CONTROL),
+    Scene("Keys, on three servers", scenes.three_servers, {"servers_txn_10": kv.transaction(10)}),
     Scene("A client agent and three servers, with TLS and tokens", scenes.cluster, _CLUSTER),
     Scene("Health checks of a client agent", scenes.one_server, _CHECKS),
     Scene("Blocking reads, on one server", scenes.one_server, _WATCHES),

@@ -88,9 +88,9 @@ def put(size: int, count: int, *, https: bool = False, **job: Any) -> Row:
 
 
 def transaction(size: int) -> Row:
-    """Write `size` keys in one transaction."""
+    """Write `size` keys in one transaction, as the first application."""
     body = data.template({"KV": {"Verb": "set", "Key": "app0/t/<<i%20000>>", "Value": "<<u|b>>"}})
-    job: Job = {"method": "PUT", "path": "/v1/txn", "body": body, "batch": size}
+    job: Job = {"method": "PUT", "path": "/v1/txn", "body": body, "batch": size, "n": 1}
     return Row(lambda side: side.load(expect='"Key"', times=size, **job))
 
 
