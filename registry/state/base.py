@@ -66,7 +66,6 @@ class Transaction(Overlay):
 
     __slots__ = (
         "_mark",
-        "_marked_names",
         "catalog_changes",
         "decoded",
         "ended_sessions",
@@ -107,12 +106,9 @@ class Transaction(Overlay):
         #: The ids of the sessions that the current command ended, for the listeners.
         self.ended_sessions: list[str] = []
         self._mark = 0
-        # The names under which the current command has already stored its index.
-        self._marked_names: set[str] = set()
 
     def begin(self, index: int, now_ms: int) -> None:
         self.clear_undo_log()
-        self._marked_names.clear()
         self.index = index
         self.now_ms = now_ms
         self.released = self.trees_deleted = 0
@@ -124,7 +120,6 @@ class Transaction(Overlay):
 
     def undo(self) -> None:
         self.rollback()
-        self._marked_names.clear()
         self.decoded.clear()
         del self.touched[self._mark :]
         self.catalog_changes = []
@@ -144,20 +139,15 @@ class Transaction(Overlay):
 
         `max_index(reader, name)` then returns this command's index.
         """
-        if name not in self._marked_names:
-            self._marked_names.add(name)
-            row = _INDEX_PREFIX + name.encode("utf-8", "surrogateescape")
-            self.put(row, encode_u64(self.index))
+        self.put(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"), encode_u64(self.index))
         self.touched.extend(topics)
 
     def raise_index(self, name: str, index: int) -> None:
         """Raise the named index to `index`, if it is lower."""
         if index > max_index(self, name):
-            self._marked_names.discard(name)
             self.put(_INDEX_PREFIX + name.encode(), encode_u64(index))
 
     def drop_index(self, name: str) -> None:
-        self._marked_names.discard(name)
         self.delete(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"))
 
     def with_indexes(self, new: _Record, old: Any) -> _Record:

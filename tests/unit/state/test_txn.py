@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
-from registry.state.base import Command, Transaction, max_index
+from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.key_listings import KvKeys
 from registry.state.kv import TREE_KEYS_MAX, KvEntry, KvGet, KvSet
@@ -364,22 +362,3 @@ def test_a_read_only_transaction_has_the_same_limit_of_operations() -> None:
     operations = (KvOperation(verb="get-tree", key=b""),) * (OPERATIONS_MAX + 1)
     outcome = Replica().ask(TxnRead(operations=operations))
     assert [error.what for error in outcome.errors] == ["Transaction contains too many operations"]
-
-
-@pytest.mark.parametrize(
-    "between",
-    [
-        pytest.param(Transaction.undo, id="undone"),
-        pytest.param(lambda tx: tx.drop_index("a"), id="dropped"),
-        pytest.param(lambda tx: tx.raise_index("a", 9), id="raised"),
-        pytest.param(lambda tx: tx.begin(6, 0), id="next command"),
-    ],
-)
-def test_an_index_is_stored_again_if_it_is_outdated(
-    replica: Replica, between: Callable[[Transaction], None]
-) -> None:
-    tx = Transaction(replica.machine.reader, index=5)
-    tx.mark_changed("a")
-    between(tx)
-    tx.mark_changed("a")
-    assert max_index(tx, "a") == tx.index

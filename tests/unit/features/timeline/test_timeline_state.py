@@ -116,7 +116,7 @@ def test_noise_is_folded_and_hides_no_edit_beside_it(
     assert (edit.key, edit.count, by_another.count) == (b"app/db/pool", 0, 0)
 
 
-def test_a_transaction_in_a_busy_folder_counts_each_key_and_stores_each_row_once() -> None:
+def test_a_transaction_in_a_busy_folder_counts_each_key_and_stores_the_entry_once() -> None:
     def writing(numbers: range, reason: str) -> Txn:
         operations = tuple(KvOperation(verb="set", key=b"a/%d" % n) for n in numbers)
         return Txn(operations=operations, origin=WriteOrigin(reason=reason))
@@ -125,8 +125,7 @@ def test_a_transaction_in_a_busy_folder_counts_each_key_and_stores_each_row_once
     replica.apply(writing(range(FOLDER_LIMIT + 1), "first"))
     with patch.object(Transaction, "put", autospec=True, side_effect=Transaction.put) as put:
         replica.apply(writing(range(100, 110), "second"))
-    rows = [call.args[1] for call in put.call_args_list]
-    assert len(rows) == len(set(rows))
+    assert sum(b"timeline-folds" in call.args[1] for call in put.call_args_list) == 1
     (merged,) = [each for each in entries(replica) if each.is_prefix]
     assert (merged.count, merged.position, merged.reason) == (11, (replica.index, 9), "second")
 
