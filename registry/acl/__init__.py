@@ -12,8 +12,9 @@ There are three ways to ask `Permissions` about a right:
 * `hides_some` and `hides_all`, about reading the names below a prefix. They look only at the rules,
   so a query can skip a scan, or report a filtered answer, without revealing which names exist.
 
-`allows_all` is a shortcut for lists: if it is false, check each name. `explain` names the rule
-behind a decision, for errors and for `registry acl explain`.
+`allows_all` is a shortcut for lists. If it is true for a prefix, no name with that prefix needs a
+check. If it is false, check each name. `explain` names the rule behind a decision, for errors and
+for `registry acl explain`.
 
 In *observe mode*, most denials are only reported, so that operators can try out their policies
 (`observing`). Callers never check the mode. For a decision that must hold even then, they ask

@@ -63,8 +63,8 @@ class FilteringPermissions(Permissions):
         self.has_hidden |= access == "read" and resource not in UNNAMED
         return False
 
-    def allows_all(self, resource: str, access: str) -> bool:
-        return self._permissions.allows_all(resource, access)
+    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+        return self._permissions.allows_all(resource, access, prefix)
 
     def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
         return self._permissions.would_allow(resource, name, access)

@@ -73,6 +73,15 @@ class _RuleTable:
                 return rule
         return None
 
+    def denies_below(self, prefix: bytes, access: str) -> bool:
+        """Whether a rule whose name starts with `prefix` does not allow the access."""
+        if access in self.everywhere:
+            return False
+        return not prefix or any(
+            access not in _ALLOWED[rule.access] and rule.name.encode().startswith(prefix)
+            for rule in self.rules
+        )
+
     def find_for_tree(self, prefix: str) -> AclRule | None:
         """Return the rule that decides whether all keys below `prefix` may be written.
 
@@ -137,11 +146,11 @@ class Permissions:
         """Like `allows`, but records no use. For permissions that are optional for the request."""
         return self._decide(resource, name, access)[0]
 
-    def allows_all(self, resource: str, access: str) -> bool:
-        """Whether the access is allowed for every name, so that a list needs no filter."""
+    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+        """Whether the access is allowed for every name that could have this prefix."""
         if resource == "key" and access == "read-secret":
-            return self._covers("key", "read") and self._covers("secret", "read")
-        return self._covers(resource, access)
+            return self._covers("key", "read", prefix) and self._covers("secret", "read", prefix)
+        return self._covers(resource, access, prefix)
 
     def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
         """Whether reading is denied for some name with this prefix."""
@@ -192,13 +201,14 @@ class Permissions:
             return self._default(resource, access), None
         return access in _ALLOWED[rule.access], rule
 
-    def _covers(self, resource: str, access: str) -> bool:
+    def _covers(self, resource: str, access: str, prefix: bytes = b"") -> bool:
         if resource in UNNAMED:
             return self._decide(resource, "", access)[0]
         table = self._tables.get(resource, _NO_RULES)
-        return access in table.everywhere and (
-            table.longest_prefix("") is not None or self._default(resource, access)
-        )
+        if table.denies_below(prefix, access):
+            return False
+        rule = table.longest_prefix(prefix.decode("utf-8", "surrogateescape"))
+        return self._default(resource, access) if rule is None else access in _ALLOWED[rule.access]
 
     def _default(self, resource: str, access: str) -> bool:
         is_open = self.default_policy == "allow" and resource != "acl"
@@ -208,7 +218,7 @@ class Permissions:
 class _AllPermissions(Permissions):
     __slots__ = ()
 
-    def allows_all(self, resource: str, access: str) -> bool:
+    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
         return True
 
     def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, AclRule | None]:
@@ -227,8 +237,8 @@ class CommonPermissions(Permissions):
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         return all(part.allows(resource, name, access) for part in self._parts)
 
-    def allows_all(self, resource: str, access: str) -> bool:
-        return all(part.allows_all(resource, access) for part in self._parts)
+    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+        return all(part.allows_all(resource, access, prefix) for part in self._parts)
 
     def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
         return all(part.would_allow(resource, name, access) for part in self._parts)

@@ -92,7 +92,7 @@ class RecordingPermissions(Permissions):
     def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
         return self._plain.would_allow(resource, name, access)
 
-    def allows_all(self, resource: str, access: str) -> bool:
+    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
         """Return False for named resources, so that the caller checks and records each name."""
         return resource in UNNAMED and self.allows(resource, "", access)
 

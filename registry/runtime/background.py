@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from itertools import chain, islice
 from typing import IO, Final, TypeVar
 
 from registry.errors import RegistryError
@@ -86,10 +87,16 @@ class Throttle:
 
     def through(self, items: Iterable[T], *, items_per_look: int = _ITEMS_PER_LOOK) -> Iterator[T]:
         """Yield `items`, and call `step` after every `items_per_look` of them."""
-        for number, item in enumerate(items, 1):
-            yield item
-            if not number % items_per_look:
+        rest = iter(items)
+
+        def runs() -> Iterator[Iterable[T]]:
+            yield islice(rest, items_per_look - 1)
+            for last in rest:
+                yield (last,)
                 self.step()
+                yield islice(rest, items_per_look - 1)
+
+        return chain.from_iterable(runs())  # runs no Python code for most items
 
 
 class UrgentThrottle(Throttle):

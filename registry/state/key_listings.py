@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from operator import itemgetter
 
 import msgspec
 
@@ -153,8 +154,11 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
         last: bytes | None = None
         highest = highest or 0
         repeats = 0
-        reads_all = permissions.allows_all("key", "read")
+        reads_all = permissions.allows_all("key", "read", self.prefix)
         rows = rows_under(reader, ENTRIES, self.prefix)
+        if reads_all and not (needs_entries or self.separator):
+            yield from map(itemgetter(0), rows)  # nothing to check, decode or cut
+            return prefix_index(reader, self.prefix, highest)
         while row := next(rows, None):
             key, raw = row
             name = self._cut(key) if self.separator else key

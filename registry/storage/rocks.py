@@ -518,17 +518,17 @@ class RocksSnapshot:
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[_Pair]:
-        pairs = self._pairs(start, stop, reverse)
+        pairs = chain.from_iterable(self._runs(start, stop, reverse))
         return pairs if limit is None else islice(pairs, max(limit, 0))
 
     def close(self) -> None:
         with self._lock:
             self._values = self._cursor = self._gap_cursor = None
 
-    def _pairs(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[_Pair]:
+    def _runs(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[list[_Pair]]:
         for pairs_max in chain([_FIRST_RUN_PAIRS], repeat(_RUN_PAIRS_MAX)):
             run, is_last = self._run(start, stop, reverse, pairs_max)
-            yield from run
+            yield run
             if is_last:
                 return
             start, stop = _rest(start, stop, run[-1][0], reverse)
@@ -546,8 +546,7 @@ class RocksSnapshot:
             try:
                 _seek(cursor, start, stop, reverse)
                 step = cursor.prev if reverse else cursor.next
-                while cursor.valid():
-                    key = cursor.key()
+                while (key := cursor.key()) is not None:  # an invalid cursor has no key
                     if key < start if reverse else stop is not None and key >= stop:
                         return run, True
                     if len(run) == pairs_max or size >= _RUN_BYTES_MAX:

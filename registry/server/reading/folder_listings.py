@@ -1,8 +1,8 @@
 """Lists large folders of keys without reading all their entries.
 
-To list the names, one key of each subfolder is enough. The listing's index is the index of the
-newest entry below the prefix, which `registry.state.recent` helps to find. So this module stores
-nothing.
+The listing's index is the index of the newest entry below the prefix, which `registry.state.recent`
+helps to find. Then no entry has to be decoded, and with a separator, one key of each subfolder is
+enough. This module stores nothing.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from registry.storage.store import Reader
 
 
 class FolderListings(QueryCache):
-    """Answers `KvKeys` with a separator. It is fast if a key below the prefix changed recently."""
+    """Answers `KvKeys` with a prefix. It is fast if a key below the prefix changed recently."""
 
     kind = KvKeys
 
@@ -31,7 +31,7 @@ class FolderListings(QueryCache):
         self._reader = FirstSlice(machine.reader)
 
     def covers(self, query: KvKeys, permissions: Permissions) -> bool:
-        return bool(query.separator and query.prefix)
+        return bool(query.prefix)
 
     async def find(self, query: KvKeys, permissions: Permissions) -> tuple[int, Any]:
         self._reader.begin()

@@ -52,6 +52,7 @@ _KEYS = {
     "get_10kb": kv.get_large(10_000, 4000),
     "get_256kb": kv.get_large(256_000, 200, conns=8),
     "list_folders": kv.list_folders(1000, 100),
+    "list_names": kv.list_names(1000, 100),
     "put_traced": kv.put(132, 200_000),
     "put_paced": kv.put(132, 200_000, rate=100),
     "put_cas": kv.check_and_set(),

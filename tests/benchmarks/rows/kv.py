@@ -67,6 +67,22 @@ def list_folders(count: int, size: int) -> Row:
     return Row(measure, lambda side: data.folders(side, count, size))
 
 
+def list_names(count: int, size: int) -> Row:
+    """Add, change or delete a key, then list all keys of `list_folders`. Both count."""
+
+    def write_and_list(side: Side, method: str, value: bytes | None) -> None:
+        side.back.send(method, "/v1/kv/vault/f0/extra", value)
+        names = side.front.get("/v1/kv/vault/?keys")
+        if len(names) < count * size or ("vault/f0/extra" in names) != (method == "PUT"):
+            raise RuntimeError("the names are incomplete or out of date")
+
+    def measure(side: Side) -> Figures:
+        writes = [("PUT", b"added"), ("PUT", b"changed"), ("DELETE", None)] * 3
+        return median([side.timed(partial(write_and_list, side, *write)) for write in writes])
+
+    return Row(measure, lambda side: data.folders(side, count, size))
+
+
 def put(size: int, count: int, *, https: bool = False, **job: Any) -> Row:
     """Write values of `size` bytes that never repeat, to `count` keys in turn."""
 

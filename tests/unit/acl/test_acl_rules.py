@@ -70,8 +70,18 @@ def test_shortcuts_agree_with_the_decisions_about_single_names() -> None:
         for access in ("read", "list", "write"):
             each = all(permissions.allows("key", name, access) for name in names)
             assert permissions.allows_all("key", access) is each, rules
+            for prefix in ("a", "ab", "az"):
+                inside = [name for name in names if name.startswith(prefix)]
+                each = all(permissions.allows("key", name, access) for name in inside)
+                assert permissions.allows_all("key", access, prefix.encode()) is each, rules
         below = all(permissions.allows("key", name, "write") for name in names if name[:1] == "a")
         assert permissions.allows("key", "a", "write-tree") is below, rules
+
+
+@pytest.mark.parametrize(("prefix", "allowed"), [(b"\xc3", False), (b"\xc4", True)])
+def test_a_prefix_may_end_inside_a_character(prefix: bytes, allowed: bool) -> None:
+    permissions = Permissions([AclRule("key", "é", False, "deny")], "allow")
+    assert permissions.allows_all("key", "read", prefix) is allowed
 
 
 def test_a_denial_keeps_its_decision_across_rpc() -> None:

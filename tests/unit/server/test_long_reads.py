@@ -108,7 +108,10 @@ async def test_a_long_read_returns_the_state_of_one_moment(cluster: LocalCluster
     assert read.result() == before
 
 
-async def test_a_long_read_can_block(cluster: LocalCluster) -> None:
+async def test_a_long_read_can_block(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.state.pages.PAGE_BYTES", 100)  # one page is returned as a list
     leader = (await cluster.leader()).server
     query: Query = KvKeys(prefix=b"t/")
     with every_read_is_long():

@@ -11,6 +11,7 @@ import pytest
 from registry.acl.filtering import FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import AclRule
+from registry.acl.usage import RecordingPermissions
 from registry.server import long_reads
 from registry.server.long_reads import FirstSlice, TakesLong
 from registry.server.reading.folder_listings import FolderListings
@@ -21,6 +22,7 @@ from registry.state.kv import KvDelete, KvDeleteTree, KvReap, KvSet
 from support.agents.state import Replica
 
 SOME_PERMISSIONS = Permissions([AclRule("key", "a/b/c", True, "deny")], "allow")
+TEAM = Permissions([AclRule("key", "a/", True, "read"), AclRule("key", "b", True, "deny")])
 
 
 async def long_listing(replica: Replica, query: KvKeys, permissions: Permissions) -> Any:
@@ -28,7 +30,9 @@ async def long_listing(replica: Replica, query: KvKeys, permissions: Permissions
         patch.object(FirstSlice, "scan", side_effect=TakesLong),
         patch.object(long_reads, "FIRST_SLICE_S", 1000.0),
     ):
-        index, pages = await FolderListings(replica.machine).find(query, permissions)
+        listings = FolderListings(replica.machine)
+        assert listings.covers(query, permissions)
+        index, pages = await listings.find(query, permissions)
     return index, list(pages.rows())
 
 
@@ -40,16 +44,17 @@ def any_change(rng: random.Random) -> Command:
     return rng.choices(changes, (20, 5, 1, 3))[0]
 
 
+@pytest.mark.parametrize("separator", [b"/", b""])
 @pytest.mark.parametrize("remembered", [2, 100])
 async def test_answers_equal_those_of_the_store(
-    remembered: int, monkeypatch: pytest.MonkeyPatch
+    remembered: int, separator: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recent, "KEY_ROWS_MAX", remembered)
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 3)
     monkeypatch.setattr(key_listings, "_SKIP_AFTER", 1)
     rng = random.Random(1)
     replica = Replica()
-    query = KvKeys(prefix=b"a/", separator=b"/")
+    query = KvKeys(prefix=b"a/", separator=separator)
     for step in range(150):
         replica.now_ms += kv.TOMBSTONE_TTL_MS // 2
         replica.apply_all([any_change(rng) for _ in range(rng.randint(1, 5))])
@@ -69,3 +74,25 @@ async def test_few_keys_of_each_folder_are_read() -> None:
         found = await long_listing(replica, query, ALL_PERMISSIONS)
     assert found == (replica.index, [b"a/0/", b"a/1/"])
     assert cut.call_count == 2 * key_listings._SKIP_AFTER
+
+
+@pytest.mark.parametrize(
+    ("permissions", "checks", "names"),
+    [
+        pytest.param(TEAM, 0, [b"a/a", b"a/b/c"], id="all readable"),
+        pytest.param(SOME_PERMISSIONS, 2, [b"a/a"], id="one hidden"),
+        pytest.param(RecordingPermissions(TEAM, [].append), 2, [b"a/a", b"a/b/c"], id="recorded"),
+    ],
+)
+async def test_names_are_checked_only_if_needed_and_no_entry_is_decoded(
+    permissions: Permissions, checks: int, names: list[bytes]
+) -> None:
+    replica = Replica()
+    replica.apply_all([KvSet(key=key) for key in (b"b", b"a/b/c", b"a/a")])
+    with (
+        patch.object(key_listings, "_decode_entry_index", side_effect=AssertionError),
+        patch.object(FilteringPermissions, "allows", side_effect=permissions.allows) as allows,
+    ):
+        found = await long_listing(replica, KvKeys(prefix=b"a/"), FilteringPermissions(permissions))
+    assert found == (replica.index, names)
+    assert allows.call_count == checks
