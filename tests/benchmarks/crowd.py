@@ -27,6 +27,7 @@ from registry.membership.shell.streams import SHORT_BYTES, read_message
 from registry.membership.swim import packets, wire
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.stream_reading import read_stream
+from registry.values.coordinates import Coordinate
 
 _T = TypeVar("_T")
 
@@ -34,6 +35,7 @@ PORT = 8301
 
 _KEYRING = Keyring([GOSSIP_KEY])
 _ENVELOPE = packets.GossipEnvelope(_KEYRING, compresses=False)
+_COORDINATE = messages.encode_coordinate(Coordinate())
 _DISCARDED = bytearray(1 << 20)
 _STREAM_TIMEOUT_S = 10  # as in real agents
 
@@ -91,6 +93,10 @@ class CrowdMember(asyncio.DatagramProtocol):
             for delay_s in (0, 1, 2):
                 asyncio.get_running_loop().call_later(delay_s, self._send, message, address)
 
+    async def ping(self, name: str, address: Address) -> None:
+        """Send a probe, and ignore the ack."""
+        self._send(wire.Ping(1, name, self.node.address, self.name), address)
+
     def _announce(self) -> None:
         node = self.node
         self.gossip(wire.Alive(node.incarnation, node.name, node.address, node.meta, node.versions))
@@ -105,7 +111,7 @@ class CrowdMember(asyncio.DatagramProtocol):
         for message in map(wire.decode_packet_message, _ENVELOPE.decode_packet(data)):
             match message:
                 case wire.Ping():
-                    self._send(wire.Ack(message.seq_no), addr)
+                    self._send(wire.Ack(message.seq_no, _COORDINATE), addr)
                 case wire.IndirectPing(node=name):
                     answers = name in members and members[name].is_running
                     self._send((wire.Ack if answers else wire.Nack)(message.seq_no), addr)

@@ -135,6 +135,7 @@ _POOL = {
     "pool_push_pull": pool.push_pull(compressed=False),
     "pool_push_pull_lzw": pool.push_pull(compressed=True),
     "pool_real_joins": pool.real_joins(),
+    "pool_idle_client": pool.idle_client(),
 }
 _OVERLOAD = {
     **{f"open_{times}x": overload.open_loop(times) for times in (1, 2, 4)},

@@ -35,6 +35,8 @@ _RETURNS_PER_S = 100
 _SERF_AGENTS = 2
 _JOIN_S_MAX = 60
 _BYSTANDER_MS_MAX = 1000
+_IDLE_S = 20
+_SETTLE_S = 20  # until the extra push/pull that follows a join
 
 
 def join() -> Row:
@@ -96,7 +98,7 @@ def real_joins() -> Row:
         listing = ["serf", "members", "-status=alive", f"-rpc-addr={_start_serf(side)}:7373"]
 
         def is_listed() -> bool:
-            if int(client.get("/v1/agent/self")["Stats"]["serf_lan"]["members"]) < count:
+            if _member_count(client) < count:
                 return False
             return subprocess.run(listing, capture_output=True).stdout.count(b"host") == count
 
@@ -104,6 +106,39 @@ def real_joins() -> Row:
         return [ms_since(start)]
 
     return Row(partial(measured, work), fill, is_repeatable=False)
+
+
+def idle_client() -> Row:
+    """A client agent has joined, and gets probes but no requests. An operation is one second."""
+
+    def measure(side: Side) -> Figures:
+        client = _settled_client(side)
+        crowd = crowd_of(side)
+        rate = 2 if is_registry(side) else 1  # its agents also probe their successor in the ring
+        probers = crowd.running()[: _IDLE_S * rate + 1]
+        pings = [partial(each.ping, client.name, (client.ip, PORT)) for each in probers]
+        with side.profiled():
+            before = cpu_seconds(client.pid)
+            crowd.run(paced(pings, rate))
+            used_s = cpu_seconds(client.pid) - before
+        return Figures(cpu_us=used_s / _IDLE_S * 1e6, rss_mib=client.rss_mib())
+
+    return Row(measure, _settled_client)
+
+
+@data.once
+def _settled_client(side: Side) -> Agent:
+    fill(side)
+    client = scenes.start_client(side)
+    crowd_of(side).agents.append((client.ip, PORT))
+    client.ready()
+    poll("the list of members", lambda: _member_count(client) > side.bench.members, pause_s=0.5)
+    time.sleep(_SETTLE_S)
+    return client
+
+
+def _member_count(agent: Agent) -> int:
+    return int(agent.get("/v1/agent/self")["Stats"]["serf_lan"]["members"])
 
 
 # The pool
