@@ -375,7 +375,7 @@ class AgentParts:
         return [each.token for each in checks if each.ttl_ns and each.token]
 
     def _cluster_size(self) -> int:
-        return len(self._role.pools.members())
+        return self._role.pools.lan.member_count
 
     # The reloader is created last, because it updates the other parts. Parts that need the reloader
     # reach it through these methods.

@@ -56,7 +56,7 @@ from registry.membership.serf.snapshot import (
 from registry.membership.serf.values import SerfOutput
 from registry.membership.swim.wire import SwimNode
 from registry.values.coordinates import Coordinate
-from registry.values.members import Member, MemberStatus
+from registry.values.members import Member
 
 
 class SerfCore:
@@ -121,7 +121,7 @@ class SerfCore:
         members = self._context.members
         return {
             "members": len(members),
-            "failed": len(members.having(MemberStatus.FAILED)),
+            "failed": len(members.failed()),
             "left": len(members.left),
             "member_time": self.intents.clock.time,
             "event_time": self.events.seen.clock.time,

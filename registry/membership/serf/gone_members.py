@@ -47,7 +47,7 @@ class GoneMembers:
         The odds are set so that the whole pool tries each failed member about once per interval.
         """
         context = self._context
-        failed = context.members.having(MemberStatus.FAILED)
+        failed = context.members.failed()
         if not failed or context.phase is not MemberPhase.ALIVE:
             return
         alive = len(context.members.having(MemberStatus.ALIVE))

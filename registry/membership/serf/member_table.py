@@ -98,7 +98,6 @@ class RecentIntents:
 @dataclass(slots=True)
 class _Entry:
     member: Member
-    gone_at_ms: int = 0
 
     def become(self, status: MemberStatus) -> Member:
         self.member = msgspec.structs.replace(self.member, status=status)
@@ -125,6 +124,7 @@ class MemberTable:
         self._times: dict[str, int] = {}
         #: The names of the members that have left.
         self.left: dict[str, None] = {}
+        self._gone_at_ms: dict[str, int] = {}  # of the failed and left members, by name
         self._servers: dict[str, None] = {}
         self._intents = RecentIntents(recent_intent_timeout_ms)
 
@@ -143,6 +143,12 @@ class MemberTable:
 
     def having(self, *statuses: MemberStatus) -> list[Member]:
         return [member for member in self if member.status in statuses]
+
+    def failed(self) -> list[Member]:
+        return [member for member in self._gone() if member.status is MemberStatus.FAILED]
+
+    def _gone(self) -> Iterator[Member]:
+        return (self._entries[name].member for name in self._gone_at_ms)
 
     def servers(self) -> Iterator[Member]:
         """The members that have ever announced the role of a server."""
@@ -166,6 +172,7 @@ class MemberTable:
         else:
             entry.member = msgspec.structs.replace(node, status=MemberStatus.ALIVE)
             self.left.pop(node.name, None)
+            self._gone_at_ms.pop(node.name, None)
         self._note_role(node)
         return MemberEvent(MemberEventKind.JOIN, entry.member)
 
@@ -191,7 +198,7 @@ class MemberTable:
             status = MemberStatus.FAILED
         else:
             return None
-        entry.gone_at_ms = now_ms
+        self._gone_at_ms[name] = now_ms
         return MemberEvent(kind, entry.become(status))
 
     def updated(self, node: Member) -> MemberEvent | None:
@@ -254,6 +261,7 @@ class MemberTable:
             return None
         del self._entries[name], self._times[name]
         self.left.pop(name, None)
+        self._gone_at_ms.pop(name, None)
         self._servers.pop(name, None)
         return MemberEvent(MemberEventKind.REAP, entry.member)
 
@@ -262,9 +270,8 @@ class MemberTable:
         self._intents.expire(now_ms)
         keep_ms = {MemberStatus.FAILED: failed_after_ms, MemberStatus.LEFT: left_after_ms}
         return [
-            name
-            for name, entry in self._entries.items()
-            if entry.member.status in keep_ms
-            and now_ms - entry.gone_at_ms
-            > reconnect_timeout_ms(entry.member.tags, keep_ms[entry.member.status])
+            member.name
+            for member in self._gone()
+            if now_ms - self._gone_at_ms[member.name]
+            > reconnect_timeout_ms(member.tags, keep_ms[member.status])
         ]

@@ -265,6 +265,10 @@ class GossipPool:
         """Return all members, whatever their status, sorted by name."""
         return sorted(self._live.running.serf.members, key=lambda member: member.name)
 
+    @property
+    def member_count(self) -> int:
+        return self.statistics()["members"]
+
     def local_member(self) -> Member:
         return self._live.running.serf.local_member
 

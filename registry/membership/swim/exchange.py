@@ -25,7 +25,7 @@ from typing import TypeAlias
 from registry.errors import OtherCluster, RemoteProtocolError
 from registry.membership.addresses import Address
 from registry.membership.interfaces import JoinFinished, JoinUnconfirmed, StreamContent, StreamSteps
-from registry.membership.swim.context import Measured, SwimContext
+from registry.membership.swim.context import SMALL_POOL_NODES, Measured, SwimContext
 from registry.membership.swim.packets import OuterLayerError
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.stream_reading import StreamResult
@@ -283,8 +283,10 @@ class Exchange:
             for node in news:
                 self._precedence.suspect_if_foreign(node)
             raise OtherCluster(reason)
+        # A node that was alone could only gossip this list back to the pool that it came from.
+        gossip_on = len(context.nodes) > 1 or len(message.nodes) <= SMALL_POOL_NODES
         for number, node in enumerate(changed, 1):
-            self._merge_node(node)
+            self._merge_node(node, gossip_on=gossip_on)
             if not number % _NODES_PER_STEP:
                 yield
         if message.user_state:
@@ -294,13 +296,13 @@ class Exchange:
         entry = self._context.nodes.get(node.name)
         return entry is None or entry.meta != node.meta or not self._context.is_other(entry)
 
-    def _merge_node(self, node: SwimNode) -> None:
+    def _merge_node(self, node: SwimNode, *, gossip_on: bool) -> None:
         match node.state:
             case NodeState.ALIVE:
                 host, port = node.address
                 address = (host, port or self._context.address[1])
                 alive = Alive(node.incarnation, node.name, address, node.meta, node.versions)
-                self._precedence.alive(alive)
+                self._precedence.alive(alive, gossip_on=gossip_on)
             case NodeState.LEFT:
                 self._precedence.dead(Dead(node.incarnation, node.name, node.name))
             case _:

@@ -29,6 +29,9 @@ COMPOUND_PARTS_MAX = 127
 COMPOUND_HEADER_BYTES = 2
 COMPOUND_ENTRY_BYTES = 2
 
+#: Shorter packets, such as a ping or an ack, repeat too little for compression to shorten them.
+_COMPRESS_BYTES_MIN = 200
+
 _NESTING_MAX = 4
 _PACKET_DECODED_BYTES_MAX = 64 << 10
 #: The limit on the bytes produced while unpacking one packet, summed over all nested layers.
@@ -99,7 +102,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
 
     def encode_packet(self, messages: Sequence[bytes], *, with_crc: bool) -> bytes:
         data = messages[0] if len(messages) == 1 else compound(messages)
-        if self.compresses:
+        if self.compresses and len(data) >= _COMPRESS_BYTES_MIN:
             compressed = compress(data)
             if len(compressed) < len(data):
                 data = compressed

@@ -104,7 +104,8 @@ class Precedence:
 
     # Alive.
 
-    def alive(self, message: Alive) -> None:
+    def alive(self, message: Alive, *, gossip_on: bool = True) -> None:
+        """Apply an alive message. A refutation is gossiped even without `gossip_on`."""
         context = self._context
         is_self = message.node == context.name
         entry = context.nodes.get(message.node)
@@ -129,7 +130,7 @@ class Precedence:
         elif is_self:
             self._alive_about_this_node(entry, message)
         elif is_reclaimed or is_newer(message.incarnation, entry.incarnation):
-            self._accept_alive(entry, message)
+            self._accept_alive(entry, message, gossip_on=gossip_on)
 
     def _is_acceptable(self, message: Alive) -> bool:
         versions = message.versions
@@ -197,7 +198,7 @@ class Precedence:
         if not is_echo:
             self._refute(entry, message.incarnation)
 
-    def _accept_alive(self, entry: NodeEntry, message: Alive) -> None:
+    def _accept_alive(self, entry: NodeEntry, message: Alive, *, gossip_on: bool) -> None:
         context = self._context
         was_gone = entry.is_gone
         old_meta = entry.meta
@@ -208,7 +209,10 @@ class Precedence:
         context.nodes.move(entry, message.address)
         entry.change(NodeState.ALIVE, context.now_ms)
         context.measured.append(Measured("memberlist.msg.alive"))
-        self._broadcast(entry, message)
+        if gossip_on:
+            self._broadcast(entry, message)
+        else:
+            context.nodes.listing.put(entry.view())
         if was_gone:
             context.delegate.node_joined(entry.view())
             self.newcomers.publish(entry)

@@ -151,6 +151,37 @@ def test_the_confirmation_of_a_join_does_not_repeat_a_large_pool() -> None:
     assert [each.name for each in decoded(confirmation.content.encode()).nodes] == ["me"]
 
 
+@pytest.mark.parametrize(
+    ("known", "received", "gossiped"),
+    [
+        pytest.param(0, 11, 0, id="alone-into-a-large-pool"),
+        pytest.param(0, 10, 10, id="alone-into-a-small-pool"),
+        pytest.param(1, 11, 11, id="two-pools-merge"),
+    ],
+)
+def test_a_new_member_does_not_gossip_a_large_pool_back_to_it(
+    known: int, received: int, gossiped: int
+) -> None:
+    core = pool_of(0)
+    ask(core, *map(node, range(known)))
+    queued = core.swim.statistics()["broadcast_queue"]
+    nodes = [node(100 + number) for number in range(received)]
+    reply = encode_push_pull(PushPull(True, nodes))
+    stream_reply(core, core.swim.join(nodes[0].address), reply, now_ms())
+    assert core.swim.statistics()["broadcast_queue"] == queued + gossiped
+    assert ask(core).nodes[-received:] == nodes
+
+
+def test_the_timers_and_gauges_of_serf_skip_live_members() -> None:
+    def calls(count: int) -> int:
+        core = pool_of(0)
+        ask(core, *map(node, range(count)))
+        core.at(now_ms() + 60_000)
+        return python_calls(core.serf.advance) + python_calls(core.serf.statistics)
+
+    assert calls(20) == calls(100)
+
+
 def test_the_buffer_of_a_stream_is_freed_without_the_garbage_collector() -> None:
     buffer = StreamBuffer()
     assert buffer.feed(encode_push_pull(PushPull(True, [node(1)])))

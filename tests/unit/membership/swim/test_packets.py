@@ -41,6 +41,12 @@ def test_a_packet_is_compressed_only_if_that_makes_it_shorter() -> None:
     assert envelope(compresses=False).encode_packet([LONG], with_crc=False) == LONG
 
 
+def test_a_short_packet_is_not_compressed() -> None:
+    short = b"\x08" + bytes(198)
+    assert envelope().encode_packet([short], with_crc=False) == short
+    assert envelope().encode_packet([short + b"\0"], with_crc=False)[0] == 9
+
+
 def test_a_stream_is_sent_uncompressed_and_may_arrive_compressed() -> None:
     assert envelope().encode_stream(LONG) == LONG
     assert envelope(compresses=False).decode_stream(packets.compress(NACK)) == NACK
