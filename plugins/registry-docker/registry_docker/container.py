@@ -33,6 +33,11 @@ class State(msgspec.Struct, rename="pascal"):
     def is_running(self) -> bool:
         return self.status in ("running", "paused")
 
+    @property
+    def health_status(self) -> str:
+        """The result of the container's `HEALTHCHECK`, or "" if it has none."""
+        return self.health.status if self.health and self.health.status != "none" else ""
+
 
 class Config(msgspec.Struct, rename="pascal"):
     env: list[str] | None = None

@@ -99,7 +99,7 @@ class Follower:
 
     async def _wait_for_change(self, since_s: float) -> None:
         keep_s = self._context.settings.keep_failed_s
-        times_s = (each.changes_at_s(keep_s) for each in self._containers.values())
+        times_s = (at_s for each in self._containers.values() for at_s in each.changes_at_s(keep_s))
         waits_s = (each - time.time() for each in times_s if since_s < each < math.inf)
         with suppress(TimeoutError):
             async with asyncio.timeout(min(waits_s, default=None)):

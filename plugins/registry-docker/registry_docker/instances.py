@@ -172,8 +172,8 @@ def _instance(
 def _health(container: Container) -> tuple[Status, str]:
     state = container.state
     word = state.status
-    if word == "running" and state.health is not None and state.health.status != "none":
-        word = state.health.status
+    if word == "running" and state.health_status:
+        word = state.health_status
     return "passing" if word in ("running", "healthy") else "critical", f"The container is {word}"
 
 

@@ -7,6 +7,8 @@ Docker's events can:
     docker rm -f   kill (9), die, destroy
     docker kill    kill (9), die
     a crash        die, and with `--rm` also destroy
+
+No event has the value of `docker stop -t`. Until the exit, a stop looks like `docker kill -s TERM`.
 """
 
 from __future__ import annotations
@@ -29,6 +31,14 @@ STOP_CODES = (137, 143)
 #: The time that Docker gets to kill a container after its stop timeout.
 KILL_S = 2.0
 
+#: A container loops after this many crashes in a row.
+LOOP_CRASHES = 3
+#: Shorter runs do not count: Docker delays their restarts, so they show as failures already.
+LOOP_RUN_S_MIN = 10
+#: A run of this length ends a loop.
+STABLE_S = 120
+
+_LOOPING = "The container keeps crashing"
 _FAILED = "The container has failed with exit code"
 
 
@@ -47,6 +57,11 @@ class Lifecycle:
     #: Whether the exit needs no attention, because the container was stopped, removed or replaced.
     is_dismissed: bool = False
     is_removed: bool = False
+    #: When this run began, or None if it has ended or its start event was missed.
+    started_s: float | None = None
+    #: The crashes in a row that count toward a loop.
+    crashes: int = 0
+    looping_until_s: float = -math.inf
 
     def note_event(self, action: str, attributes: Mapping[str, str], now_s: float) -> None:
         if action == "start":
@@ -56,15 +71,32 @@ class Lifecycle:
                 self.exited_s = None
             self.is_dismissed = False
             self.signalled_s.clear()
+            self.started_s = now_s
         elif action == "kill":
             self.signalled_s[_number(attributes, "signal")] = now_s
         elif action == "die":
             self.exited_s = now_s
             self.exit_code = _number(attributes, "exitCode")
+            self._count_crash(now_s)
         elif action == "stop":
             self.is_dismissed = True
+            self._end_loop()
         elif action == "destroy":
             self.note_removal()
+
+    def _count_crash(self, now_s: float) -> None:
+        run_s = 0 if self.started_s is None else now_s - self.started_s
+        self.started_s = None
+        if not self.has_failed or run_s >= STABLE_S:
+            self._end_loop()
+        elif run_s >= LOOP_RUN_S_MIN:
+            self.crashes += 1
+        if self.crashes >= LOOP_CRASHES:
+            self.looping_until_s = now_s + STABLE_S
+
+    def _end_loop(self) -> None:
+        self.crashes = 0
+        self.looping_until_s = -math.inf
 
     def note_removal(self) -> None:
         self.is_removed = True
@@ -102,20 +134,32 @@ class Lifecycle:
             return False
         return self.exited_s > self._stopping_until_s()
 
-    def changes_at_s(self, keep_failed_s: float) -> float:
-        """Return when `listed` changes without a further event. The time may have passed."""
-        return self._stopping_until_s() if self.exited_s is None else self.exited_s + keep_failed_s
+    def changes_at_s(self, keep_failed_s: float) -> tuple[float, ...]:
+        """Return when `listed` changes without a further event. The times may have passed."""
+        if self.exited_s is None:
+            return self._stopping_until_s(), self.looping_until_s
+        return (self.exited_s + keep_failed_s,)
 
     def listed(self, now_s: float, keep_failed_s: float) -> list[SourcedService]:
         """Return the instances that belong in the catalog now."""
-        is_over = now_s >= self.changes_at_s(keep_failed_s)
         if self.exited_s is None:
-            return self.services if is_over and not (self.is_dismissed or self.is_removed) else []
-        if is_over or not self.has_failed:
+            if now_s < self._stopping_until_s() or self.is_dismissed or self.is_removed:
+                return []
+            return self._looping_services() if now_s < self.looping_until_s else self.services
+        if now_s >= self.exited_s + keep_failed_s or not self.has_failed:
             return []
         # The labels' check ends, because Docker may give the address to another container.
         output = f"{_FAILED} {self.exit_code}"
         return [replace(it, status="critical", output=output, check=None) for it in self.services]
+
+    def _looping_services(self) -> list[SourcedService]:
+        """Return the instances as critical, except where a check tells whether they serve."""
+        if self.container and self.container.state.health_status:
+            return self.services
+        return [
+            it if it.check else replace(it, status="critical", output=_LOOPING)
+            for it in self.services
+        ]
 
     def _stopping_until_s(self) -> float:
         if self.container is None:

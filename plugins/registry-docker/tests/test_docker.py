@@ -165,6 +165,10 @@ def test_an_unusable_check_is_critical(labels: dict[str, str], reason: str) -> N
     assert reason in found.output
 
 
+def crashes(count: int, after_s: int) -> str:
+    return f"start read wait={after_s} die=1 " * count + "start read "
+
+
 @pytest.mark.parametrize(
     ("options", "story", "expected"),
     [
@@ -173,6 +177,17 @@ def test_an_unusable_check_is_critical(labels: dict[str, str], reason: str) -> N
         ({}, "die=1 destroy", ""),
         ({}, "die=1 start", "critical"),
         ({}, "die=1 start die=1 stop", ""),
+        ({}, crashes(2, 15), "passing"),
+        ({}, crashes(3, 15) + "wait=119", "critical"),
+        ({}, crashes(3, 15) + "wait=120", "passing"),
+        ({}, crashes(3, 15) + "wait=100 die=1 start read wait=100", "critical"),
+        ({}, crashes(3, 15) + crashes(1, 1), "critical"),
+        ({}, crashes(3, 15) + crashes(1, 120), "passing"),
+        ({}, crashes(3, 15) + "kill=15", ""),
+        ({}, crashes(3, 15) + "kill=15 die=143 stop start read", "passing"),
+        ({}, crashes(6, 1), "passing"),  # it has waited for its database
+        ({}, "healthy " + crashes(3, 15), "passing"),
+        ({"Env": ["SERVICE_CHECK_TCP=true"]}, crashes(3, 15), "passing"),
         ({}, "die=0", ""),
         ({}, "die=130", ""),
         ({}, "die=143", "critical"),
@@ -213,6 +228,9 @@ def test_a_failure_is_told_from_a_stop(options: Json, story: str, expected: str)
             now_s += int(value)
         elif action == "unseen-start":
             answer["State"]["StartedAt"] = datetime.fromtimestamp(now_s, UTC).isoformat()
+            running = msgspec.convert(answer, Container)
+        elif action == "healthy":
+            answer["State"]["Health"] = {"Status": "healthy"}
             running = msgspec.convert(answer, Container)
         elif action == "read":
             lifecycle.note_state(running, instances(answer), missed_events=False)
@@ -369,6 +387,15 @@ async def test_failures_outlast_the_agent_but_not_their_time(
         await listed(agent, web1="passing")
         docker.exit("web1", 1)
         await listed(agent)
+
+
+def test_the_end_of_a_loop_needs_no_event() -> None:
+    lifecycle = Lifecycle()
+    for now_s in (0, 20, 40):
+        lifecycle.note_event("start", {}, now_s)
+        lifecycle.note_event("die", {"exitCode": "1"}, now_s + 20)
+    lifecycle.note_state(msgspec.convert(web(1), Container), [], missed_events=False)
+    assert 180 in lifecycle.changes_at_s(3600)
 
 
 async def test_a_successor_ends_the_failure(docker: Docker) -> None:
