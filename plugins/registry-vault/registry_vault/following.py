@@ -27,6 +27,8 @@ from .vault import Metadata, ReadError, VaultUnavailable, Version, read_newest, 
 
 RENEW_INTERVAL_S: Final = 3600
 TAKEN_BACK: Final = ("failed", "unconfirmed", "aborted")
+#: The states that can still change. A replaced release can be taken back with its successor.
+UNSETTLED: Final = ("waiting", "running", "replaced")
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -76,8 +78,6 @@ class Follower:
 
     async def _release_if_new(self, path: FollowedPath, newest: Version) -> Finding | None:
         store = self._context.store
-        history = self._context.api.releases.as_client(path.token).history(path.application)
-        states = {each.release: each.state for each in await history}
         entry = await store.get(_key(path))
         last = msgspec.json.decode(entry.value, type=Record) if entry else None
         subject = f"Version {newest.metadata.version} of Vault's {path.name}"
@@ -88,13 +88,13 @@ class Follower:
                 "Write a new version, or take the path out of the plugin's settings.",
             )
         if last and newest.metadata == last.metadata:
-            record = msgspec.structs.replace(last, state=states.get(last.release, last.state))
+            record = await self._with_current_state(path, last)
         elif last and newest.metadata.created_time <= last.metadata.created_time:
             return _warning(
                 f"{subject} is older than the last version that was released to {path.target}.",
                 "To release its values, write them as a new version.",
             )
-        elif _is_other_rollout_running(states, last):
+        elif _is_other_rollout_running(await self._states(path), last):
             return _note(
                 f"{subject} waits for another rollout of {path.application}.",
                 f"Keep the old secrets valid. See `registry release status {path.application}`.",
@@ -111,6 +111,17 @@ class Follower:
                 "Keep the old secrets valid, and write a new version.",
             )
         return None
+
+    async def _with_current_state(self, path: FollowedPath, record: Record) -> Record:
+        if record.state not in UNSETTLED:
+            return record
+        states = await self._states(path)
+        return msgspec.structs.replace(record, state=states.get(record.release, record.state))
+
+    async def _states(self, path: FollowedPath) -> dict[int, str]:
+        """Return the state of each stored release of the path's application."""
+        history = self._context.api.releases.as_client(path.token).history(path.application)
+        return {each.release: each.state for each in await history}
 
     async def _release(
         self, path: FollowedPath, metadata: Metadata, fields: Mapping[str, object]

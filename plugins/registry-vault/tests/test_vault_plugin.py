@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -13,7 +14,8 @@ from registry_vault import following
 from registry_vault.settings import Settings
 from registry_vault.vault import ReadError, read_newest
 
-from registry.features.appconfig.releases import retention
+from registry.features.appconfig.releases import for_plugins, retention
+from registry.features.appconfig.releases.queries import ListReleases
 from registry.testing import free_ports
 from support.access.guarded import Guarded, guarded_agent, rules
 from support.agents.programs import LASTING, fleet_of
@@ -150,6 +152,24 @@ async def test_a_correction_does_not_wait_behind_queued_files(vault: Vault, tmp_
         await fleet.apply(files | {"web/default.yaml": "pool: 2"})
         vault.put("web", {"pin": "2"})
         await until(lambda: any(each.values == {"pin": "2"} for each in programs))
+
+
+async def test_the_history_is_not_read_while_nothing_is_new(
+    vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(following, "read_newest", looks := Mock(wraps=read_newest))
+    monkeypatch.setattr(for_plugins, "ListReleases", reads := Mock(wraps=ListReleases))
+
+    async def reads_after_a_whole_look() -> int:
+        wanted = looks.call_count + 2
+        await until(lambda: looks.call_count >= wanted)
+        return reads.call_count
+
+    vault.put("web", {"pin": "1"})
+    async with server(vault, tmp_path) as agent:
+        await agent.ok("PUT release/apply", body={"Files": FILES})
+        await serves(agent, pin="1")
+        assert 0 < await reads_after_a_whole_look() == await reads_after_a_whole_look()
 
 
 def test_an_absent_vault_is_named(vault: Vault) -> None:
