@@ -100,6 +100,13 @@ class PluginMetrics(Protocol):
     name, an infinite value, and a name that was used for another kind of metric.
     """
 
+    def describe(self, name: str, unit: str, meaning: str) -> None:
+        """Give a metric its `# HELP` line for Prometheus. Call it before the first value.
+
+        For example: `describe("sent", "messages", "Messages that the chat has accepted.")`.
+        """
+        ...
+
     def count(self, name: str, amount: float = 1, /, **labels: str) -> None:
         """Add an amount, which is not negative, to a counter."""
         ...

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Mapping
 from contextlib import suppress
 
+from registry.values.reporting.metric_specs import MetricKind, MetricSpec
 from registry.values.reporting.recorder import Recorder
 
 #: Most series per plugin; further series are dropped. Plugins and core share a few thousand.
@@ -40,11 +41,20 @@ class BufferedMetrics:
         #: The type of each metric. It must not change, or Prometheus would reject all metrics of
         #: the agent.
         self._kinds: dict[str, str] = {}
+        #: The unit and the meaning of each metric, until its next value tells its kind.
+        self._descriptions: dict[str, tuple[str, str]] = {}
+        self._specs: dict[str, MetricSpec] = {}
         self._counts: dict[_Series, float] = {}
         self._gauges: dict[_Series, float] = {}
         self._samples: list[tuple[_Series, float]] = []
         self._dropped = 0
         self._is_flush_due = False
+
+    def describe(self, name: str, unit: str, meaning: str) -> None:
+        _validate_names(name, {})
+        with self._lock:
+            if len(self._descriptions) < SERIES_MAX:
+                self._descriptions[name] = _encodable(unit), _encodable(meaning)
 
     def count(self, name: str, amount: float = 1, /, **labels: str) -> None:
         if not 0 <= amount < math.inf:
@@ -64,13 +74,13 @@ class BufferedMetrics:
         if not math.isfinite(value):
             raise ValueError(f"a sample of {name} cannot be {value}")
         with self._lock:
-            if series := self._admit("sample", name, labels):
+            if series := self._admit("summary", name, labels):
                 if len(self._samples) < SAMPLES_MAX:
                     self._samples.append((series, float(value)))
                 else:
                     self._dropped += 1
 
-    def _admit(self, kind: str, name: str, labels: Mapping[str, str]) -> _Series | None:
+    def _admit(self, kind: MetricKind, name: str, labels: Mapping[str, str]) -> _Series | None:
         """Return the series, or None if the plugin has too many. Schedules a flush."""
         series = name, tuple(sorted((key, _label_text(text)) for key, text in labels.items()))
         if series not in self._series:
@@ -86,6 +96,8 @@ class BufferedMetrics:
             return None
         self._series.add(series)
         self._kinds[_exported(name)] = kind
+        if description := self._descriptions.pop(name, None):
+            self._specs[name] = MetricSpec(f"plugins.{self._plugin}.{name}", kind, *description)
         return series
 
     def _flush(self) -> None:
@@ -93,11 +105,14 @@ class BufferedMetrics:
             counts = self._counts
             gauges = self._gauges
             samples = self._samples
+            specs = self._specs
+            self._specs = {}
             self._counts = {}
             self._gauges = {}
             self._samples = []
             dropped, self._dropped, self._is_flush_due = self._dropped, 0, False
         recorder = self._recorder
+        recorder.describe(specs.values())
         for record, values in (
             (recorder.count, counts.items()),
             (recorder.gauge, gauges.items()),
@@ -124,5 +139,9 @@ def _exported(name: str) -> str:
 
 
 def _label_text(text: object) -> str:
-    """Cut the value of a label, and replace what UTF-8 cannot encode."""
-    return str(text)[:LABEL_CHARACTERS_MAX].encode("utf-8", "replace").decode()
+    return _encodable(str(text)[:LABEL_CHARACTERS_MAX])
+
+
+def _encodable(text: str) -> str:
+    """Replace what UTF-8 cannot encode."""
+    return text.encode("utf-8", "replace").decode()

@@ -94,6 +94,12 @@ def registry_permissions() -> list[Rule]:
 
 @hookimpl
 async def registry_start(context: PluginContext) -> Schedule:
+    context.metrics.describe("saved", "backups", "Backups that were saved.")
+    context.metrics.describe("failed", "backups", "Backups that failed.")
+    context.metrics.describe("deleted", "backups", "Old backups that were deleted.")
+    context.metrics.describe("duration_ms", "ms", "The time to save a backup.")
+    context.metrics.describe("last_success_timestamp_s", "s", "The Unix time of the last backup.")
+    context.metrics.describe("last_size_bytes", "bytes", "The size of the last backup.")
     return Schedule(context)
 
 

@@ -59,6 +59,12 @@ def registry_server_protocols() -> list[ServerProtocol]:
 
 @hookimpl
 async def registry_start(context: PluginContext[Settings]) -> None:
+    context.metrics.describe("calls", "calls", "Calls from Consul's agents.")
+    context.metrics.describe("call_errors", "calls", "Calls from Consul's agents that failed.")
+    context.metrics.describe(
+        "accepted", "connections", "Connections accepted from Consul's agents."
+    )
+    context.metrics.describe("connections", "connections", "Open connections from Consul's agents.")
     if context.is_server and context.settings.bridge and (gap := _missing(context.config)):
         context.logger.warning(
             "any host that reaches the server port can read and change the cluster, because the"

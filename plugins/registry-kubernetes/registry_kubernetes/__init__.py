@@ -40,7 +40,8 @@ def registry_permissions() -> list[Rule]:
 
 
 @hookimpl
-async def registry_start() -> asyncio.Event:
+async def registry_start(context: PluginContext) -> asyncio.Event:
+    context.metrics.describe("api_errors", "errors", "Failed requests to the Kubernetes API.")
     return asyncio.Event()  # set when the settings change
 
 

@@ -52,6 +52,8 @@ class Refresher:
         self._api = context.api
         self._slots = asyncio.Semaphore(ALL_AT_ONCE)
         self._transport = httpx.AsyncHTTPTransport(limits=httpx.Limits(max_keepalive_connections=0))
+        context.metrics.describe("requests", "requests", "Refresh requests sent to instances.")
+        context.metrics.describe("failures", "attempts", "Failed attempts to refresh an instance.")
 
     async def run(self) -> None:
         async with self._transport:

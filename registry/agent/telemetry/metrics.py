@@ -218,7 +218,7 @@ class Metrics:
             table[self.with_host(name)] = spec
 
     def spec_of(self, name: str) -> MetricSpec | None:
-        """Return the description of a metric by its full name. A plugin's metric has none."""
+        """Return the description of a metric by its full name, or None if it has none."""
         matches = (spec for stem, spec in self._patterns.items() if name.startswith(stem))
         return self._specs.get(name) or next(matches, None)
 

@@ -57,8 +57,11 @@ def render_process(values: Mapping[str, float]) -> str:
 
 
 def _head(name: str, kind: str, spec: MetricSpec | None) -> list[str]:
-    described = [f"# HELP {name} {spec.meaning} Unit: {spec.unit}."] if spec else []
-    return [*described, f"# TYPE {name} {kind}"]
+    type_line = f"# TYPE {name} {kind}"
+    if spec is None:
+        return [type_line]
+    text = f"{spec.meaning} Unit: {spec.unit}.".replace("\\", r"\\").replace("\n", r"\n")
+    return [f"# HELP {name} {text}", type_line]
 
 
 def _summary(name: str, labels: MetricLabels, row: Aggregate) -> list[str]:

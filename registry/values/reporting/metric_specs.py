@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from typing import Literal, NamedTuple
 
+MetricKind = Literal["gauge", "counter", "summary"]
+
 
 class MetricSpec(NamedTuple):
     name: str  # without the prefix; a final word in capitals is a placeholder
-    kind: Literal["gauge", "counter", "summary"]
+    kind: MetricKind
     unit: str
     meaning: str  # Prometheus shows it alone, so it must not refer to a neighbour
     labels: tuple[str, ...] = ()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
+
+from registry.values.reporting.metric_specs import MetricSpec
 
 
 class Adder(Protocol):
@@ -23,6 +25,7 @@ class Recorder(Protocol):
     def gauge(self, name: str, value: float, **labels: str) -> None: ...
     def counter(self, name: str, **labels: str) -> Adder: ...
     def timer(self, name: str, **labels: str) -> Adder: ...
+    def describe(self, specs: Iterable[MetricSpec]) -> None: ...
 
 
 class NullRecorder:
@@ -32,6 +35,9 @@ class NullRecorder:
         """Do nothing."""
 
     def sample(self, name: str, value: float, **labels: str) -> None:
+        """Do nothing."""
+
+    def describe(self, specs: Iterable[MetricSpec]) -> None:
         """Do nothing."""
 
     def add(self, value: float) -> None:

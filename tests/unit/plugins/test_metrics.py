@@ -38,6 +38,18 @@ async def test_values_have_the_prefix_of_the_plugin() -> None:
     } <= set(await exported(record))
 
 
+async def test_a_description_becomes_one_help_line() -> None:
+    metrics = Metrics()
+    buffered = BufferedMetrics("my-plugin", metrics)
+    buffered.describe("sent", "messages", "Sent to\nC:\\chat.")
+    buffered.count("sent")
+    buffered.count("other")
+    await asyncio.sleep(0)
+    assert [line for line in render(metrics).splitlines() if "HELP consul_plugins" in line] == [
+        r"# HELP consul_plugins_my_plugin_sent Sent to\nC:\\chat. Unit: messages."
+    ]
+
+
 async def test_series_beyond_the_limit_are_dropped_and_counted() -> None:
     def record(metrics: BufferedMetrics) -> None:
         for number in [*range(SERIES_MAX + 10), 0]:
