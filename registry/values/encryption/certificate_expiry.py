@@ -64,7 +64,8 @@ def expiry_findings(members: Iterable[Member], now_s: float) -> list[Finding]:
             check="certificates",
             severity="critical" if each.at_s <= now_s else "warning",
             text=f"{each.describe(now_s)}.",
-            remedy="Run `registry rotate certificates` where you ran `registry init`. In other "
+            remedy="Run `registry rotate certificates` where you ran `registry init`. With the "
+            'Helm chart, follow "Renew the certificates" in `registry docs kubernetes`. In other '
             "clusters, replace the file and reload the agent.",
             node=each.node,
             is_public=True,
