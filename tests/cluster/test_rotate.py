@@ -436,7 +436,7 @@ def expire(site: Hosts, stem: str) -> None:
 
 
 def test_a_renewal_replaces_only_expired_certificates(
-    site: Hosts, monkeypatch: pytest.MonkeyPatch
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
     secrets = site.files.secrets()
     expire(site, "hosts/a/server")
@@ -445,23 +445,38 @@ def test_a_renewal_replaces_only_expired_certificates(
     with pytest.raises(AgentUnreachable, match=r"expired.*rotate certificates"):
         site.admin().get("/v1/status/leader")
     site.unreachable = "a"
-    assert site.rotate("certificates", "-wait=0s") == 1
+    assert site.rotate("certificates", "-force", "-wait=0s") == 1
     site.unreachable = ""
     deployed = []
 
     def deploy(rotation: Rotation, folder: Path) -> None:
-        deployed.append({each.name for each in folder.iterdir()})
+        deployed.append(folder)
         site.deploy(folder)
 
     monkeypatch.setattr(Rotation, "_run_deploy", deploy)
-    assert site.rotate("certificates") == 0
+    assert (site.rotate("certificates"), deployed) == (1, [])
+    assert "add -force" in capsys.readouterr().err
+    assert site.rotate("certificates", "-force") == 0
     site.works()
     assert site.rotate("certificates") == 0
-    assert deployed == [{"ca.pem", "server.pem", "server-key.pem"}]
+    assert deployed == [site.files.hosts / "a"]
     assert site.files.secrets() == secrets
 
 
-def test_a_renewal_in_the_last_year_extends_the_authority_on_all_hosts(site: Hosts) -> None:
+@pytest.mark.parametrize("missed", ["secrets", "gossip"])
+def test_a_renewal_deploys_no_outdated_key(site: Hosts, capsys: Output, missed: str) -> None:
+    shutil.copytree(site.files.path, copy := site.root / "copy", ignore=lambda *_: ["data"])
+    assert site.rotate(missed) == 0
+    shutil.copytree(copy, site.files.path, dirs_exist_ok=True)
+    expire(site, "hosts/a/server")  # only in the directory
+    assert site.rotate("certificates") == 1
+    assert f"lacks the {missed} key" in capsys.readouterr().err
+    site.works()
+
+
+def test_a_renewal_in_the_last_year_extends_the_authority_on_all_hosts(
+    site: Hosts, capsys: Output
+) -> None:
     site.add("client", "web")
     site.works()
     former = site.files.authority()
@@ -470,7 +485,14 @@ def test_a_renewal_in_the_last_year_extends_the_authority_on_all_hosts(site: Hos
     with pytest.MonkeyPatch.context() as patch:
         for module in ("cli.rotate.renewal", "runtime.certificates"):
             patch.setattr(f"registry.{module}.datetime", Mock(now=lambda zone: later))
+        for name in ("a", "web"):
+            site.unreachable = name
+            assert site.rotate("certificates", "-wait=0s") == site.rotate("secrets") == 1
+            assert "First finish `registry rotate certificates" in capsys.readouterr().err
+            assert not list(site.files.admin.rglob("server-key.pem"))
+        site.unreachable = ""
         assert site.rotate("certificates") == 0
+    assert site.rotate("secrets") == 0
     for name in ("web/ca.pem", "a/ca.pem", "a/server.pem"):
         end = directory.read_certificate(site.root / name).not_valid_after_utc
         assert end == later + timedelta(days=5 * 365), name

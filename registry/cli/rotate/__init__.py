@@ -5,5 +5,5 @@ Agents that are one step apart work together, and a step begins only when every 
 the one before. So a rotation can stop anywhere. It never goes back.
 
 `gossip.py`, `secrets.py` and `authority.py` have the steps. `rotation.py` stores the progress and
-the files, and `agents.py` asks the cluster. `renewal.py` only renews certificates, in one step.
+the files, and `agents.py` asks the cluster. `renewal.py` only renews certificates.
 """

@@ -93,8 +93,9 @@ def _begin(rotation: Rotation, *, others_are_gone: bool) -> None:
 
     def is_ready() -> Behind:
         refusal = (
-            f"Other datacenters depend on this authority. To renew it, run `{PROGRAM} rotate "
-            f"certificates`. To replace it, {_BY_HAND}"
+            f"Other datacenters depend on this authority. If it expires, run `{PROGRAM} rotate "
+            'certificates` for each datacenter. To replace it, follow "Replace the certificate '
+            f'authority" in `{PROGRAM} docs datacenters`'
         )
         rotation.agents.validate_alone(refusal, others_are_gone=others_are_gone)
         return running()

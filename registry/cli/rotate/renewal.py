@@ -1,14 +1,15 @@
 """`rotate certificates`: renews the certificates of `init`, and keeps the authority's key.
 
-Nobody has to trust a new key, so each datacenter can do this alone. It must also work when expired
-certificates have stopped the cluster. So it takes no lock in the cluster, and deploys only
-certificates, because it cannot check whether the other files are outdated. It stores no progress:
-each run renews what is due, and deploys what the agents lack.
+1. In the directory, extend the authority if it ends soon, and renew the certificates.
+2. Deploy to the servers. This must work when expired certificates have stopped the cluster, so it
+   takes no lock in the cluster, and reads the servers' certificates from TLS handshakes.
+3. If the authority was extended, deploy to the other agents too.
+
+No agent has to trust a new key, so each datacenter can do this alone.
 """
 
 from __future__ import annotations
 
-import shutil
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -27,6 +28,7 @@ from registry.cli.responses import decode
 from registry.cli.rotate.agents import Behind
 from registry.cli.rotate.authority import renewed_files, trusting_files
 from registry.cli.rotate.rotation import FLAGS, Rotation, open_directory
+from registry.cli.rotate.staleness import validate_gossip_key, validate_secrets_keys
 from registry.cli.tls.create import AUTHORITY_DAYS
 from registry.runtime.certificates import (
     certificates_in,
@@ -35,17 +37,27 @@ from registry.runtime.certificates import (
     fingerprint_of,
     read_certificate_files,
 )
+from registry.values.text.goflags import switch
 
 #: An authority is extended only in its last year, because all hosts then need the new file.
 _EXTENDED_WITHIN = timedelta(days=365)
 
+_KIND = "certificates"
 _HANDSHAKE_S = 10.0
-_DEPLOYED_FILES = ("ca.pem", "server.pem", "server-key.pem")
+_UNCOMPARED = (
+    "A server's certificate has expired, so the directory cannot be compared with the cluster. An "
+    "old copy would erase newer keys: make sure that this is the directory of your last rotation"
+)
 _OUTDATED = "has not loaded the renewed files"
 _BY_HAND = f"replace the files with those of `{PROGRAM} tls cert create`, and reload the agents"
 
 
-@command("rotate certificates [options]", *FLAGS, http="")
+@command(
+    "rotate certificates [options]",
+    *FLAGS,
+    switch("force", "Run -deploy although expired servers cannot confirm that -dir is current."),
+    http="",
+)
 def rotate_certificates(call: Invocation) -> None:
     """Renews the certificates of `init`, also expired ones, without a restart.
 
@@ -54,20 +66,34 @@ def rotate_certificates(call: Invocation) -> None:
     interrupted, run it again.
     """
     call.validate_argument_count(0)
-    with open_directory(call, "certificates", _BY_HAND) as rotation:
+    with open_directory(call, _KIND, _BY_HAND) as rotation:
         directory = rotation.directory
-        _served_certificates(directory)  # refuses an outdated directory before any file changes
+        served = _served_certificates(directory)
+        _validate_issuers(directory, served)
+        has_expired = any(it.not_valid_after_utc < datetime.now(UTC) for it in served.values())
+        if has_expired and call["deploy"] and not call["force"]:
+            raise CommandError(f"{_UNCOMPARED}, and add -force")
+
         _extend_authority(rotation)
         rotation.write(partial(_due_files, rotation))
-        servers = partial(_outdated_servers, rotation)
-        _deploy_until(rotation, "all servers have their certificates", servers)
+        if has_expired:
+            warn(f"Warning! {_UNCOMPARED}.")
+        else:
+            rotation.agents.until("the directory is current", partial(_validate_keys, rotation))
+
+        _deploy(
+            rotation, "all servers have their certificates", partial(_outdated_servers, rotation)
+        )
         rotation.agents.until("there is a leader", partial(_missing_leader, rotation))
-        _deploy_authority(rotation)
+        if directory.rotation_file(_KIND).exists():
+            _deploy(rotation, "all agents have the authority", _authority_check(rotation))
+            directory.rotation_file(_KIND).unlink()
     end = directory.authority().not_valid_after_utc.date()
     print(f"The certificates are valid until {end}. Back up {directory.path} again.")
 
 
 def _extend_authority(rotation: Rotation) -> None:
+    """Extend the authority if it is due. The rotation's file then exists until step 3 is done."""
     directory = rotation.directory
     former = directory.authority()
     is_due = former.not_valid_after_utc < datetime.now(UTC) + _EXTENDED_WITHIN
@@ -76,7 +102,8 @@ def _extend_authority(rotation: Rotation) -> None:
         return
     key = directory.secrets().authority_key
     change = {fingerprint_of(former): extended_authority(former, key, timedelta(AUTHORITY_DAYS))}
-    rotation.write(partial(trusting_files, rotation, lambda trusted: trusted | change))
+    unfinished = {directory.rotation_file(_KIND): "{}"}
+    rotation.write(lambda: unfinished | trusting_files(rotation, lambda trusted: trusted | change))
     warn(
         "The authority is extended. Other clients of the HTTPS API, such as Prometheus, need the "
         f"new {directory.admin / SECRET_FILES.authority}: their copy is valid only until "
@@ -94,28 +121,37 @@ def _due_files(rotation: Rotation) -> dict[Path, str]:
 
 
 def _served_certificates(directory: ClusterDirectory) -> dict[str, Certificate]:
-    """Return the certificate of each server that answers, also if it has expired.
-
-    Raises `CommandError` if none of the directory's authorities has signed it.
-    """
-    path = directory.admin / SECRET_FILES.authority
-    trusted = list(read_certificate_files([path]))
+    """Return the certificate of each server that answers, also if it has expired."""
     served = {}
     for server in directory.cluster().servers:
         with suppress(OSError):
             text = ssl.get_server_certificate((server.address, HTTPS_PORT), timeout=_HANDSHAKE_S)
             [served[server.name]] = certificates_in(text.encode())
+    return served
+
+
+def _validate_issuers(directory: ClusterDirectory, served: dict[str, Certificate]) -> None:
+    """Compare by signature, because an extended authority has another fingerprint."""
+    path = directory.admin / SECRET_FILES.authority
+    trusted = list(read_certificate_files([path]))
     for name, certificate in served.items():
         if chain_of(certificate, trusted)[-1] not in trusted:
             raise CommandError(
                 f"{path} has not signed the certificate of {name}. Use the directory of the last "
                 f"`{PROGRAM} rotate ca`"
             )
-    return served
+
+
+def _validate_keys(rotation: Rotation) -> Behind:
+    agents = rotation.agents
+    validate_secrets_keys(agents, rotation.hosts(only_servers=True).values())
+    validate_gossip_key(agents, agents.fingerprints(), rotation.hosts().values())
+    return {}
 
 
 def _outdated_servers(rotation: Rotation) -> Behind:
     served = _served_certificates(rotation.directory)
+    _validate_issuers(rotation.directory, served)  # a server may have started meanwhile
     behind = {}
     for name, folder in rotation.hosts(only_servers=True).items():
         if name not in served:
@@ -130,12 +166,9 @@ def _missing_leader(rotation: Rotation) -> Behind:
     return {} if leader else {"the cluster": "has no leader"}
 
 
-def _deploy_authority(rotation: Rotation) -> None:
-    """If this run or an earlier run has extended the authority, bring it to all agents."""
-    authority = rotation.directory.authority()
-    if (authority.not_valid_after_utc - authority.not_valid_before_utc).days <= AUTHORITY_DAYS:
-        return
-    wanted = fingerprint_of(authority)
+def _authority_check(rotation: Rotation) -> Callable[[], Behind]:
+    """Return a function that lists the agents without the extended authority."""
+    wanted = fingerprint_of(rotation.directory.authority())
     hosts = rotation.hosts()
 
     def error(agent: FingerprintsObject) -> str | None:
@@ -143,32 +176,22 @@ def _deploy_authority(rotation: Rotation) -> None:
             return None
         return _OUTDATED if agent.node in hosts else "is not in hosts/: update its ca_file"
 
-    _deploy_until(rotation, "all agents have the authority", rotation.by_fingerprints(error))
+    return rotation.by_fingerprints(error)
 
 
-def _deploy_until(rotation: Rotation, goal: str, check: Callable[[], Behind]) -> None:
-    """Like `Agents.until`, but deploy the certificates once to each outdated host."""
-    outbox = rotation.directory.admin / "renewed"
+def _deploy(rotation: Rotation, goal: str, check: Callable[[], Behind]) -> None:
+    """Deploy once to each outdated host, and wait until `check` passes.
+
+    Hosts that are down are left out, because a failed `-deploy` would hold up the other hosts.
+    """
     deployed: set[str] = set()
 
     def deploy_and_check() -> Behind:
         behind = check()
-        due = sorted(name for name in behind.keys() - deployed if behind[name] == _OUTDATED)
-        if not due:
-            return behind
-        outbox.mkdir(mode=0o700, exist_ok=True)
-        for name in due:
-            _copy_certificates(rotation.directory.hosts / name, outbox / name)
-        rotation.deploy([outbox / name for name in due])
-        deployed.update(due)
-        return check()
+        if due := {name for name, reason in behind.items() if reason == _OUTDATED} - deployed:
+            rotation.deploy([rotation.directory.hosts / name for name in sorted(due)])
+            deployed.update(due)
+            behind = check()
+        return behind
 
     rotation.agents.until(goal, deploy_and_check)
-    shutil.rmtree(outbox, ignore_errors=True)
-
-
-def _copy_certificates(source: Path, target: Path) -> None:
-    target.mkdir(mode=0o700, exist_ok=True)
-    for name in _DEPLOYED_FILES:
-        if (source / name).exists():
-            shutil.copy(source / name, target)

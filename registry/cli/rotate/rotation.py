@@ -15,7 +15,7 @@ import msgspec
 import psutil
 
 from registry.api_objects.keys import FingerprintsObject
-from registry.cli.command import CommandError, Invocation
+from registry.cli.command import PROGRAM, CommandError, Invocation
 from registry.cli.init.cluster import CONFIG_DIR
 from registry.cli.init.command import DEFAULT_DIRECTORY
 from registry.cli.init.directory import SHARED_TOKENS, ClusterDirectory, read_json
@@ -25,7 +25,8 @@ from registry.cli.rotate.agents import ABSENT, ANSWER_S, SILENT, WAIT, Agents, B
 from registry.cli.rotate.lock import cluster_lock
 from registry.cli.rotate.staleness import (
     agent_config,
-    validate_gossip_and_authority,
+    validate_authority,
+    validate_gossip_key,
     validate_lifetimes,
     validate_secrets_keys,
 )
@@ -129,7 +130,9 @@ class Rotation:
         """
         if with_secrets:
             validate_secrets_keys(self.agents, self.hosts(only_servers=True).values())
-        validate_gossip_and_authority(self.agents, self.hosts().values())
+        answers = self.agents.fingerprints()
+        validate_authority(answers, self.hosts().values())
+        validate_gossip_key(self.agents, answers, self.hosts().values())
 
     def deploy_until(self, goal: str, check: Callable[[], Behind]) -> None:
         """Like `Agents.until`, but also deploy the files to each host that has not confirmed."""
@@ -152,12 +155,12 @@ class Rotation:
         self.agents.until(goal, deploy_and_check)
 
     def deploy(self, folders: Sequence[Path]) -> None:
-        """Deploy sibling folders, each named after its host, or print how to do that."""
+        """Deploy these folders of `hosts/`, or print how to do that."""
         if self._deploy or self._servers[0].is_local:
             for folder in folders:
                 (self._run_deploy if self._deploy else self._reload)(folder)
             return
-        copy = f"scp -p {shlex.quote(str(folders[0].parent))}/$h/* root@$h:{CONFIG_DIR}/"
+        copy = f"scp -p {shlex.quote(str(self.directory.hosts))}/$h/* root@$h:{CONFIG_DIR}/"
         reload = f"ssh root@$h 'chown -R registry: {CONFIG_DIR} && systemctl reload registry'"
         loop = f"for h in {' '.join(each.name for each in folders)}; do {copy} && {reload}; done"
         print(f"\nRun in another terminal, or use -deploy:\n\n    {loop}\n", flush=True)
@@ -171,7 +174,7 @@ class Rotation:
             )
 
     def _reload(self, folder: Path) -> None:
-        config = agent_config(self.directory.hosts / folder.name)
+        config = agent_config(folder)
         host = config.get("client_addr", "127.0.0.1")
         address = f"http://[{host}]:8500" if ":" in host else f"http://{host}:8500"
         token_file = self.directory.client_settings(self._servers[0]).token_file
@@ -233,6 +236,9 @@ def open_directory(call: Invocation, kind: str, otherwise: str) -> Iterator[Rota
 def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotation]:
     """Like `open_directory`, but also lock the cluster, and refuse an outdated directory."""
     with open_directory(call, kind, otherwise) as rotation:
+        if rotation.directory.rotation_file("certificates").exists():
+            path = rotation.directory.path
+            raise CommandError(f"First finish `{PROGRAM} rotate certificates -dir={path}`")
         validate_lifetimes(rotation.certificate_paths())
 
         def is_current() -> Behind:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from registry.api_objects.keys import FingerprintsObject
 from registry.cli.command import PROGRAM, CommandError
 from registry.cli.init.directory import read_json
 from registry.cli.rotate.agents import Agents
@@ -39,14 +40,19 @@ def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
             raise _stale(path, f"the secrets key {lacking}")
 
 
-def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None:
-    answers = [each for each in agents.fingerprints() if each.answered]
-    issuers = {each.issuer for each in answers} - {""}
-    in_files = {each.gossip_key for each in answers} - {""}
-    changing: dict[str, Path] = {}
+def validate_authority(answers: Iterable[FingerprintsObject], hosts: Iterable[Path]) -> None:
+    issuers = {each.issuer for each in answers if each.answered} - {""}
     for folder in hosts:
         if issuers - by_fingerprint((folder / "ca.pem").read_text()).keys():
             raise _stale(folder / "ca.pem", "the authority")
+
+
+def validate_gossip_key(
+    agents: Agents, answers: Iterable[FingerprintsObject], hosts: Iterable[Path]
+) -> None:
+    in_files = {each.gossip_key for each in answers if each.answered} - {""}
+    changing: dict[str, Path] = {}
+    for folder in hosts:
         key, path = agent_config(folder).get("encrypt", ""), folder / "agent.json"
         with suppress(ValueError, TypeError):  # an invalid key is reported below
             if in_files <= {fingerprint(b64decode(key))}:

@@ -222,7 +222,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release unset": (f"format m profile detach {TERMS}", SERVER_FLAGS),
     "release wait": ("app commit format repository timeout", SERVER_FLAGS),
     "reload": ("", CLIENT_FLAGS),
-    "rotate certificates": ("deploy dir wait", set()),
+    "rotate certificates": ("deploy dir force wait", set()),
     "rotate ca": ("deploy dir keep-old only-datacenter wait", set()),
     "rotate gossip": ("deploy dir key-file only-datacenter wait", CLIENT_FLAGS),
     "rotate secrets": ("deploy dir reencrypt restore-key wait", CLIENT_FLAGS),
