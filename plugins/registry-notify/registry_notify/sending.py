@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+import re
 import time
 from contextlib import suppress
 
@@ -27,6 +28,8 @@ UNAVAILABLE = (429, 502, 503, 504)
 
 #: Event -> Apprise's notification type, which chats show as a colour or an icon.
 APPRISE_TYPES = {"down": "failure", "back": "success", "rolled-back": "warning"}
+#: Apprise gives the HTTP status only at the end of a warning, whose other text may be secret.
+APPRISE_STATUS = re.compile(r"error=([345][0-9]{2})\.?$")
 
 
 class DeliveryFailed(Exception):
@@ -90,13 +93,17 @@ async def _finish_one(
 
 
 async def _send_with_apprise(context: PluginContext[Settings], message: Message) -> None:
-    def send() -> bool:
+    def send() -> None:
         kind = APPRISE_TYPES.get(message.event, "info")
         sender = apprise_for(context.settings.url)
-        return bool(sender.notify(message.text, notify_type=kind, body_format="text"))
-
-    if not await asyncio.to_thread(send):
+        if result := sender.notify(message.text, notify_type=kind, body_format="text"):
+            return
+        for entry in result.logs():
+            if status := APPRISE_STATUS.search(entry.message):
+                raise Refused(f"the receiver answered {status[1]}")
         raise Refused("Apprise could not send; try `apprise -vv -b test URL`")
+
+    await asyncio.to_thread(send)
 
 
 async def _send_signed(context: PluginContext[Settings], message: Message) -> None:

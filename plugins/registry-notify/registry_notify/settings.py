@@ -51,5 +51,7 @@ def apprise_for(url: str) -> Apprise:
     """Return a sender for the URL. It is empty if Apprise does not understand the URL."""
     from apprise import Apprise  # imported here: only agents with settings need it
 
-    logging.getLogger("apprise").disabled = True  # its log can quote the secret URL
+    logger = logging.getLogger("apprise")
+    logger.propagate = False  # its log can quote the secret URL
+    logger.setLevel(logging.WARNING)  # a failed result needs the warnings for its HTTP status
     return Apprise(url)

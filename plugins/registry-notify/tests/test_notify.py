@@ -22,6 +22,7 @@ from registry_notify.messages import Message
 from registry.errors import ConfigError
 from registry.plugin_api import Backoff
 from registry.plugins import supervisor
+from registry.testing import free_ports
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
 from support.access.guarded import ROOT, Guarded, guarded_agent
@@ -319,16 +320,28 @@ def test_an_outage_that_ends_between_two_attempts_loses_nothing() -> None:
     assert (accepted, backlog.sent) == ([recovery, alarm, recovery], 2)
 
 
-async def test_apprise_sends_the_text_and_retries(chat: Chat) -> None:
+async def test_apprise_sends_the_text_and_retries(
+    chat: Chat, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "apprise")
     chat.status = 503
     section = {"settings": {"notify": {"url": f"json://{chat.stub.address}/{KEY}", "wait_s": 0.1}}}
     async with notifying(section) as agent:
         await put(agent, "@all", "n1", "passing", "critical")
-        await until(lambda: "Apprise could not send" in str(agent.agent.report("notify")))
+        await until(lambda: "the receiver answered 503" in caplog.text)
+        await agent.until(FINDINGS, lambda it: "notify (the receiver answered 503)" in str(it))
+        assert KEY not in str(agent.agent.report("notify")) + caplog.text
         chat.status = 200
         await until(lambda: chat.messages)
     text = 'dc1: @\u200ball is down: "ready" fails on n1'
     assert [(each["type"], each["message"]) for each in chat.messages] == [("failure", text)]
+
+
+async def test_apprise_names_no_status_without_an_answer() -> None:
+    url = f"json://127.0.0.1:{free_ports(1)[0]}/{KEY}"
+    async with notifying({"settings": {"notify": {"url": url, "wait_s": 0.05}}}) as agent:
+        await put(agent, "web", "n1", "passing", "critical")
+        await until(lambda: "Apprise could not send" in str(agent.agent.report("notify")))
 
 
 @pytest.mark.parametrize(
