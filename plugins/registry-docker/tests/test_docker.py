@@ -185,6 +185,7 @@ def crashes(count: int, after_s: int) -> str:
         ({}, crashes(3, 15) + crashes(1, 120), "passing"),
         ({}, crashes(3, 15) + "kill=15", ""),
         ({}, crashes(3, 15) + "kill=15 die=143 stop start read", "passing"),
+        ({}, crashes(6, 15).replace("die=1", "die=0"), "passing"),  # it exits by design
         ({}, crashes(6, 1), "passing"),  # it has waited for its database
         ({}, "healthy " + crashes(3, 15), "passing"),
         ({"Env": ["SERVICE_CHECK_TCP=true"]}, crashes(3, 15), "passing"),
