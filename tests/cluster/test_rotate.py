@@ -463,6 +463,26 @@ def test_a_renewal_replaces_only_expired_certificates(
     assert site.files.secrets() == secrets
 
 
+def test_the_renewal_that_status_names_copies_no_secrets_key(
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    expire(site, "hosts/a/server")
+    site.deploy(site.files.hosts / "a")
+
+    def remedies() -> list[str]:
+        findings = site.client("a").get("/v1/operator/findings").json()
+        return [each["Remedy"] for each in findings if each["Check"] == "certificates"]
+
+    wait_until(remedies, "the finding")
+    _, *words = remedies()[0].split("`")[1].replace("DIR", str(site.files.path)).split()
+    with monkeypatch.context() as patch:
+        patch.setattr("registry.cli.init.cluster.Host.is_local", False)
+        assert main([*words, "-wait=0s"]) == 1
+    assert "/$h/*.pem root@" in capsys.readouterr().out
+    site.deploy(site.files.hosts / "a")
+    assert main(words) == 0
+
+
 @pytest.mark.parametrize("missed", ["secrets", "gossip"])
 def test_a_renewal_deploys_no_outdated_key(site: Hosts, capsys: Output, missed: str) -> None:
     shutil.copytree(site.files.path, copy := site.root / "copy", ignore=lambda *_: ["data"])

@@ -43,7 +43,7 @@ ISSUED_WARNING_PART = 1 / 4
 REPEAT_S_MIN, REPEAT_S_MAX = 10, DAY_S
 EXPIRED_REPEAT_S = 600
 
-_REPLACE = "run `registry rotate certificates`, or replace the file and reload the agent"
+_REPLACE = "run `registry rotate certificates -dir=DIR`, or replace the file and reload the agent"
 _NOT_RENEWED = "auto_encrypt has not renewed it: check the servers and the agent token"
 
 

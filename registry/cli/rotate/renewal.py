@@ -45,8 +45,9 @@ _EXTENDED_WITHIN = timedelta(days=365)
 _KIND = "certificates"
 _HANDSHAKE_S = 10.0
 _UNCOMPARED = (
-    "A server's certificate has expired, so the directory cannot be compared with the cluster. An "
-    "old copy would erase newer keys: make sure that this is the directory of your last rotation"
+    "A server's certificate has expired, so -dir cannot be compared with the cluster. With "
+    "an old copy, -deploy would erase newer keys. Leave out -deploy to copy only certificates, or "
+    "add -force if this is the directory of your last rotation"
 )
 _OUTDATED = "has not loaded the renewed files"
 _BY_HAND = f"replace the files with those of `{PROGRAM} tls cert create`, and reload the agents"
@@ -55,7 +56,7 @@ _BY_HAND = f"replace the files with those of `{PROGRAM} tls cert create`, and re
 @command(
     "rotate certificates [options]",
     *FLAGS,
-    switch("force", "Run -deploy although expired servers cannot confirm that -dir is current."),
+    switch("force", "Run -deploy without checking that -dir has the keys of the cluster."),
     http="",
 )
 def rotate_certificates(call: Invocation) -> None:
@@ -71,14 +72,13 @@ def rotate_certificates(call: Invocation) -> None:
         served = _served_certificates(directory)
         _validate_issuers(directory, served)
         has_expired = any(it.not_valid_after_utc < datetime.now(UTC) for it in served.values())
-        if has_expired and call["deploy"] and not call["force"]:
-            raise CommandError(f"{_UNCOMPARED}, and add -force")
+        must_compare = call["deploy"] and not call["force"]  # -deploy copies the other keys too
+        if must_compare and has_expired:
+            raise CommandError(_UNCOMPARED)
 
         _extend_authority(rotation)
         rotation.write(partial(_due_files, rotation))
-        if has_expired:
-            warn(f"Warning! {_UNCOMPARED}.")
-        else:
+        if must_compare:  # only now, because the command's own certificate may have expired
             rotation.agents.until("the directory is current", partial(_validate_keys, rotation))
 
         _deploy(
@@ -189,7 +189,7 @@ def _deploy(rotation: Rotation, goal: str, check: Callable[[], Behind]) -> None:
     def deploy_and_check() -> Behind:
         behind = check()
         if due := {name for name, reason in behind.items() if reason == _OUTDATED} - deployed:
-            rotation.deploy([rotation.directory.hosts / name for name in sorted(due)])
+            rotation.deploy([rotation.directory.hosts / name for name in sorted(due)], "*.pem")
             deployed.update(due)
             behind = check()
         return behind

@@ -154,13 +154,14 @@ class Rotation:
 
         self.agents.until(goal, deploy_and_check)
 
-    def deploy(self, folders: Sequence[Path]) -> None:
-        """Deploy these folders of `hosts/`, or print how to do that."""
+    def deploy(self, folders: Sequence[Path], pattern: str = "*") -> None:
+        """Deploy these folders of `hosts/`, or print how to copy their files that match."""
         if self._deploy or self._servers[0].is_local:
             for folder in folders:
                 (self._run_deploy if self._deploy else self._reload)(folder)
             return
-        copy = f"scp -p {shlex.quote(str(self.directory.hosts))}/$h/* root@$h:{CONFIG_DIR}/"
+        hosts = shlex.quote(str(self.directory.hosts))
+        copy = f"scp -p {hosts}/$h/{pattern} root@$h:{CONFIG_DIR}/"
         reload = f"ssh root@$h 'chown -R registry: {CONFIG_DIR} && systemctl reload registry'"
         loop = f"for h in {' '.join(each.name for each in folders)}; do {copy} && {reload}; done"
         print(f"\nRun in another terminal, or use -deploy:\n\n    {loop}\n", flush=True)

@@ -64,9 +64,10 @@ def expiry_findings(members: Iterable[Member], now_s: float) -> list[Finding]:
             check="certificates",
             severity="critical" if each.at_s <= now_s else "warning",
             text=f"{each.describe(now_s)}.",
-            remedy="Run `registry rotate certificates` where you ran `registry init`. With the "
-            'Helm chart, follow "Renew the certificates" in `registry docs kubernetes`. In other '
-            "clusters, replace the file and reload the agent.",
+            remedy="Run `registry rotate certificates -dir=DIR`, where DIR is the directory that "
+            "`registry init` wrote for this datacenter. With the Helm chart, follow "
+            '"Renew the certificates" in `registry docs kubernetes`. In other clusters, replace '
+            "the file and reload the agent.",
             node=each.node,
             is_public=True,
         )
