@@ -6,7 +6,8 @@ Which method answers depends on the situation:
 - The cache key is new: `respond` runs the query and caches nothing.
 - The key was used before: `_current` returns the cached response, or creates it.
 - Another server has to answer: `_current` makes one call for simultaneous identical reads.
-- The read blocks: `_watch` lets identical reads share a `GroupWait`.
+- The read blocks: `_watch` lets identical reads share a `GroupWait`, or the cached response if
+  their index is outdated.
 - A view has the result: `respond_from_view` encodes equal results only once.
 
 One object serves one configuration. The pipeline replaces it after a reload, so a request that
@@ -39,12 +40,16 @@ from registry.server.reading.cache_validator import (
 )
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
+from registry.values.sizes.bounded_dict import BoundedDict
 
 T = TypeVar("T")
 
 #: Appended to a cache key so that the pipeline's direct lookup misses the response, and the handler
 #: has to run. It cannot collide with a real key, because no query string has a space.
 _FROM_VIEW = b" view"
+
+#: How many outdated indexes are remembered. Late watchers arrive soon after a change.
+_OUTDATED_MAX = 256
 
 
 class _Read(msgspec.Struct, Generic[T], frozen=True):
@@ -64,6 +69,9 @@ class ResponseCache:
         self._shared = SingleFlight()
         #: The number of blocking reads for each cache key and index.
         self._watchers: dict[tuple[CacheKey, int], int] = {}
+        #: Hashes of the cache key and index of blocking reads that have received a newer result.
+        #: This is only a hint: each read still compares its index with the current result.
+        self._outdated = BoundedDict[int, bool](_OUTDATED_MAX)
         self._misses = 0
         self.keys = self._table.by_key.keys()
         #: Returns the cached response for a key if it is still valid, and marks it as recently
@@ -209,14 +217,24 @@ class ResponseCache:
 
     async def _watch(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Answer a blocking read. Most queries have one watcher, so the first reads alone. Further
-        identical reads form a group."""
+        identical reads form a group, or share the cached response if they arrive after the
+        change."""
         name = read.key, options.min_index
+        is_late = self._outdated.get(hash(name)) and self._may_use_cache(options)
         self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
         try:
-            return await (_read_uncached if watchers == 1 else self._watch_in_group)(read, options)
+            if watchers > 1 or is_late:
+                return await self._watch_in_group(read, options)
+            found = await _read_uncached(read, options)
+            if found.index > options.min_index and not found.is_empty:
+                self._outdated[hash(name)] = True
+            return found
         finally:
             if left := self._watchers.pop(name) - 1:
                 self._watchers[name] = left
+
+    def _may_use_cache(self, options: ReadOptions) -> bool:
+        return self._validator is not None and self._validator.last_contact_ms(options) is not None
 
     async def _watch_in_group(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         index = options.min_index
@@ -227,7 +245,8 @@ class ResponseCache:
         # Two kinds of reads must block on the server, not in a group. For a locked key, the server
         # counts the waiting clients. For a list that looks empty, the server keeps blocking if only
         # keys hidden by ACLs have changed.
-        if current.is_lock or (is_newer and current.is_empty):
+        needs_server = current.is_empty if is_newer else current.is_lock
+        if needs_server:
             return await _read_uncached(read, options)
         if is_newer:
             return current

@@ -6,6 +6,7 @@ The error texts are Consul's (compatibility.md, section 1.1).
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -122,7 +123,7 @@ WAIT: Final = Parsed(
     "wait",
     "Maximum time to block, such as `10s` or `5m`.",
     DURATION,
-    parse=parse_duration,
+    parse=lru_cache(maxsize=32)(parse_duration),  # a client sends the same value each time
     invalid=ErrorResponse(400, "Invalid wait time"),
 )
 STALE: Final = QueryFlag("stale", "Allow any server to respond, possibly with stale data.")

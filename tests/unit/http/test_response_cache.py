@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import json
 import logging
 import random
 from collections.abc import AsyncIterator
@@ -27,6 +28,7 @@ from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.cache_validator import PREFIX_BYTES_MAX
 from registry.server.server import Server
 from registry.state.base import ReadOptions
+from registry.state.catalog.commands import Register
 from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvReap, KvSet
 from registry.state.machine import encode_command
 from registry.testing.in_process import agent_in_process
@@ -468,6 +470,47 @@ async def test_the_first_read_of_a_watcher_counts_as_waiting(single: Server) -> 
             clock.monotonic.side_effect = [0, 50]
             assert (await second.request(packet)).body == b"1"
         assert 10 <= wait.call_args.args[2] < 14
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+async def test_late_watchers_share_the_current_response(single: Server, is_locked: bool) -> None:
+    late = get(f"kv/a?index={single.machine.index}")
+    await single.write(Register(node="n", address="10.0.0.1"))
+    async with api_of(single) as (_, wire), api_of(single, 0) as (_, plain):
+        create = put("", b'{"Node": "n", "Checks": []}').replace(b"kv/", b"session/create")
+        session = json.loads((await plain.request(create)).body)["ID"]
+        target = f"a?acquire={session}" if is_locked else "a"
+        for value, reads in ((b"2", 2), (b"3", 1)):
+            assert (await plain.request(put(target, value))).body.strip() == b"true"
+            expected = undated(await plain.request(late))
+            with counted_reads() as run:
+                assert [undated(await wire.request(late)) for _ in range(4)] == [expected] * 4
+            assert run.call_count == reads
+        await wire.send(get(f"kv/a?index={single.machine.index}"))
+        await until(lambda: single.reads.blocking == 1)
+
+
+async def test_a_single_watcher_stores_no_response(single: Server) -> None:
+    async with api_of(single) as (api, wire):
+        for value in (b"2", b"3"):
+            packet = get(f"kv/a?raw&index={single.machine.index}&wait=1ms")
+            await warm(wire, packet)  # times out
+            await single.write(KvSet(key=b"a", value=value))
+            assert (await wire.request(packet)).body == value
+            assert not table_of(api).by_key
+
+
+async def test_a_late_watcher_needs_its_own_permission() -> None:
+    async with guarded_agent() as api:
+
+        async def statuses(token: str) -> set[int]:
+            return {(await api.send("GET kv/a?index=1", token)).status_code for _ in range(3)}
+
+        await api.ok("PUT kv/a", body=1)
+        reader = await api.issue(rules(key=":read"))
+        assert (await statuses(reader.secret), await statuses("")) == ({200}, {403})
+        await api.ok(f"DELETE acl/policy/{reader.policy}")
+        assert await statuses(reader.secret) == {403}
 
 
 async def test_watchers_of_other_agents_share_a_query(single: Server) -> None:
