@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -236,7 +237,11 @@ async def test_agents_share_a_result_and_it_ends_with_them(member: LocalServer) 
     assert member.server.subscriptions.memory.held == 0
 
 
-async def test_the_rows_of_an_ended_view_are_freed_at_once(member: LocalServer) -> None:
+async def test_the_rows_of_an_ended_view_are_freed_at_once(
+    member: LocalServer, request: pytest.FixtureRequest
+) -> None:
+    gc.disable()
+    request.addfinalizer(gc.enable)
     histories = WeakSet[History]()
 
     def new_history(content: Content) -> History:
