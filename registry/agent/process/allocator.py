@@ -3,7 +3,8 @@
 glibc spreads threads over many heaps (*arenas*), up to eight for each core, and memory that is free
 in one arena cannot serve another. RocksDB's large buffers come from changing threads, so a server
 would grow until each arena has had its own peak. Arenas exist so that threads do not wait for each
-other, but Python runs one thread at a time anyway. See mallopt(3).
+other, but most allocations come from Python, which runs one thread at a time anyway.
+See mallopt(3).
 """
 
 from __future__ import annotations
