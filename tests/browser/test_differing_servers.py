@@ -1,11 +1,11 @@
-"""The overview is not green while the states of the servers are known to differ."""
+"""The overview is not green while servers differ or are late, and only then."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
 
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from cluster.test_differing_servers import change_password
 from registry.testing.agent_cluster import AgentCluster
@@ -39,4 +39,30 @@ def test_an_open_overview_names_a_server_that_differs(
         expect(main).to_contain_text(f"{victim.name} State differs")
         expect(main).not_to_contain_text("All is well")
         take_picture(page, "servers-differ")
+        page.close()
+
+
+def test_an_open_overview_recovers_after_a_late_heartbeat(
+    open_window: Callable[..., Page], tmp_path: Path
+) -> None:
+    health = "/v1/operator/autopilot/state"
+    with AgentCluster(tmp_path, servers=1, config={"ui": True}) as cluster:
+        leader = cluster.leader()
+        late = leader.client.get(health).json()
+        for each in (late, *late["Servers"].values()):
+            each["Healthy"] = False
+        reports = [late] * 3  # a page reads more than once when it opens
+
+        def answer(route: Route) -> None:
+            if reports:
+                route.fulfill(json=reports.pop())
+            else:
+                route.continue_()
+
+        page = open_window(leader)
+        page.route(f"**{health}*", answer)
+        page.goto("overview")
+        main = page.get_by_role("main")
+        expect(main).to_contain_text("1 critical")
+        expect(main).to_contain_text("All is well")
         page.close()

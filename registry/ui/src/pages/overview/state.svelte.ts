@@ -115,7 +115,8 @@ export class Now {
     }
     if (!this.outage) void this.#readComparison();
     // The stream does not report the end of a failure that the leader has survived.
-    const isRepeated = this.log?.Available === false && this.#isOpen;
+    const hasFailure = this.log?.Available === false || (!this.outage && this.servers?.Healthy === false);
+    const isRepeated = hasFailure && this.#isOpen;
     if (isRepeated) clearTimeout(this.#timer);
     this.#timer = isRepeated ? setTimeout(() => void this.#count(), PAUSE_MS) : undefined;
   }
