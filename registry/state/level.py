@@ -26,7 +26,7 @@ from registry.values.fields.bounds import Unsigned
 from registry.values.fields.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
-FEATURE_LEVEL: Final = 2
+FEATURE_LEVEL: Final = 3
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"

@@ -8,7 +8,7 @@ from urllib.parse import unquote_to_bytes
 import pytest
 
 from damage.files import image_of
-from registry import __version__, builtins
+from registry import builtins
 from registry.agent.process.startup import read_startup
 from registry.config.data_dir import LAYOUT_FILE
 from registry.errors import Corrupt, OtherFormat
@@ -17,7 +17,7 @@ from registry.values.wire.format import FORMAT
 from support.agents.state import Replica
 from support.upgrades.stored import DIRECTORY, recorded_in
 
-STORED = recorded_in(DIRECTORY)[__version__]
+STORED = recorded_in(DIRECTORY)["0.9.0"]
 WAY_OVER = "earlier build.*snapshot save -consul-version.*release export"
 
 

@@ -21,14 +21,16 @@ def test_the_last_release_is_recorded_at_its_level() -> None:
 
 CASES = {
     "a release": ("0.9.0", "0.9.0", 1, 1, None),
-    "work on the next": ("0.9.0", "Unreleased 0.9.0", 1, 1, None),
-    "with a new level": ("0.9.0", "Unreleased 0.9.0", 2, 1, None),
+    "work on the next": ("0.10.0.dev0", "Unreleased 0.9.0", 1, 1, None),
+    "with a new level": ("0.10.0.dev0", "Unreleased 0.9.0", 2, 1, None),
+    "work under the old number": ("0.9.0", "Unreleased 0.9.0", 1, 1, "ends in .dev0"),
+    "work under a lower number": ("0.9.0.dev0", "Unreleased 0.9.0", 1, 1, "comes before 0.9.0"),
     "a release with another level": ("0.9.0", "0.9.0", 2, 1, "released with feature level 1"),
-    "two levels at once": ("0.9.0", "Unreleased 0.9.0", 3, 1, "level 1 or 2, not 3"),
+    "two levels at once": ("0.10.0.dev0", "Unreleased 0.9.0", 3, 1, "level 1 or 2, not 3"),
     "the recording is forgotten": ("1.0.0", "1.0.0", 2, 1, "1.0.0 is not recorded"),
-    "the number is forgotten": ("0.9.0", "1.0.0 0.9.0", 2, 1, "__version__ is 0.9.0"),
+    "the number is forgotten": ("1.0.0.dev0", "1.0.0 0.9.0", 2, 1, "__version__ is 1.0.0.dev0"),
     "the heading is forgotten": ("0.9.0", "Unreleased", 1, 1, "the changelog has Unreleased"),
-    "shapes of another level": ("0.9.0", "Unreleased 0.9.0", 2, 2, "its shapes are of level 2"),
+    "shapes of another level": ("1.0.0.dev0", "Unreleased 0.9.0", 2, 2, "shapes are of level 2"),
 }
 
 
@@ -42,8 +44,14 @@ def test_no_step_of_a_release_can_be_forgotten(
     assert error is None if expected is None else expected in str(error)
 
 
-def test_a_version_is_recorded_only_once() -> None:
-    """A second recording would count a new field as one that all servers of that version know."""
-    assert __version__ in recorded_in(DIRECTORY)  # otherwise this test would record it
-    with pytest.raises(SystemExit, match="is recorded already"):
+@pytest.mark.parametrize(
+    ("version", "refusal"),
+    [("0.9.0", "is recorded already"), ("0.10.0.dev0", "is a development version")],
+)
+def test_only_a_new_release_is_recorded(
+    monkeypatch: pytest.MonkeyPatch, version: str, refusal: str
+) -> None:
+    """Another recording would count a new field as one that all servers of that version know."""
+    monkeypatch.setattr("tools.releases.release.__version__", version)
+    with pytest.raises(SystemExit, match=refusal):
         main()

@@ -4,6 +4,7 @@
 
 Run it once for each version, after `registry.__version__` and the changelog have its number. Later
 changes are compared with these records, which is how the tests know what needs a feature level.
+Development versions, such as 1.2.0.dev0, are not recorded.
 """
 
 from __future__ import annotations
@@ -13,12 +14,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import msgspec
+from packaging.version import Version
 
 from registry import __version__
 from support.upgrades import interface, shapes, stored
 from tools.docs.manual import DOCS
 
 RECORD = "run `PYTHONPATH=tests python -m tools.releases.release`"
+NEXT_NUMBER = "give the sources the number of the next release, with .dev0 at its end"
 
 #: The heading of the changelog's first section between two releases.
 UNRELEASED = "Unreleased"
@@ -40,24 +43,31 @@ def release_error(
 
     `level` is what the sources announce. `recorded_levels` has that of each recorded version.
     """
-    if version not in recorded_levels:
+    is_release = not Version(version).is_devrelease
+    if is_release and version not in recorded_levels:
         return f"version {version} is not recorded: {RECORD}"
-    released = recorded_levels[version]
+    last = max(recorded_levels, key=Version)
+    released = recorded_levels[last]
     if shapes_level != released:
-        return f"{version} announces level {released}, but its shapes are of level {shapes_level}"
-    if version not in headings or headings[0] not in (version, UNRELEASED):
-        return f"registry.__version__ is {version}, but the changelog has {', '.join(headings)}"
-    if headings[0] == version and level != released:
+        return f"{last} announces level {released}, but its shapes are of level {shapes_level}"
+    if Version(version) < Version(last):
+        return f"registry.__version__ is {version}, which comes before {last}: {NEXT_NUMBER}"
+    expected = [last] if is_release else [UNRELEASED, last]
+    if headings[: len(expected)] != expected:
         return (
-            f"{version} was released with feature level {released}, and the sources announce "
-            f'{level}: begin the changelog with a section "## {UNRELEASED}" that says what is new'
+            f"registry.__version__ is {version}, but the changelog has {', '.join(headings)}: "
+            f'it begins with "## {UNRELEASED}" exactly if the version ends in .dev0'
         )
+    if is_release and level != released:
+        return f"{version} was released with feature level {released}, not {level}: {NEXT_NUMBER}"
     if level not in (released, released + 1):
         return f"the next release can have feature level {released} or {released + 1}, not {level}"
     return None
 
 
 def main() -> None:
+    if Version(__version__).is_devrelease:
+        raise SystemExit(f"{__version__} is a development version: set the release's number first")
     path = stored.DIRECTORY / f"{__version__}.json"
     if path.exists():
         raise SystemExit(
