@@ -41,7 +41,13 @@ from registry.config.loading import (
     plugin_selection,
 )
 from registry.config.log_levels import level_of
-from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
+from registry.config.reload_plan import (
+    ReloadItem,
+    ReloadReport,
+    plan_reload,
+    reloaded_config,
+    validate_automatic_reload,
+)
 from registry.config.skipped_files import PLUGIN_SUFFIXES
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
@@ -263,6 +269,8 @@ class Reloader:
                 await asyncio.to_thread(self._enable_plugins)
                 files = await asyncio.to_thread(self._select)
                 settings = await asyncio.to_thread(files.settings)
+                if after_edit:
+                    validate_automatic_reload(self._facade.config, settings.config)
                 await self._configure_plugins(settings.plugin_settings)
             validator = self._validator(reloaded_config(self._facade.config, settings.config))
             return await asyncio.to_thread(files.definitions, settings, validator), True

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
+from registry.agent.files.kept import lost_settings, stored_versions
 from registry.agent.files.problems import lost_checks
 from registry.agent.process.startup import load_plugins, start_errors
 from registry.app.lint import Linter
@@ -62,6 +63,8 @@ def validate_paths(
         with closing(load_plugins(flags, builtins.load())) as plugins:
             formats = file_formats(plugins)
             read = list(read_paths(flags.paths, config_format, formats, ErrorCollector()))
+            lost = lost_settings(flags.paths, read, stored_versions(flags, formats, read) or {})
+            ErrorCollector(list(lost.values())).raise_any()
             empty = _empty_files(read)
             if _is_only_a_part(flags, read):
                 flags = replace(flags, values=_REST)

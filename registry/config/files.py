@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import stat
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -82,7 +83,7 @@ class FilesInForce(msgspec.Struct, frozen=True):
 
     #: The last good version of each file, by name.
     versions: dict[str, ConfigSource] = {}
-    #: For each file that became empty, the monotonic time from which it counts as deleted.
+    #: For each emptied file of definitions, the monotonic time from which it counts as deleted.
     half_written: dict[str, float] = {}
     faults: tuple[FileFault, ...] = ()
     #: Always critical checks in place of the checks that do not run.
@@ -189,12 +190,20 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
 
 
 def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Path]:
-    """Yield files by name, and broken links, which raise an error when they are read."""
+    """Yield files by name, also broken links and other entries whose reading raises an error."""
     for path in sorted(directory.iterdir()):
         if path.name.startswith((".#", "._")):  # Emacs's lock files, and macOS's file attributes
             continue
-        is_broken = path.is_symlink() and not path.exists()
-        if (suffixes is None or path.suffix in suffixes) and (path.is_file() or is_broken):
+        if suffixes is not None and path.suffix not in suffixes:
+            continue
+        try:
+            # Not `is_file`: since Python 3.14, it returns False if the permission is missing.
+            is_file = stat.S_ISREG(path.stat().st_mode)
+        except FileNotFoundError:
+            is_file = path.is_symlink()
+        except OSError:
+            is_file = True
+        if is_file:
             yield path
 
 

@@ -17,7 +17,9 @@ from registry.config.finalize import OWN_ADDRESSES
 from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig
 from registry.config.merging import flattened, key_name, with_field_of
+from registry.config.tls import listeners
 from registry.config.values import AgentConfig
+from registry.errors import ConfigError
 from registry.redaction import redact_urls
 from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.values.text.durations import format_duration
@@ -30,6 +32,10 @@ _FILLED_IN = (
     "has_min_quorum",
     *(f"tagged_addresses.{tag}" for tag in OWN_ADDRESSES),
 )
+
+
+class TurnsOffTls(ConfigError):
+    """The files are valid, but an automatic reload must not apply them."""
 
 
 class ReloadItem(msgspec.Struct, frozen=True, rename="pascal"):
@@ -88,6 +94,25 @@ def reloaded_config(old: AgentConfig, new: AgentConfig) -> AgentConfig:
     for path in (*RELOADABLE, "has_min_quorum"):
         old = with_field_of(old, new, path)
     return old
+
+
+def validate_automatic_reload(old: AgentConfig, new: AgentConfig) -> None:
+    """Raise `TurnsOffTls` if a listener would lose its certificate, its CA or a verification."""
+    if lost := set(_tls_switches(old)).difference(_tls_switches(new)):
+        raise TurnsOffTls(
+            f"an automatic reload never turns off TLS ({min(lost)}). "
+            "Undo the edit, or apply it with `registry reload`"
+        )
+
+
+def _tls_switches(config: AgentConfig) -> Iterator[str]:
+    """Yield the keys that turn on TLS or a verification. `ca_file` also stands for `ca_path`."""
+    for path, settings in listeners(config):
+        for key in ("cert_file", "verify_incoming", "verify_outgoing", "verify_server_hostname"):
+            if getattr(settings, key, False):
+                yield f"{path}.{key}"
+        if settings.has_authority:
+            yield f"{path}.ca_file"
 
 
 def _by_id(definitions: Sequence[ServiceDefinition | CheckDefinition]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from registry.config.data_dir import has_consul_run, own_directory
 from registry.config.error_collector import ErrorCollector
-from registry.config.files import ConfigSource, Content, placeholder, read_source
+from registry.config.files import ConfigSource, Content, Unreadable, placeholder, read_source
 from registry.config.flags import AgentFlags
 from registry.config.formats import Load
 from registry.errors import ConfigError
@@ -23,6 +23,15 @@ from registry.runtime.private_files import replace_private_file, sync_directory
 logger = logging.getLogger("registry.agent")
 
 KEPT_FILE = "last-good-files"
+
+_EMPTIED = (
+    "the file is empty, so the agent would lose its settings; write it again. "
+    "To drop the settings, delete the file or write {} into it"
+)
+_SKIPPED = (
+    "this file had settings and is no longer read, because it is not a regular file or the plugin "
+    "for its format is missing. To drop the settings, delete it"
+)
 
 #: The text of each file by its absolute path. A file with settings has None, because an agent never
 #: starts with an old version of its settings.
@@ -44,25 +53,52 @@ def store_versions(data_dir: Path, versions: Mapping[str, ConfigSource]) -> None
     except OSError as error:
         logger.warning("cannot store the last good versions of the files: error=%s", error)
         with suppress(OSError):
-            (data_dir / KEPT_FILE).unlink()  # an outdated version must not return at a restart
+            os.truncate(data_dir / KEPT_FILE, 0)  # an outdated version must not return at a restart
 
 
 def stored_versions(
     flags: AgentFlags, formats: Mapping[str, Load], sources: Sequence[ConfigSource]
 ) -> dict[str, ConfigSource] | None:
-    """Return the last good versions of `sources` by name, or None if no agent has stored any."""
+    """Return the last good versions by name, or None if no agent has stored any.
+
+    The result also has the files of settings that are not among `sources` any longer.
+    """
     data_dir = ""
     for source in sources:
         data_dir = source.decoded.values.get("data_dir", data_dir)
     if flags.dev or not data_dir or has_consul_run(data_dir):
         return None
-    if (texts := _read_texts(own_directory(data_dir))) is None:
+    own = own_directory(data_dir)
+    if not os.path.lexists(own / KEPT_FILE):
         return None
+    if (texts := _read_texts(own)) is None:  # any file may have had settings
+        texts = dict.fromkeys(_key(each.name) for each in sources if each.is_file)
     versions = {}
     for source in (each for each in sources if _key(each.name) in texts):
         suffix = f".{flags.config_format}" if flags.config_format else Path(source.name).suffix
         versions[source.name] = _version(source, texts[_key(source.name)], formats.get(suffix))
-    return versions
+    read = set(map(_key, versions))
+    others = (os.fsdecode(key) for key, text in texts.items() if text is None and key not in read)
+    return versions | {name: placeholder(name, Content.SETTINGS) for name in others}
+
+
+def lost_settings(
+    paths: Sequence[str], sources: Sequence[ConfigSource], kept: Mapping[str, ConfigSource]
+) -> dict[str, ConfigError]:
+    """Return an error for each file in `paths` that had settings, still exists, and gives nothing.
+
+    `sources` are what was read from `paths` now, and `kept` the last good versions. Blocks.
+    """
+    contents = {each.name: each.content for each in sources}
+    given = set(map(_key, paths))
+    errors: dict[str, ConfigError] = {}
+    for name in (name for name, each in kept.items() if each.content is Content.SETTINGS):
+        is_given = _key(name) in given or os.path.dirname(_key(name)) in given
+        if contents.get(name) is Content.EMPTY:
+            errors[name] = Unreadable(_EMPTIED, file=name)
+        elif name not in contents and is_given and os.path.lexists(name):
+            errors[name] = Unreadable(_SKIPPED, file=name)
+    return errors
 
 
 def _version(current: ConfigSource, text: str | None, load: Load | None) -> ConfigSource:

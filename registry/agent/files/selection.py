@@ -11,7 +11,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from registry.agent.files.kept import stored_versions
+from registry.agent.files.kept import lost_settings, stored_versions
 from registry.agent.files.problems import DefinitionValidator, Problem, lost_checks
 from registry.config.error_collector import ErrorCollector
 from registry.config.files import ConfigSource, Content, FileFault, FilesInForce, placeholder
@@ -24,11 +24,12 @@ from registry.config.loading import (
     read_definitions,
     read_sources,
 )
+from registry.config.reload_plan import TurnsOffTls
 from registry.config.validation_report import file_and_line, of_warning
 from registry.errors import ConfigError, escape_bytes
 from registry.plugins import Plugins
 
-#: A file that became empty counts as half written for this long, and then as deleted.
+#: An emptied file of definitions counts as half written for this long, and then as deleted.
 HALF_WRITTEN_S = 30.0
 
 #: Finds the name of a service in a file that cannot be parsed.
@@ -56,11 +57,15 @@ class FileSelection:
         self._is_start = before is None
         self._kept = kept or {}
         self._sources = list(self._with_unlisted(sources))
+        lost = lost_settings(flags.paths, self._sources, self._kept)
+        skipped = sorted(lost.keys() - {each.name for each in self._sources})
+        self._sources += (placeholder(name, Content.UNREADABLE) for name in skipped)
         self._by_name = {escape_bytes(each.name): each for each in self._sources}
         self._errors = errors.found
         self._half_written: dict[str, float] = {}
         if not self.is_strict:
             self._note_empty_files(before.half_written if before else {})
+        self._errors += lost.values()
 
     def has_settings_of(self, loaded: LoadedConfig) -> bool:
         """Whether the files have the same settings as `loaded`, so that `settings` is needless."""
@@ -197,12 +202,8 @@ class FileSelection:
         self._errors = [each for each in self._errors if _file_of(each) not in names]
         for name in filter(self._kept.__contains__, empty):
             until_s = known.get(name) or time.monotonic() + HALF_WRITTEN_S - _age_s(name)
-            if until_s <= time.monotonic():
-                continue
-            self._half_written[name] = until_s
-            if self._kept[name].content is Content.SETTINGS:
-                reason = "the file had settings and is now empty; write it again, or delete it"
-                self._errors.append(ConfigError(reason, file=name))
+            if self._kept[name].content is Content.DEFINITIONS and until_s > time.monotonic():
+                self._half_written[name] = until_s
 
     def _faults(self, errors: Iterable[ConfigError], names: dict[str, str]) -> Iterator[FileFault]:
         """Yield one fault for each file. `names` has the names of the services by id."""
@@ -216,7 +217,9 @@ class FileSelection:
             effect = "its last good version stays in force" if kept else "it is not applied"
             if kept and kept.is_partial:
                 effect = "only what is still valid of its last good version runs"
-            if not self._stands_alone(found[0]):
+            if isinstance(found[0], TurnsOffTls):
+                effect = found[0].reason
+            elif not self._stands_alone(found[0]):
                 effect += ", and it would stop the agent's next start"
             versions = filter(None, (source, kept))
             services = [name for each in versions for name in _service_names(each, names)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -17,6 +18,7 @@ from registry.agent.files.kept import KEPT_FILE
 from registry.app.validation import validate_paths
 from registry.errors import ConfigError
 from registry.testing.in_process import agent_in_process
+from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import Guarded
 
 RELOAD = "PUT agent/reload"
@@ -129,6 +131,71 @@ async def test_no_start_with_fewer_protections(host: Host) -> None:
         host.write(name, content)
         await host.assert_no_start(f"{name}.json")
         host.write(name, {})
+
+
+async def test_an_emptied_file_of_settings_stays_faulty(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(selection, "HALF_WRITTEN_S", 0.0)
+    host.write("data", {"data_dir": str(host.data), "bind_addr": "127.0.0.1"})
+    host.write("meta", {"node_meta": {"rack": "r1"}})
+    host.write("never-written", "")
+    async with host.agent() as agent:
+        host.write("meta", "")
+        host.define("web")
+        assert "delete the file or write {}" in (await agent.send(RELOAD)).text
+        assert (await agent.ok("GET agent/self"))["Meta"]["rack"] == "r1"
+        assert list(await ports(agent)) == ["web"]
+    await host.assert_no_start("meta.json")
+    [error] = validate_paths([host.files]).errors.found
+    assert "meta.json" in str(error)
+
+    record = (host.data / KEPT_FILE).read_bytes()
+    (host.data / KEPT_FILE).write_bytes(b"")  # a full disk empties both files
+    await host.assert_no_start("meta.json")
+    (host.data / KEPT_FILE).write_bytes(record)
+    host.write("meta", {})
+    async with host.agent() as agent:
+        assert "rack" not in (await agent.ok("GET agent/self"))["Meta"]
+
+
+async def test_no_start_without_the_format_of_a_file_of_settings(host: Host) -> None:
+    (host.files / "acl.conf").write_text('{"acl": {"enabled": true}}')
+    async with host.agent("-config-format=json"):
+        pass
+    await host.assert_no_start("acl.conf.*no longer read")
+
+
+@pytest.mark.skipif(os.geteuid() == 0, reason="root may enter every directory")
+async def test_no_start_with_a_directory_that_can_only_be_listed(host: Host) -> None:
+    host.write("acl", {"acl": {"enabled": True}})
+    host.files.chmod(0o600)
+    await host.assert_no_start("permission denied")
+    host.files.chmod(0o700)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False], ids=["deleted", "edited"])
+async def test_only_a_requested_reload_turns_tls_off(
+    host: Host, tmp_path: Path, is_deleted: bool
+) -> None:
+    def verifies(facts: dict[str, Any]) -> bool:
+        return bool(facts["DebugConfig"]["VerifyIncomingRPC"])
+
+    certificate = FileAuthority(tmp_path / "tls").issue()
+    async with host.agent("-dev") as agent:
+        host.write("tls", certificate | VERIFY)
+        await agent.until("agent/self", verifies)
+        if is_deleted:
+            (host.files / "tls.json").unlink()
+        else:
+            host.write("tls", certificate)
+        host.define("web")
+        await agent.until("agent/services", lambda found: "web" in found)
+        assert verifies(await agent.ok("GET agent/self"))
+        await agent.until("operator/findings", lambda found: "turns off TLS" in str(found))
+        await agent.ok(RELOAD)
+        assert not verifies(await agent.ok("GET agent/self"))
+        await agent.until("operator/findings", lambda found: "turns off TLS" not in str(found))
 
 
 async def test_a_kept_script_obeys_the_current_settings(host: Host) -> None:
