@@ -8,6 +8,10 @@ The store therefore reports *waste*: the CPU time that scans have spent on marks
 mark the time that one scan will spend. A compaction starts when the waste reaches a limit. The
 limit grows with the store's size, because a larger store takes longer to rewrite.
 
+Waste alone would let a small queue that is listed often rewrite a large store all day. So a
+compaction also needs a *budget* of as many bytes as the store has. The budget grows with each new
+mark, and slowly with time, but not with reads or with the store's size.
+
 A deleted range needs only a *flush*, which writes out the memtable without the deleted keys. Scans
 jump over the range's keys in older tables.
 """
@@ -29,6 +33,16 @@ WASTE_MIN_S: Final = 0.001
 
 #: The waste that starts a compaction, for each byte of the store. It equals one mark in 4 KiB.
 WASTE_PER_BYTE_S: Final = MARK_COST_S / 4096
+
+#: What a new mark adds to the budget. Compactions that marks start without any scan use half of it.
+#: The other half is saved for the last marks of a burst, which are too few to pay for a compaction.
+BUDGET_PER_MARK_BYTES: Final = 8 * 1024
+
+#: What a second adds to the budget, so that a few marks in a large store do not stay forever.
+BUDGET_PER_SECOND_BYTES: Final = 16 * 1024
+
+#: After a compaction, the rest of the budget pays for at most this many further compactions.
+SAVED_COMPACTIONS_MAX: Final = 2
 
 #: After a compaction, the thread pauses for this multiple of the compaction's duration. So no
 #: client can make the store compact for more than a tenth of the time.
@@ -66,13 +80,28 @@ class Compactor:
         self._thread: threading.Thread | None = None
         self._is_compacting = False
         self._needs_flush = False
+        self._needs_compaction = False
         self._waste_s = 0.0
+        self._saved_bytes = 0.0  # the budget, without the part for the time since `_compacted_s`
+        self._compacted_s = time.monotonic()
+
+    def request_compaction(self) -> None:
+        """Compact after the current pause, whatever the waste and the budget are."""
+        with self._lock:
+            self._needs_compaction = True
+        self.add_waste(0)
 
     def request_flush(self) -> None:
         """Flush after the current pause, because many flushes in a row would stall writes."""
         with self._lock:
             self._needs_flush = True
         self.add_waste(0)
+
+    def add_marks(self, count: int) -> None:
+        """Count new marks, which add to both the waste and the budget. For any thread."""
+        with self._lock:
+            self._saved_bytes += count * BUDGET_PER_MARK_BYTES
+        self.add_waste(count * MARK_COST_S)
 
     def add_waste(self, seconds: float) -> None:
         """Count CPU time lost to marks, and start the thread if work is due. For any thread."""
@@ -101,9 +130,21 @@ class Compactor:
         return not self._stopped.is_set() and (self._needs_flush or self._is_due())
 
     def _is_due(self) -> bool:
+        if self._needs_compaction:
+            return True
         if self._waste_s < WASTE_MIN_S:
             return False
-        return self._waste_s >= self._files.size_bytes() * WASTE_PER_BYTE_S
+        size_bytes = self._files.size_bytes()
+        return self._waste_s >= size_bytes * WASTE_PER_BYTE_S and self._budget_bytes() >= size_bytes
+
+    def _budget_bytes(self) -> float:
+        return self._saved_bytes + (time.monotonic() - self._compacted_s) * BUDGET_PER_SECOND_BYTES
+
+    def _spend_budget(self) -> None:
+        size_bytes = self._files.size_bytes()
+        rest_bytes = max(0, self._budget_bytes() - size_bytes)
+        self._saved_bytes = min(rest_bytes, SAVED_COMPACTIONS_MAX * size_bytes)
+        self._compacted_s = time.monotonic()
 
     def _run(self) -> None:
         while self._begin():
@@ -128,5 +169,7 @@ class Compactor:
             self._needs_flush = False  # a compaction flushes too
             self._is_compacting = self._is_due()
             if self._is_compacting:
+                self._needs_compaction = False
                 self._waste_s = 0.0
+                self._spend_budget()
             return True

@@ -73,7 +73,7 @@ from rocksdict import (
 from registry.errors import Corrupt, DamagedStore, DiskFull, Locked, StorageError
 from registry.runtime import open_files
 from registry.runtime.private_files import make_private_directory
-from registry.storage.compaction import MARK_COST_S, Compactor
+from registry.storage.compaction import Compactor
 from registry.storage.format import check_format
 from registry.storage.keys import STATE
 from registry.storage.store import Batch, Staged
@@ -648,7 +648,7 @@ class RocksStore:
         except StorageError:
             store.close()
             raise
-        store._compactor.add_waste(_marks_in_tables(database) * MARK_COST_S)
+        store._compactor.add_marks(_marks_in_tables(database))
         return store
 
     def resize_caches(self, size_bytes: int) -> None:
@@ -768,14 +768,19 @@ class RocksStore:
                 self._database.flush(wait=False)
         except Exception as error:
             raise self._failed(error) from error
-        # Scans step over the keys of a deleted range too, but no cursor reports that. So do not
-        # wait for more waste. Other ranges, such as the start of the log, are not read again.
-        if deletes_state and self._database.property_int_value("rocksdb.num-snapshots"):
-            self._compactor.add_waste(math.inf)  # a flush would keep the keys for the snapshot
-        elif deletes_state:
-            self._compactor.request_flush()
+        if deletes_state:  # other ranges, such as the start of the log, are not read again
+            self._clear_deleted_range()
         if marks:
-            self._compactor.add_waste(marks * MARK_COST_S)
+            self._compactor.add_marks(marks)
+
+    def _clear_deleted_range(self) -> None:
+        """Have a deleted range's keys removed. Scans step over them, but no cursor reports that."""
+        figure = self._database.property_int_value
+        if figure("rocksdb.num-snapshots"):
+            # The flush will keep the keys for the snapshot. At worst they fill the whole memtable.
+            self._compactor.add_marks(figure("rocksdb.num-entries-active-mem-table"))
+            self._compactor.add_waste(math.inf)
+        self._compactor.request_flush()
 
     def stage(self, pairs: Iterable[_Pair]) -> Staged:
         self._validate_writable()
@@ -830,7 +835,7 @@ class RocksStore:
             staged.discard()
         except Exception as error:
             raise self._failed(error) from error
-        self._compactor.add_waste(math.inf)  # free the disk space of the replaced state
+        self._compactor.request_compaction()  # free the disk space of the replaced state
 
     def sync(self) -> None:
         # The lock lets `close` wait for a sync in another thread; otherwise it is never contended.

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from benchmarks import programs, scenes
-from benchmarks.agents import Agent, Fleet, Refused, cpu_seconds, poll
+from benchmarks.agents import Agent, Fleet, Refused, cpu_seconds, poll, written_bytes
 from benchmarks.programs import MissingProgram, Program
 from benchmarks.results import Figures
 from benchmarks.rows import Scene
@@ -81,19 +81,29 @@ _REQUESTS: dict[str, Sequence[Request]] = {
         ("PUT", "/v1/session/destroy/<<id>>", ""),
     ],
     "delete_tree": [("PUT", "/v1/kv/tree/a", ""), ("DELETE", "/v1/kv/tree/?recurse", "")],
+    "queue": [
+        ("PUT", "/v1/kv/queue/<<i>>", ""),
+        ("GET", "/v1/kv/queue/?recurse", ""),
+        ("DELETE", "/v1/kv/queue/<<i>>", ""),
+    ],
 }
 
 _numbers = itertools.count(10_000_000)
 
 
 def _measure(requests: Sequence[Request], side: Side) -> Figures:
-    """Measure the server's CPU time for one sequence of requests. Raises Refused."""
+    """Measure the server's CPU time and disk writes for a sequence of requests. Raises Refused."""
     with closing(http.client.HTTPConnection(side.front.address, timeout=90)) as connection:
+        before_bytes = written_bytes(side.front.pid)
         before_s = cpu_seconds(side.front.pid)
         for _ in range(_OPERATIONS):
             _send(connection, requests)
         used_s = cpu_seconds(side.front.pid) - before_s
-    return Figures(cpu_us=used_s / _OPERATIONS * 1e6, rss_mib=side.front.rss_mib())
+    return Figures(
+        cpu_us=used_s / _OPERATIONS * 1e6,
+        rss_mib=side.front.rss_mib(),
+        written_bytes=(written_bytes(side.front.pid) - before_bytes) / _OPERATIONS,
+    )
 
 
 def _send(connection: http.client.HTTPConnection, requests: Sequence[Request]) -> None:

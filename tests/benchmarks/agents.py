@@ -68,6 +68,12 @@ def cpu_seconds(pid: int) -> float:
     return own_s + sum(map(int, ticks)) / 100 + sum(map(cpu_seconds, _children(pid)))
 
 
+def written_bytes(pid: int) -> int:
+    """Return how much a process has written to disks. Files in memory (tmpfs) do not count."""
+    counters = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(counters["write_bytes"])
+
+
 def _children(pid: int) -> list[int]:
     found: list[int] = []
     for path in glob(f"/proc/{pid}/task/*/children"):

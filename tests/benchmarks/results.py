@@ -28,6 +28,7 @@ class Figures(Struct, frozen=True, omit_defaults=True):
     p99_ms: float | None = None
     rss_mib: float | None = None
     response_bytes: float | None = None
+    written_bytes: float | None = None  # to the disk, for one operation
     bystander_ms: float | None = None  # the longest wait of a client that is not part of the load
     cpu_us_by_agent: dict[str, float] = {}
     error: str = ""

@@ -15,6 +15,7 @@ from benchmarks.rows import NAMES, SCENES
 PICTURE = "benchmarks.svg"
 
 _COLUMNS = ("row", "ratio", "goal", "CPU, µs", "a second", "p99, ms", "MiB", "rounds")
+_WRITTEN = "KiB written"
 _WIDTHS = (26, 7, 22, 23, 17, 15, 13, 6)
 _ENGINE_COLUMNS = ("row", "ratio", "CPU, µs", "a second", "p99, ms", "the engine's part of the CPU")
 _SCALE_COLUMNS = (
@@ -118,7 +119,19 @@ def terminal_head() -> str:
 def terminal_line(name: str, row: RowResult) -> str:
     errors = (f"\n    {side} FAILED: {error}" for side, error in row.errors.items())
     loads = (f"\n    {text}" for text in _overloads(row))
-    return _line(_cells(name, row)) + "".join([*loads, *errors])
+    written = f"\n    {_WRITTEN}: {pair}" if (pair := _written(row)) else ""
+    return _line(_cells(name, row)) + "".join([written, *loads, *errors])
+
+
+def _written(row: RowResult) -> str:
+    """The disk writes of both sides, or "". They are means: a median would hide compactions."""
+
+    def mean_kib(rounds: Sequence[Figures]) -> float | None:
+        known = [each.written_bytes for each in rounds if each.written_bytes is not None]
+        return statistics.mean(known) / 1024 if known else None
+
+    pair = mean_kib(row.ours), mean_kib(row.peer)
+    return "" if pair == (None, None) else " / ".join(map(number, pair))
 
 
 def _overloads(row: RowResult) -> Iterator[str]:
@@ -155,8 +168,11 @@ def markdown(results: Results) -> str:
         note = "Pairs are *on the engine / on Raft*."
         parts += [f"### {engines.TITLE}", note, _table(_ENGINE_COLUMNS, cells)]
     if results.aged:
-        cells = (_marked(_cells(name, row), row) for name, row in results.aged.items())
-        parts += [f"### {aged.TITLE}", "Pairs are *aged / fresh*.", _table(_COLUMNS, cells)]
+        cells = (
+            [*_marked(_cells(name, row), row), _written(row)] for name, row in results.aged.items()
+        )
+        table = _table([*_COLUMNS, _WRITTEN], cells)
+        parts += [f"### {aged.TITLE}", "Pairs are *aged / fresh*.", table]
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
     return "\n\n".join(parts) + "\n"

@@ -36,4 +36,6 @@ def test_a_row_of_a_slightly_aged_server(tmp_path: Path) -> None:
     peer = shlex.join([sys.executable, "-m", "registry"])
     short = ["--only=aged_rocksdict_get_missing", "--aged-keys=2000", "--network=127.15.98"]
     assert main([*short, f"--vs={peer}", f"--out={tmp_path}"]) == 0
-    assert "An aged server needs up to" in (tmp_path / "results.md").read_text()
+    report = (tmp_path / "results.md").read_text()
+    assert "An aged server needs up to" in report
+    assert "KiB written" in report

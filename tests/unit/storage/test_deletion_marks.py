@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import math
 import random
 import re
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -223,6 +223,75 @@ def test_a_few_marks_go_if_scans_keep_meeting_them(store: RocksStore, steps: Cou
     assert steps(lambda: list(store.scan(b"s"))) == 0
 
 
+def fill(store: RocksStore, size_bytes: int) -> Path:
+    """Store values on both sides of the queue, and return their table file."""
+    batch = Batch()
+    for key in (b"sa", b"sz"):
+        batch.put(key, random.Random(key).randbytes(size_bytes // 2))
+    store.write(batch)
+    store._database.flush()
+    (table,) = store.directory.glob("*.sst")
+    return table
+
+
+def is_rewritten(store: RocksStore, table: Path) -> bool:
+    wait_until(lambda: store._compactor._thread is None, "the end of the work")
+    return f"/{table.name}" not in [each["name"] for each in store._database.live_files()]
+
+
+def list_often(store: RocksStore) -> None:
+    for _ in range(500):
+        list(store.scan(b"squeue/", b"squeue0"))
+
+
+@pytest.mark.parametrize(("deletions", "seconds"), [(1000, 0), (0, 600)], ids=["deletions", "time"])
+def test_a_small_queue_rewrites_a_large_store_only_within_the_budget(
+    store: RocksStore, monkeypatch: pytest.MonkeyPatch, deletions: int, seconds: int
+) -> None:
+    monkeypatch.setattr(compaction, "PAUSE_FACTOR", 0)
+    table = fill(store, 8 * rocks.MIB)
+    come_and_go(store, b"squeue/", 300)
+    list_often(store)
+    assert not is_rewritten(store, table)
+
+    later = SimpleNamespace(monotonic=lambda: time.monotonic() + seconds)
+    monkeypatch.setattr(compaction, "time", later)
+    come_and_go(store, b"squeue/", deletions)
+    list_often(store)
+    assert is_rewritten(store, table)
+
+    table = store.directory / store._database.live_files()[0]["name"].lstrip("/")
+    come_and_go(store, b"squeue/", 300)
+    list_often(store)
+    assert not is_rewritten(store, table)
+
+
+def test_a_burst_of_deletions_pays_for_its_last_marks(
+    store: RocksStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compaction, "PAUSE_FACTOR", 0)
+    table = fill(store, 8 * rocks.MIB)
+    come_and_go(store, b"squeue/", 3000)
+    assert is_rewritten(store, table)
+    come_and_go(store, b"squeue/", 300)
+    list_often(store)
+    wait_until_compacted(store)
+
+
+@pytest.mark.parametrize(("keys", "is_paid"), [(600, False), (1500, True)])
+def test_a_tree_that_is_deleted_beside_a_snapshot_needs_the_budget_too(
+    store: RocksStore, monkeypatch: pytest.MonkeyPatch, keys: int, is_paid: bool
+) -> None:
+    monkeypatch.setattr(compaction, "PAUSE_FACTOR", 0)
+    table = fill(store, 8 * rocks.MIB)
+    write(store, put=numbered(b"squeue/", keys))
+    batch = Batch()
+    batch.delete_range(b"squeue/", b"squeue0")
+    with closing(store.snapshot()):
+        store.write(batch)
+    assert is_rewritten(store, table) == is_paid
+
+
 def test_ordinary_work_starts_no_compaction(store: RocksStore, steps: CountSteps) -> None:
     come_and_go(store, b"unread", 100)
     write(store, put=[*numbered(b"rlog", 3000), *[b"soften-written"] * 3000])
@@ -262,7 +331,7 @@ def test_a_compaction_lets_other_threads_run_and_is_aborted_by_close(
 
     monkeypatch.setattr(rocks, "_options", on_a_slow_disk)
     with closing(RocksStore.open(tmp_path)) as store:
-        store._compactor.add_waste(math.inf)
+        store._compactor.request_compaction()
         figure = store._database.property_int_value
         wait_until(lambda: figure("rocksdb.num-running-compactions"), "a compaction")
         thread = store._compactor._thread
