@@ -42,7 +42,7 @@ from registry.state.catalog.records import fold, get_check, get_node
 from registry.state.tables import PlainRows, Table, rows_under, text_key, u64_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
-from registry.storage.store import Reader
+from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import CRITICAL
 from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
 from registry.values.text.durations import MILLISECOND
@@ -140,6 +140,12 @@ def invalidate_sessions_of_check(tx: Transaction, node: str, check_id: str) -> N
     """End all sessions that depend on a check that became critical or is being removed."""
     for session in list(sessions_of_check(tx, node, check_id)):
         end_session(tx, session)
+
+
+def detach_sessions_of_checks(tx: Transaction, node: str) -> None:
+    """Let a node's checks fail without ending sessions. Only for a `tx` that is never written."""
+    rows = _CHECKS + encode_parts(fold(node))
+    tx.delete_range(rows, prefix_stop(rows) or b"")
 
 
 def end_session(tx: Transaction, session: Session) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 from registry.errors import NoLeader
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.consensus import Consensus
-from registry.server.writing.large_nodes import propose_in_groups
+from registry.server.writing.large_nodes import is_large, propose_in_groups
 from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.steps import Proceed, Write
 from registry.state.acl.rechecked import Rechecked
@@ -81,7 +81,13 @@ class Proposer:
             raise NoLeader(FROZEN.reason)  # refuse early, or clients' retries would fill the log
         if (need := needed_level(command)).level > 1:
             await self._levels.admit(command, need, self.propose)
-        if isinstance(command, _NODE_COMMANDS) and self._consensus.is_leader:
+        if (
+            isinstance(command, _NODE_COMMANDS)
+            and self._consensus.is_leader
+            and is_large(command, self._machine.reader)
+        ):
+            # Raise the errors of size and range before any part is applied.
+            self._encode(command.stamped(time.time_ns() // 1_000_000), checked)
             await propose_in_groups(command, self._machine, self.propose)
         stamped = command.stamped(time.time_ns() // 1_000_000)
         data = self._encode(stamped, checked)

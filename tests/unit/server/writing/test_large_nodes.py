@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
+from registry.errors import OutcomeUnknown, Overloaded
+from registry.runtime.shares import error_for_caller, has_written
 from registry.server.writing.large_nodes import GROUP_MAX, propose_in_groups
 from registry.state.base import Command
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.records import get_node, services_of_node
 from registry.state.locks import KvLock
@@ -85,3 +87,36 @@ async def test_sessions_are_destroyed_first_only_if_the_command_cannot_be_refuse
     leader.add_sessions(100)
     await propose_in_groups(command, leader.replica.machine, leader.propose)
     assert len(leader.replica.ask(SessionList())) == (0 if is_split else 100)
+
+
+async def test_no_session_ends_first_if_another_write_could_still_cause_a_refusal() -> None:
+    leader = Leader()
+    leader.add_services(1)
+    leader.add_sessions(GROUP_MAX + 1)
+    checks = (*FAILED.checks, Check(name="other", service_id="web-0"))
+    command = Register(node="n", skip_node_update=True, checks=checks)
+    await propose_in_groups(command, leader.replica.machine, leader.propose)
+    leader.replica.apply(Deregister(node="n", service_id="web-0"))
+    assert "Missing service" in leader.replica.apply(command).reason
+    assert len(leader.replica.ask(SessionList())) == GROUP_MAX + 1
+
+
+@pytest.mark.parametrize("count", [GROUP_MAX, GROUP_MAX + 1])
+async def test_removing_an_unknown_node_ends_no_session_that_has_outlived_it(count: int) -> None:
+    leader = Leader()
+    session = SessionCreate(node="n", ttl="10s", ttl_ns=10**10, node_checks=())
+    leader.replica.apply_all([*[session] * count, DeregisterMember(node="n")])
+    await propose_in_groups(Deregister(node="n"), leader.replica.machine, leader.propose)
+    leader.replica.apply(Deregister(node="n"))
+    assert len(leader.replica.ask(SessionList())) == count
+
+
+@pytest.mark.parametrize(
+    ("count", "error"), [(GROUP_MAX, Overloaded), (GROUP_MAX + 1, OutcomeUnknown)]
+)
+async def test_overload_after_a_part_is_not_reported_as_a_refusal(count: int, error: type) -> None:
+    leader = Leader()
+    leader.add_sessions(count)
+    has_written.set(False)
+    await propose_in_groups(FAILED, leader.replica.machine, leader.propose)
+    assert type(error_for_caller(Overloaded("the queue is full"))) is error
