@@ -78,7 +78,8 @@ def _address(instance: Any, arguments: Arguments) -> str | None:
 
 
 def _instance_pages(arguments: Arguments) -> Iterator[Any]:
-    from google.auth.transport.requests import AuthorizedSession
+    from google.auth.transport.requests import AuthorizedSession, Request
+    from requests import Session
 
     credentials, their_project = _credentials(arguments)
     project = arguments.get("project_name") or _own_project() or their_project
@@ -94,7 +95,8 @@ def _instance_pages(arguments: Arguments) -> Iterator[Any]:
             raise ApiRefused(response.status_code, response.text)
         return response.json()
 
-    with AuthorizedSession(credentials) as session:
+    with Session() as login, AuthorizedSession(credentials, auth_request=Request(login)) as session:
+        login.max_redirects = 0  # the credentials in a login's body would follow, even out of TLS
         yield from pages(read, lambda page: page.get("nextPageToken"))
 
 

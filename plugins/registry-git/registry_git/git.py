@@ -250,7 +250,8 @@ def _environment(repository: Repository) -> dict[str, str]:
         "GIT_CONFIG_GLOBAL": os.devnull,
         "GIT_CONFIG_NOSYSTEM": "1",
         "GIT_ALLOC_LIMIT": str(COMMIT_BYTES_MAX),  # the memory for one object
-        "GIT_ALLOW_PROTOCOL": "https:http:ssh",
+        # This also applies to redirects, which must not leave TLS.
+        "GIT_ALLOW_PROTOCOL": "https:http" if repository.url.startswith("http:") else "https:ssh",
         "GIT_ASKPASS": "",
         "GIT_TERMINAL_PROMPT": "0",
         "GIT_SSH_COMMAND": _ssh_command(repository),

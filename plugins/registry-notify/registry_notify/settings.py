@@ -49,9 +49,10 @@ def _is_http_url(text: str) -> bool:
 
 def apprise_for(url: str) -> Apprise:
     """Return a sender for the URL. It is empty if Apprise does not understand the URL."""
-    from apprise import Apprise  # imported here: only agents with settings need it
+    from apprise import Apprise, AppriseAsset  # imported here: only agents with settings need it
 
     logger = logging.getLogger("apprise")
     logger.propagate = False  # its log can quote the secret URL
     logger.setLevel(logging.WARNING)  # a failed result needs the warnings for its HTTP status
-    return Apprise(url)
+    # A redirect would take the key in a header or in the body along, even out of TLS.
+    return Apprise(url, asset=AppriseAsset(http_redirects=False))

@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Final
+from urllib.parse import urlsplit
 
 import hvac
 import msgspec
@@ -101,9 +102,17 @@ def _connect(settings: Settings) -> Iterator[hvac.Client]:
         verify=settings.ca_file or True,
         timeout=TIMEOUT_S,
     )
+    if urlsplit(settings.url).scheme == "https":
+        # A standby redirects to the active server, and requests sends the token along.
+        del client.adapter.session.adapters["http://"]
     try:
         with closing(client.adapter):
             yield client
+    except requests.exceptions.InvalidSchema:
+        raise VaultUnavailable(
+            f"Vault at {settings.url} redirects to an address without TLS.",
+            "Set api_addr of each Vault server to an https:// address.",
+        ) from None
     except requests.exceptions.SSLError:
         raise VaultUnavailable(
             f"The TLS connection to Vault at {settings.url} failed.",
