@@ -45,13 +45,14 @@ class Exchange(msgspec.Struct, eq=False):
     on_body_read: Callable[[], None]
     url_bytes: int
     head_bytes: int
+    object_bytes: int  # see `registry.http.connections.memory.object_bytes_of`
     content_length: int  # 0 if the request has none
     body_bytes: int = 0  # received so far
     body_begun_s: float = 0.0
     _ends_with_close: bool = False  # whether the response has neither a length nor chunks
 
     def held_bytes(self) -> int:
-        """Return how much this request counts against the memory budget."""
+        """Return how much this request counts against the memory budget, besides its objects."""
         return _EXCHANGE_BYTES + self.head_bytes + min(self.body_bytes, _BUFFERED_BODY_BYTES_MAX)
 
     async def run(self, app: ASGIApp, on_end: Callable[[], None]) -> None:
@@ -112,6 +113,9 @@ class Exchange(msgspec.Struct, eq=False):
         """Prepare for the head of the response, and return all of its headers."""
         cycle = self.cycle
         headers = list(start.get("headers", ()))
+        if cycle.waiting_for_100_continue and cycle.more_body and not self.body_bytes:
+            # The client may omit the body now, and we would discard its next request instead.
+            cycle.keep_alive = False
         if not cycle.keep_alive and _CLOSE not in headers:
             headers.append(_CLOSE)
         headers.append((_DATE, http_date(time.time() // 1)))

@@ -24,6 +24,19 @@ RESPONSE_BYTES_MAX: Final = 128 << 20
 #: Requests up to this size, which is most of them, do not count against the memory budget.
 FREE_BYTES: Final = 4096
 
+#: The memory of the objects for one header or query parameter, raw and decoded, however short.
+FIELD_BYTES: Final = 352
+
+#: This much memory of a connection's objects is not counted. A browser's request needs less.
+FREE_OBJECT_BYTES: Final = 16 << 10
+
+
+def object_bytes_of(target: bytes, header_count: int, head_bytes: int) -> int:
+    """Estimate the memory of the objects that a head is parsed into, without its own bytes."""
+    fields = header_count + target.count(b"&") + target.count(b";")
+    # One wide character makes Python store every character of a text in four bytes.
+    return fields * FIELD_BYTES + 4 * head_bytes
+
 
 @dataclass(slots=True)
 class ClientMemory:

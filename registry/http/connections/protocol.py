@@ -23,7 +23,13 @@ from registry.http.connections import heads
 from registry.http.connections.admission import Admission
 from registry.http.connections.deadlines import Deadlines
 from registry.http.connections.exchange import Exchange
-from registry.http.connections.memory import ClientMemory, ConnectionMemory
+from registry.http.connections.memory import (
+    FIELD_BYTES,
+    FREE_OBJECT_BYTES,
+    ClientMemory,
+    ConnectionMemory,
+    object_bytes_of,
+)
 from registry.http.connections.output import Output
 from registry.http.connections.unparsed import Unparsed
 from registry.runtime.listener import Accepted
@@ -190,9 +196,13 @@ class LimitedProtocol(HttpToolsProtocol):
             return
         unread_bytes = len(self._unparsed)
         held_bytes = unread_bytes + self._head_bytes
+        object_bytes = len(self.headers) * FIELD_BYTES
         for exchange in self._queue:
             unread_bytes += len(exchange.cycle.body)
             held_bytes += exchange.held_bytes()
+            object_bytes += exchange.object_bytes
+        if object_bytes > FREE_OBJECT_BYTES:
+            held_bytes += object_bytes - FREE_OBJECT_BYTES
         has_room = len(self._queue) <= PIPELINED_MAX and unread_bytes <= UNREAD_BYTES_MAX
         has_room = has_room and not (self._has_backlog and self._unparsed)
         if has_room != self._is_reading:
@@ -210,9 +220,6 @@ class LimitedProtocol(HttpToolsProtocol):
         if self._is_parsing and self._queue in ([], [self._receiving]):
             text = "Too many large requests from this address at the same time; retry later"
             self._reject(429, text)
-            self.url = b""
-            self.headers.clear()
-            self.parser = httptools.HttpRequestParser(self)  # frees any buffered header
         else:
             self.transport.abort()
 
@@ -241,13 +248,21 @@ class LimitedProtocol(HttpToolsProtocol):
         self.cycle = cast("Any", None)  # bypass uvicorn's queue, which has no limit
         super().on_headers_complete()
         self.scope["raw_path"], self.scope["query_string"] = heads.split_target(target)
+        object_bytes = object_bytes_of(target, len(self.headers), self._head_bytes)
         self.headers = []  # a trailer must not become a header (RFC 9110, 6.5.1)
         cycle = self.cycle
         cycle.transport = cast("asyncio.Transport", self.flow)
         may_stay = version == "1.1" and not is_connect and admission.is_established
         cycle.keep_alive = may_stay and parser.should_keep_alive()
         self._receiving = Exchange(
-            cycle, self.flow, admission, self._on_body_read, len(target), self._head_bytes, length
+            cycle,
+            self.flow,
+            admission,
+            self._on_body_read,
+            len(target),
+            self._head_bytes,
+            object_bytes,
+            length,
         )
         self._queue.append(self._receiving)
         self._head_bytes = 0
@@ -269,11 +284,17 @@ class LimitedProtocol(HttpToolsProtocol):
     def on_message_complete(self) -> None:
         if self.headers:  # trailers
             heads.validate_size(self.url, self.headers, self._head_bytes, self._head_limit)
-        if self._receiving is not None and self._queue:
-            super().on_message_complete()
-            self.deadline_s = 0.0  # handlers have no deadline
-            if not self.cycle.keep_alive:
-                self._farewell = b""
+        if self._receiving is not None:
+            self.headers.clear()
+            # After the trailer `Connection: close`, the parser ignores all further input.
+            self.cycle.keep_alive &= self.parser.should_keep_alive()
+            if self._queue:
+                super().on_message_complete()
+                self.deadline_s = 0.0  # handlers have no deadline
+                if not self.cycle.keep_alive:
+                    self._farewell = b""
+            elif not self.cycle.keep_alive:
+                self._close(b"")
         self._receiving = None
         self._head_bytes = 0
         self._is_parsing = False
@@ -296,6 +317,7 @@ class LimitedProtocol(HttpToolsProtocol):
         """Remove the first request. Then serve the next one, wait for one, or close."""
         exchange = self._queue.pop(0)
         exchange.cycle.body.clear()
+        cast("Any", exchange.cycle.scope).clear()  # uvicorn keeps it until the next request
         self.tasks.discard(self._task)
         self._task = None
         if not (exchange.cycle.response_complete and exchange.cycle.keep_alive):
@@ -335,6 +357,10 @@ class LimitedProtocol(HttpToolsProtocol):
         if self._farewell is not None:
             return
         self._farewell = heads.last_response(status, text)
+        self.url = b""
+        self.headers = []
+        self.scope = self.cycle = cast("Any", None)
+        self.parser = httptools.HttpRequestParser(self)  # frees any buffered header
         broken, self._receiving = self._receiving, None
         if broken is not None and self._queue:
             self._queue.pop().abandon()

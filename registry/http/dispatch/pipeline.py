@@ -120,9 +120,12 @@ class IncomingRequest(msgspec.Struct, frozen=True):
         if self.body is not None and len(self.body) <= limit:
             return self.body
         body, more = await self._next_part(0, limit)
-        if more:
-            body += b"".join([part async for part in self.body_parts(limit, len(body))])
-        return body
+        if not more:
+            return body
+        rest = bytearray()  # a list would hold an object for each part, however short
+        async for part in self.body_parts(limit, len(body)):
+            rest += part
+        return body + rest
 
     async def body_parts(self, limit: int, read_bytes: int = 0) -> AsyncIterator[bytes]:
         """Yield the parts of the body as they arrive. Raises like `read_body`."""

@@ -159,6 +159,36 @@ async def test_trailers_are_no_headers_and_have_a_limit(server: HttpServer) -> N
         assert (await wire.request(chunked + b"a: " + b"b" * 2 * HEAD.maximum)).status == 431
 
 
+@pytest.mark.parametrize("is_answered_early", [False, True])
+@pytest.mark.parametrize(
+    "trailer", [b"Connection: close", b"connection: a, Close", b"Proxy-Connection: close", b"A: b"]
+)
+async def test_after_a_trailer_the_connection_serves_or_closes(
+    server: HttpServer, trailer: bytes, is_answered_early: bool
+) -> None:
+    head = GET[:-2] + b"Transfer-Encoding: chunked\r\n\r\n"
+    end = b"0\r\n%b\r\n\r\n" % trailer
+    async with connect(server.port) as wire, asyncio.timeout(5):
+        answer = await wire.request(head if is_answered_early else head + end)
+        if is_answered_early:
+            await wire.send(end)
+        if trailer == b"A: b":
+            assert (await wire.request(GET)).status == 404
+        else:
+            assert is_answered_early or answer.header("Connection") == "close"
+            assert await wire.ended()
+
+
+async def test_a_body_that_was_never_asked_for_ends_the_connection(server: HttpServer) -> None:
+    """The client need not send the body, and its next request would be discarded in its place."""
+    head = PUT + b"Content-Length: %d\r\nExpect: 100-continue\r\n\r\n"
+    async with connect(server.port) as wire:
+        await wire.request(head % 2)
+        assert (await wire.request(b"ab")).header("Connection") is None
+        assert (await wire.request(head % 999_999)).header("Connection") == "close"
+        assert await wire.ended()
+
+
 async def test_an_early_response_reaches_a_client_that_still_sends(server: HttpServer) -> None:
     async with connect(server.port) as wire:
         raw = PUT + b"Content-Length: 8000000" + CLOSE + bytes(8_000_000)
