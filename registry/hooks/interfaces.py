@@ -94,8 +94,12 @@ class HttpRoute(msgspec.Struct, frozen=True):
     reload removes the plugin's settings. Outside the lifespan, clients get 503.
 
     A request is cancelled when its client disconnects, and after `limit_s` seconds in which it has
-    neither read nor sent anything. A body above `body_bytes_max` gets 413. A `Route` obeys `?dc=`,
-    and `/v1/openapi.json` describes it with the docstring of its endpoint.
+    neither read nor sent anything. A body above `body_bytes_max` gets 413. `/v1/openapi.json`
+    describes a `Route` with the docstring of its endpoint.
+
+    `other_datacenters` says what happens if `?dc=` or `?datacenter=` names another datacenter. With
+    "refuse", the client gets 400. With "serve", the route still runs on this agent, but `state.api`
+    reads and writes there. Use "ignore" if these parameters mean something else in your protocol.
 
     Set `waits` for long polls and event streams. A plugin may have 4,096 of these requests open,
     but only 512 ordinary requests. So they must hold little memory while they wait.
@@ -117,6 +121,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     basic_auth: bool = False
     cached: bool = False
     token_header: str = ""
+    other_datacenters: Literal["refuse", "serve", "ignore"] = "refuse"
 
     def __post_init__(self) -> None:
         from starlette import routing  # imported here: the command line does not need it

@@ -183,7 +183,7 @@ def forms_of(endpoints: Iterable[RoutedPattern]) -> Iterator[tuple[str, str, Ope
                 yield endpoint.pattern + form.path_template(), method, completed
 
 
-def default_operation(path: str, endpoint: object) -> Operation:
+def default_operation(path: str, endpoint: object, *, takes_datacenter: bool) -> Operation:
     """Describe a plugin's route by its docstring. `path` is like `/things/{name}`."""
     about = inspect.getdoc(endpoint) or f"Served by a plugin at {path}"
     parts = re.split(r"\{(\w+)\}", path)[1:]  # parameter names alternate with fixed text
@@ -193,7 +193,7 @@ def default_operation(path: str, endpoint: object) -> Operation:
         about=about.partition("\n")[2].strip(),
         errors=tuple(ErrorResponse(status, "…") for status in (400, 403, 404, 500)),
         path=tuple(part for part in rest if part != ""),
-        parameters=(DATACENTER,),
+        parameters=(DATACENTER,) if takes_datacenter else (),
         responses=(SuccessResponse({}, media=("*/*",)),),
     )
 

@@ -30,8 +30,8 @@ from registry.http.dispatch.mounts import ApiRoute, AsgiCall, takes_names
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.dispatch.routing import TokenSources, clean_path
 from registry.http.operations import Requires
-from registry.http.requests.params import CONSISTENT
-from registry.http.requests.targets import origin_of, validate_datacenter
+from registry.http.requests.params import CONSISTENT, DATACENTER
+from registry.http.requests.targets import in_datacenter, origin_of, validate_datacenter
 from registry.http.responses.public_paths import reference
 from registry.plugin_api import Api
 from registry.plugins.applications import IsolatedRoute
@@ -50,8 +50,11 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     route = given.route
     requires = Requires(*given.needs)
     sources = TokenSources(given.basic_auth, given.token_header.lower())
+    serves_others = given.other_datacenters == "serve"
 
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
+        if serves_others:  # the pipeline has done this for a route, but not for a mount
+            request = in_datacenter(request, DATACENTER.of(request))
         if given.cached and _may_be_cached(request):
             options = replace(request.options, mode="stale")
             # Keep the original agent as `home`. The plugin's `request.state.api` is built from it,
@@ -63,7 +66,11 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
 
     if isinstance(route, Mount):
         return ApiRoute(pipeline, route, serve, token_sources=sources)
-    operations = (openapi.default_operation(route.path_format, route.endpoint),)
+    operations = (
+        openapi.default_operation(
+            route.path_format, route.endpoint, takes_datacenter=serves_others
+        ),
+    )
     return ApiRoute(pipeline, route, serve, route.methods or (), operations, token_sources=sources)
 
 
@@ -78,6 +85,10 @@ async def _handle(
     if not takes_names(given.route):
         await _validate_path(requires, request)
     request.declare(subjects.of_permission(requires, request.argument))
+    own = request.agent.datacenter
+    if given.other_datacenters == "refuse" and (DATACENTER.of(request) or own) != own:
+        text = f"This route of plugin {given.record.name} serves only {own}"
+        raise HttpError(400, f"{text}: ask an agent of the other datacenter")
     validate_datacenter(request)
     try:
         context = await given.record.context_for_request()

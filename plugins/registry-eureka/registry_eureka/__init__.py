@@ -5,6 +5,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
 from starlette.routing import Mount, Route
 
 from registry.hooks import HttpRoute, PluginContext, hookimpl
@@ -55,7 +61,7 @@ async def registry_start(context: PluginContext) -> reads.Listings:
 @hookimpl
 def registry_http_routes() -> list[HttpRoute]:
     routes = [
-        Route(path + end, endpoint, methods=[method])
+        Route(path + end, partial(_in_own_datacenter, endpoint), methods=[method])
         for end in ("", "/")
         for method, path, endpoint in _OPERATIONS
     ]
@@ -66,5 +72,17 @@ def registry_http_routes() -> list[HttpRoute]:
             cached=True,
             body_bytes_max=64 << 10,
             basic_auth=True,  # Eureka's clients can send a password in their URL, but no header
+            other_datacenters="ignore",  # see `_in_own_datacenter`
         )
     ]
+
+
+async def _in_own_datacenter(
+    endpoint: Callable[[Request], Awaitable[Response]], request: Request
+) -> Response:
+    """Refuse another datacenter, except in `/metadata?dc=east`, which sets the metadata `dc`."""
+    own = request.state.caller.datacenter
+    named = request.query_params.get("dc") or request.query_params.get("datacenter") or own
+    if named != own and endpoint is not writes.update_metadata:
+        raise HTTPException(400, f"Only {own} is served here: ask an agent of the other datacenter")
+    return await endpoint(request)

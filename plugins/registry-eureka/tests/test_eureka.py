@@ -226,6 +226,14 @@ async def test_edited_metadata_lasts_until_the_client_changes_it(agent: InProces
     assert (await get(agent, ONE))["metadata"] == {"a": "2", "b": "3", "c": "2"}
 
 
+async def test_another_datacenter_is_refused_except_as_metadata(agent: InProcessAgent) -> None:
+    await register(agent)
+    for name in ("dc", "datacenter"):
+        assert (await agent.http.delete(f"{ONE}?{name}=east")).status_code == 400
+        assert (await agent.http.put(f"{ONE}/metadata?{name}=east")).status_code == 200
+        assert (await get(agent, f"{ONE}?{name}=dc1"))["metadata"][name] == "east"
+
+
 async def test_a_delta_has_only_changes(agent: InProcessAgent) -> None:
     async def delta() -> tuple[str, dict[str, str]]:
         found = await get(agent, "/eureka/apps/delta")

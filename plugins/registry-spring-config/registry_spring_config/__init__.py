@@ -35,5 +35,6 @@ def registry_http_routes() -> list[HttpRoute]:
             cached=True,
             basic_auth=True,
             token_header="X-Config-Token",
+            other_datacenters="serve",
         )
     ]

@@ -188,10 +188,32 @@ async def write_then_read(request: Request) -> Response:
 async def test_a_handler_reads_and_writes_in_process(serve: Serve, datacenter: str) -> None:
     route = Route("/v1/mine", write_then_read, methods=["PUT"])
     elsewhere = Elsewhere(InstantBackend())
-    client = await serve(HttpRoute(route), datacenters=elsewhere)
+    client = await serve(HttpRoute(route, other_datacenters="serve"), datacenters=elsewhere)
     response = await client.put(f"/v1/mine?dc={datacenter}", content=b"body")
     assert response.json() == ["body", datacenter]
     assert (await client.get("/v1/kv/k")).is_success == (datacenter == "dc1")
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+@pytest.mark.parametrize(("declared", "served"), [("", ""), ("serve", "dc2"), ("ignore", "dc1")])
+async def test_another_datacenter_is_refused_by_default(
+    serve: Serve, is_mounted: bool, declared: Any, served: str
+) -> None:
+    route: Route | Mount = Route("/v1/mine/a", write_then_read, methods=["PUT"])
+    if is_mounted:
+        route = Mount("/v1/mine", routes=[Route("/a", write_then_read, methods=["PUT"])])
+    given = HttpRoute(route, other_datacenters=declared) if declared else HttpRoute(route)
+    client = await serve(given, datacenters=Elsewhere(InstantBackend()))
+    for query in ("dc=dc2", "datacenter=dc2"):
+        response = await client.put(f"/v1/mine/a?{query}")
+        if served:
+            assert response.json() == ["", served]
+        else:
+            assert (response.status_code, "only dc1" in response.text) == (400, True)
+    assert (await client.put("/v1/mine/a?dc=unknown")).is_success == (served == "dc1")
+    assert (await client.get("/v1/kv/k")).is_success == (served == "dc1")
+    for query in ("", "dc=", "dc=dc1"):
+        assert (await client.put(f"/v1/mine/a?{query}")).json() == ["", "dc1"]
 
 
 async def test_data_that_a_route_declares_can_be_blocked() -> None:
