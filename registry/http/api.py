@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextvars import ContextVar
 from functools import wraps
 from typing import (
     Any,
@@ -159,6 +160,11 @@ class ApiRequest(msgspec.Struct, frozen=True):
             return
         async for part in self.read_parts(limit):
             yield part
+
+
+#: Charges so many bytes to the memory budget until the current request is answered. None unless
+#: the request came through an HTTP connection.
+count_objects: ContextVar[Callable[[int], None] | None] = ContextVar("count_objects", default=None)
 
 
 class HeaderName(bytes):

@@ -25,6 +25,7 @@ from registry.http.api import (
     HttpError,
     ReadResponse,
     Render,
+    count_objects,
     encode_json,
     index_headers,
 )
@@ -207,12 +208,19 @@ async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | No
         raise refused_read(error) from None
 
 
+#: This much of a compiled filter is not counted, because thousands of reads may share one filter.
+_FREE_FILTER_BYTES = 64 << 10
+
+
 async def filter_of(request: ApiRequest, kind: type) -> Predicate | None:
     """Compile `?filter=` for items of a type. Return None if there is no filter."""
     if not (expression := FILTER.of(request)):
         return None
     with filter_errors():
-        return await compile_soon(expression, kind)
+        compiled = await compile_soon(expression, kind)
+    if compiled.size_bytes > _FREE_FILTER_BYTES and (count := count_objects.get()):
+        count(compiled.size_bytes - _FREE_FILTER_BYTES)
+    return compiled
 
 
 def apply_filter(fits: Predicate | None, items: Iterable[T]) -> list[T]:

@@ -18,7 +18,7 @@ from uvicorn import Config
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
-from registry.http.api import HttpError
+from registry.http.api import HttpError, count_objects
 from registry.http.connections import heads
 from registry.http.connections.admission import Admission
 from registry.http.connections.deadlines import Deadlines
@@ -81,6 +81,7 @@ class LimitedProtocol(HttpToolsProtocol):
         #: Each request runs in a copy of this context, so that it inherits no context variables.
         self._context = copy_context()
         self._context.run(current_caller.set, accepted.caller)
+        self._context.run(count_objects.set, self._count_objects)
         self._unparsed = Unparsed()
         self._awaits_turn = False  # whether a call of `_parse` is queued
         self._is_parsing = False  # whether the parser is inside a request
@@ -111,6 +112,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._memory.release_response()
         self._abandon_requests()
         self.admission.close()
+        self._context.run(count_objects.set, None)  # break the reference cycle
 
     def data_received(self, data: bytes) -> None:
         if self._farewell is not None:
@@ -209,6 +211,11 @@ class LimitedProtocol(HttpToolsProtocol):
             self._is_reading = has_room
             (self.transport.resume_reading if has_room else self.transport.pause_reading)()
         self._memory.hold_requests(held_bytes, self._displace_requests)
+
+    def _count_objects(self, size_bytes: int) -> None:
+        if self._queue:
+            self._queue[0].object_bytes += size_bytes
+            self._apply_limits()
 
     def _on_body_read(self) -> None:
         """Resume reading if there is room now. A body stays charged until it is answered."""

@@ -18,7 +18,7 @@ import re
 import threading
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from functools import cache
+from functools import cache, partial
 from importlib.resources import files
 from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, get_type_hints
 
@@ -187,6 +187,15 @@ _SHORT_LENGTH = 512
 #: The measured memory of a compiled expression, for each of its characters.
 _CHARACTER_BYTES = 200
 
+#: The estimated memory of one instruction of a regular expression.
+_INSTRUCTION_BYTES = 32
+
+
+class CompiledFilter(partial[bool]):
+    """A `Predicate` with an estimate of its memory, without RE2's caches for matching."""
+
+    size_bytes = 0
+
 
 class _Compilation(msgspec.Struct):
     """The mode of one compilation, and the regular expressions that it has compiled so far."""
@@ -210,13 +219,13 @@ class _Compiled(threading.local):
     """The compiled expressions of each thread, by expression, type of the items and mode."""
 
     def __init__(self) -> None:
-        self.cache = BoundedDict[Hashable, Predicate](32 << 20)
+        self.cache = BoundedDict[Hashable, CompiledFilter](32 << 20)
 
 
 _compiled = _Compiled()
 
 
-async def compile_soon(expression: str, kind: type) -> Predicate:
+async def compile_soon(expression: str, kind: type) -> CompiledFilter:
     """Like `compile_expression`, for a request: it parses a long expression in a thread."""
     if (test := _compiled.cache.use((expression, kind, False))) is not None:
         return test
@@ -233,18 +242,21 @@ async def compile_soon(expression: str, kind: type) -> Predicate:
 
 def compile_expression(
     expression: str, kind: type, *, strict: bool = False, tree: Tree[Any] | None = None
-) -> Predicate:
+) -> CompiledFilter:
     """Compile an expression to a function of an item of this type, given as plain data.
 
     An empty expression matches every item. With `strict`, `matches` is false for a key that a map
     lacks. `tree` is the expression, if it is parsed already. Raises `InvalidFilter`.
     """
     if not expression:
-        return lambda item: True
+        return CompiledFilter(lambda item: True)
     if (test := _compiled.cache.use((expression, kind, strict))) is None:
         work = _Compilation(strict)
-        test = _compile(tree or _parsed(expression), selectors_of(kind), DEPTH_MAX, work)
-        size_bytes = _CHARACTER_BYTES * len(expression) + MEMORY_MAX * work.patterns
+        tree = tree or _parsed(expression)
+        test = CompiledFilter(_compile(tree, selectors_of(kind), DEPTH_MAX, work))
+        text_bytes = _CHARACTER_BYTES * len(expression)
+        test.size_bytes = text_bytes + _INSTRUCTION_BYTES * work.instructions
+        size_bytes = text_bytes + MEMORY_MAX * work.patterns
         _compiled.cache.put((expression, kind, strict), test, size_bytes)
     return test
 

@@ -65,3 +65,15 @@ async def test_a_request_from_a_browser_is_not_counted(server: HttpServer) -> No
         await wire.send(WAIT + headers + END)
         await until(lambda: server.state.tasks)
         assert server.memory.requests.held == 0
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [b"+or+".join([b"Node==a"] * 200), b"Node+matches+`%b`" % (b"a{999}b{999}" * 6)],
+    ids=["long", "many instructions"],
+)
+async def test_a_large_filter_counts_while_it_waits(server: HttpServer, expression: bytes) -> None:
+    async with connect(server.port) as wire:
+        await wire.send(WAIT.replace(b"kv/a?", b"catalog/nodes?filter=%b&" % expression) + END)
+        await until(lambda: server.memory.requests.held > 200_000)
+    await until(lambda: server.memory.requests.held == 0)
