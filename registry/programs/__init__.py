@@ -1,4 +1,4 @@
-"""Runs external programs so that none of their processes outlives the command that started them.
+"""Runs external programs so that a running program ends with the command that started it.
 
 A command cannot clean up after SIGKILL, or while it is paused. So a small process of its own, the
 *guardian*, is the parent of each program, and ends the program when its socket to the command

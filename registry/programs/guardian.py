@@ -8,10 +8,15 @@ program has started, also in other sessions. Elsewhere it reaches the program's 
 
 Command and guardian exchange lines of JSON:
 
-    to the guardian     the job, then ["signal", number], ["deadline", term_at, kill_at], ["stop"]
+    to the guardian     the job, then ["signal", number], ["deadline", term_at, kill_at], ["stop"],
+                        ["release"]
     to the command      ["failed", errno], or ["started", pid] and then ["ended", status, expired]
 
 A closed socket means "stop".
+
+A program in the command's process group may die of a signal for the whole group, such as Ctrl-C,
+before the command can send "stop". Only the command knows whether that has happened. So "stop"
+still ends what such a program has left running, until the command has sent "release".
 """
 
 from __future__ import annotations
@@ -36,6 +41,8 @@ if sys.platform != "win32":  # the CLI also imports this module on Windows
 KILL_AGAIN_S = 0.05
 #: Give up on children that survive SIGKILL this long: they have another user or hang in the kernel.
 GIVE_UP_S = 5.0
+#: The most file descriptors in one request. Linux passes no more in one message.
+DESCRIPTORS_MAX = 253
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -72,6 +79,7 @@ class Guardian:
             pass
         self._job: dict[str, Any] = messages[0][0]
         self._term_at, self._kill_at = self._job["deadline"]
+        self._needs_release: bool = self._job["shares_terminal"]
         self._early = messages[1:]
 
     def run(self, streams: list[int]) -> None:
@@ -89,15 +97,14 @@ class Guardian:
         self._obey(self._early)
         while self._step():
             self._wait(signals)
-        if not _prctl and not self._job["keeps_background"]:
+        if not _prctl and (self._is_stopping or not self._job["keeps_background"]):
             # Without a subreaper we cannot wait for the program's children, so kill them now.
             self._signal_all(signal.SIGKILL)
         if not self._lingers:
             send(self._channel, "ended", self._status, self._has_expired)
 
     def _start(self, streams: list[int]) -> None:
-        if _prctl:
-            _prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+        _adopt_orphans()
         errors, errors_in_child = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
@@ -156,6 +163,8 @@ class Guardian:
                     os.kill(self._pid, values[0])
             elif kind == "stop":
                 self._stop()
+            elif kind == "release":
+                self._needs_release = False
             elif kind == "deadline" and self._is_stopping:
                 self._kill_at = min(self._kill_at, values[1])
             elif kind == "deadline":
@@ -167,6 +176,8 @@ class Guardian:
         if self._is_stopping:
             return
         self._is_stopping = True
+        if self._needs_release:
+            self._lingers = False
         self._kill_at = min(self._kill_at, now() + self._job["grace_s"])
         if now() < self._kill_at and not self._lingers:
             # SIGCONT lets a paused process handle the SIGTERM.
@@ -193,17 +204,22 @@ class Guardian:
             if self._job["shares_terminal"]:
                 return [self._pid] if self._status is None else []
             return [-self._pid]
-        return _descendants()
+        return descendants(os.getpid())
 
 
-def _descendants() -> list[int]:
-    """The process ids of the descendants of this process. Parents come first."""
+def _adopt_orphans() -> None:
+    if _prctl:
+        _prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+
+
+def descendants(ancestor: int) -> list[int]:
+    """The process ids of the descendants of a process, on Linux. Parents come first."""
     children: dict[int, list[int]] = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
             _, parent, *_ = file.read().rpartition(b")")[2].split()
             children.setdefault(int(parent), []).append(int(name))
-    found = children.pop(os.getpid(), [])
+    found = children.pop(ancestor, [])
     for pid in found:
         found.extend(children.pop(pid, ()))
     return found
@@ -229,7 +245,9 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
             _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
         if not job["shares_terminal"]:
             os.setsid()
-        for number, descriptor in enumerate(streams):
+        numbers = [0, 1, 2, *job["inherited"]]
+        errors, *streams = (_moved_from(numbers, each) for each in (errors, *streams))
+        for number, descriptor in zip(numbers, streams, strict=True):
             os.dup2(descriptor, number)
         with suppress(OSError):  # the user may have no access to the working directory
             os.chdir(job["directory"])
@@ -247,16 +265,24 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
         os._exit(127)
 
 
+def _moved_from(numbers: list[int], descriptor: int) -> int:
+    """Return the descriptor, or a copy of it, with a number that is not in `numbers`."""
+    while descriptor in numbers:
+        descriptor = os.dup(descriptor)
+    return descriptor
+
+
 def serve() -> None:
     """Fork a guardian for each request on standard input, until the command ends.
 
-    A request carries the guardian's socket and the program's three streams. Signals are blocked.
+    A request carries the guardian's socket and the program's descriptors. Signals are blocked.
     """
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    _adopt_orphans()  # so that the command can find the processes of a killed guardian
     signal.signal(signal.SIGCHLD, _collect_guardians)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
     requests = socket.socket(fileno=0)
-    while descriptors := socket.recv_fds(requests, 1, 4)[1]:
+    while descriptors := socket.recv_fds(requests, 1, DESCRIPTORS_MAX)[1]:
         for descriptor in descriptors:
             os.set_inheritable(descriptor, False)
         with socket.socket(fileno=descriptors[0]) as channel:

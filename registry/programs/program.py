@@ -15,7 +15,7 @@ from contextlib import suppress
 from math import inf
 
 from registry.programs import guardian
-from registry.programs.guardian import GIVE_UP_S, now, send
+from registry.programs.guardian import DESCRIPTORS_MAX, GIVE_UP_S, descendants, now, send
 from registry.runtime import open_files
 
 #: The default time between SIGTERM and SIGKILL.
@@ -29,12 +29,14 @@ class Program:
 
     - `stdin` is a file descriptor, or the whole input.
     - `output` gets standard output and standard error; with None the program inherits ours.
+    - `inherited` are further file descriptors, which the program gets under the same numbers.
     - `shares_terminal` keeps the program in our process group, so it gets the terminal and Ctrl-C.
     - `deadline` is the initial value of `set_deadline`.
     - `on_start` and `on_end` are called from another thread.
 
     When the program exits by itself, its remaining children are stopped. With `keeps_background`
-    they run on, even after this process has ended.
+    they run on, even after this process has ended. With `shares_terminal` too, that takes a call
+    of `wait`, because the program may have died of a Ctrl-C that must also end its children.
     """
 
     def __init__(
@@ -44,6 +46,7 @@ class Program:
         environment: Mapping[str, str] | None = None,
         stdin: int | bytes = b"",
         output: int | None = None,
+        inherited: Sequence[int] = (),
         shares_terminal: bool = False,
         keeps_background: bool = False,
         grace_s: float = GRACE_S,
@@ -61,12 +64,14 @@ class Program:
         self._on_end = on_end
         self._status = -int(signal.SIGKILL)
         self._errno = 0
+        self._needs_release = shares_terminal
         self._ended = threading.Event()
         self._gone = threading.Event()
         self._job = {
             "words": list(words),
             "environment": dict(os.environ if environment is None else environment),
             "directory": _directory(),
+            "inherited": list(inherited),
             "shares_terminal": shares_terminal,
             "open_files": open_files.original_limit,
             "keeps_background": keeps_background,
@@ -82,6 +87,8 @@ class Program:
             self._descriptors.append(os.dup(stdin) if isinstance(stdin, int) else _input(stdin))
             for number in (1, 2):
                 self._descriptors.append(os.dup(number if output is None else output))
+            for number in inherited:
+                self._descriptors.append(os.dup(number))
         except OSError:
             self._close_descriptors()
             self._channel.close()
@@ -101,6 +108,9 @@ class Program:
         Raises `OSError` if the program could not be started.
         """
         self._ended.wait()
+        if self._needs_release:
+            self._send("release")
+            self._needs_release = False
         if self._errno:
             raise OSError(self._errno, os.strerror(self._errno))
         return self._status
@@ -127,9 +137,9 @@ class Program:
         return self
 
     def __exit__(self, *error: object) -> None:
-        if not self._ended.is_set():
+        if self._needs_release or not self._ended.is_set():
             self.stop()
-            self._ended.wait()
+            self._gone.wait()
 
     def _send(self, *message: object) -> None:
         with self._sending:
@@ -174,9 +184,17 @@ class Program:
                 else:
                     self._status, self.has_expired = values
                     self._report_end()
-        if pid and not self._ended.is_set():  # the guardian was killed
+        if pid and not self._ended.is_set():
+            self._kill_unguarded(pid)
+
+    def _kill_unguarded(self, pid: int) -> None:
+        """Kill the processes that can still be found after the guardian was killed."""
+        targets = [-pid]
+        if self._job["shares_terminal"] and sys.platform == "linux" and _running == {self}:
+            targets = _spawner.descendants()  # the program has no process group of its own
+        for target in targets:
             with suppress(OSError):
-                os.killpg(pid, signal.SIGKILL)
+                os.kill(target, signal.SIGKILL)
 
     def _report_end(self) -> None:
         if not self._ended.is_set():
@@ -192,6 +210,28 @@ def user_shell() -> str:
     """Return `$SHELL`, or `/bin/sh` for a user without a shell, such as a service's account."""
     shell = os.environ.get("SHELL", "")
     return "/bin/sh" if os.path.basename(shell) in ("", "nologin", "false", "true") else shell
+
+
+def inherited_descriptors() -> list[int]:
+    """Return the file descriptors above 2 that this process was started with, as by `3>log`."""
+    found = []
+    with suppress(OSError):
+        for number in sorted(map(int, os.listdir("/dev/fd"))):
+            with suppress(OSError):  # the descriptor of the listing is closed again
+                if number > 2 and os.get_inheritable(number):
+                    found.append(number)
+    return found[: DESCRIPTORS_MAX - 4]  # a request also has a socket and three streams
+
+
+def inherited_environment() -> dict[str, str]:
+    """Return the environment without the `LC_CTYPE` that Python sets in the C locale (PEP 538)."""
+    environment = dict(os.environ)
+    with suppress(OSError), open("/proc/self/environ", "rb") as file:
+        environment.pop("LC_CTYPE", None)
+        for variable in os.fsdecode(file.read()).split("\0"):
+            if variable.startswith("LC_CTYPE="):
+                environment["LC_CTYPE"] = variable.partition("=")[2]
+    return environment
 
 
 def _directory() -> str:
@@ -232,6 +272,9 @@ class _Spawner:
                     return
                 self.close()
             socket.send_fds(self._start(), [b"."], descriptors)
+
+    def descendants(self) -> list[int]:
+        return descendants(self._pid)
 
     def _start(self) -> socket.socket:
         ours, theirs = socket.socketpair()

@@ -18,9 +18,9 @@ of one TTL keeps the next holder waiting until that deadline has passed.
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import signal
+import sys
 import threading
 import time
 from queue import SimpleQueue
@@ -40,7 +40,12 @@ from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals, ending_signals, exit_text, handled_by
 from registry.client import ApiError
 from registry.errors import RegistryError, Unavailable
-from registry.programs.program import Program, user_shell
+from registry.programs.program import (
+    Program,
+    inherited_descriptors,
+    inherited_environment,
+    user_shell,
+)
 from registry.programs.start_errors import start_error
 from registry.runtime.backoff import retry_pause_s
 from registry.values.text.goflags import Flag, integer, switch
@@ -80,6 +85,8 @@ def lock(call: Invocation) -> int:
     its children get SIGTERM, and SIGKILL after 5 s. If the session cannot be renewed, they get
     SIGTERM after 11 s and SIGKILL after 14 s, before another holder can start. A lost lock
     gives exit status 1. It keeps waiting for the lock across restarts and elections.
+
+    If the program exits by itself, what it has started in the background runs on without the lock.
 
     Do not delete the keys of a held lock: the next holder then starts at once, while the old
     program may run for 5 s more.
@@ -212,7 +219,7 @@ def _run_held(call: Invocation, holder: Holder, lease: Lease, fence: int) -> int
 def _run_child(
     call: Invocation, lease: Lease, fence: int, ended: SimpleQueue[str]
 ) -> tuple[str, int]:
-    """Run the program until it and its children have ended. Returns the reason and its status."""
+    """Run the program until it exits or must be stopped. Returns the reason and its status."""
     words = call.arguments[1:]
     if call["shell"]:
         words = [user_shell(), "-c", " ".join(words)]
@@ -224,15 +231,20 @@ def _run_child(
     try:
         program = Program(
             words,
-            environment={**os.environ, **held, "REGISTRY_LOCK_FENCE": str(fence)},
+            environment={**inherited_environment(), **held, "REGISTRY_LOCK_FENCE": str(fence)},
             stdin=0 if passes else b"",
-            shares_terminal=passes,
+            inherited=inherited_descriptors(),
+            # On other systems, the children can only be found by a process group of their own.
+            shares_terminal=passes or sys.platform == "linux",
+            keeps_background=True,
             deadline=_deadline(lease.valid_until),
             on_end=lambda: ended.put("child"),
         )
         with program:
             lease.follow(lambda valid_until: program.set_deadline(*_deadline(valid_until)))
-            reason = ended.get()
+            reason = _first_reason(ended)
+            if reason == "child":
+                program.wait()  # lets its background processes run on
         status = program.wait()
     except OSError as error:
         warn(f"Error starting handler: {start_error(words, error)}")
@@ -247,6 +259,15 @@ def _run_child(
     if reason == "child":
         call.explain("Child terminated, releasing lock")
     return reason, status
+
+
+def _first_reason(ended: SimpleQueue[str]) -> str:
+    """Wait for an event. Ctrl-C also reaches the program, whose end may be reported first."""
+    reason = ended.get()
+    while reason == "child" and not ended.empty():
+        if ended.get() == "signal":
+            return "signal"
+    return reason
 
 
 def _deadline(valid_until: float) -> tuple[float, float]:

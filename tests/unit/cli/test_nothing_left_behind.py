@@ -7,8 +7,10 @@ import pty
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import IO
 
 import pytest
 
@@ -76,33 +78,89 @@ def test_children_that_ignore_sigterm_are_killed(agent: AgentProcess, tmp_path: 
             started.wait_for_end()
 
 
-@needs_linux("adopting orphans")
-def test_the_lock_is_held_until_the_children_have_ended(
-    agent: AgentProcess, tmp_path: Path
+@pytest.mark.parametrize("status", [0, 3])
+def test_lock_leaves_the_programs_of_a_finished_job(
+    agent: AgentProcess, tmp_path: Path, status: int
 ) -> None:
-    with family(tmp_path, ignores_sigterm=False, then="exit 0") as started:
+    with family(tmp_path, ignores_sigterm=False, then=f"exit {status}") as started:
         agent.run("lock", "children", str(started.script))
-        assert started.running() == set()
+        assert started.running() == {"child", "daemon"}
+        assert agent.client.kv_list("children/") == []
 
 
-@needs_linux("adopting orphans")
-def test_a_program_reads_the_terminal_and_ends_with_it(agent: AgentProcess, tmp_path: Path) -> None:
+@contextmanager
+def on_terminal(
+    agent: AgentProcess, *words: str
+) -> Iterator[tuple[subprocess.Popen[bytes], IO[bytes]]]:
+    """Run `registry WORDS` on a new terminal. Yields the process and the keyboard."""
     master, terminal = pty.openpty()
     login = "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"
+    command = [sys.executable, "-c", login, sys.executable, "-m", "registry", *words]
+    environment = {**os.environ, "REGISTRY_HTTP_ADDR": agent.http_address}
+    with (
+        open(master, "wb", buffering=0) as keyboard,
+        subprocess.Popen(command, stdin=terminal, env=environment) as process,
+    ):
+        os.close(terminal)
+        try:
+            yield process, keyboard
+        finally:
+            process.kill()
+
+
+@needs_linux("adopting orphans")
+@pytest.mark.parametrize("command", ["lock", "lock-stdin"])
+def test_a_program_reads_the_terminal_and_ends_with_it(
+    agent: AgentProcess, tmp_path: Path, command: str
+) -> None:
     then = f"trap '' HUP; read line </dev/tty; echo $line > {tmp_path}/line; exec sleep 300"
-    with family(tmp_path, ignores_sigterm=False, then=then) as started:
-        lock = ["-m", "registry", "lock", f"-http-addr={agent.http_address}", "-pass-stdin", "tty"]
-        words = [sys.executable, "-c", login, sys.executable, *lock, str(started.script)]
-        with subprocess.Popen(words, stdin=terminal) as process, ExitStack() as stack:
-            stack.callback(process.kill)
-            os.close(terminal)
-            os.write(master, b"typed\n")
-            line = tmp_path / "line"
-            wait_until(lambda: line.exists() and line.read_text() == "typed\n", "the typed line")
-            os.close(master)
-            process.wait(30)
+    with (
+        family(tmp_path, ignores_sigterm=False, then=then) as started,
+        on_terminal(agent, *words_of(command, "tty"), str(started.script)) as (process, keyboard),
+    ):
+        keyboard.write(b"typed\n")
+        line = tmp_path / "line"
+        wait_until(lambda: line.exists() and line.read_text() == "typed\n", "the typed line")
+        keyboard.close()
+        process.wait(30)
         assert started.running() == set()
     assert agent.client.kv_list("tty/") == []
+
+
+@needs_linux("adopting orphans")
+@pytest.mark.parametrize(
+    ("command", "number"), [("lock", signal.SIGINT), ("lock", KILL), ("watch", signal.SIGINT)]
+)
+def test_a_job_that_dies_of_a_signal_to_the_whole_group_has_not_finished(
+    agent: AgentProcess, tmp_path: Path, command: str, number: int
+) -> None:
+    """Ctrl-C is such a signal. The job usually dies before the command can react."""
+    with (
+        family(tmp_path, ignores_sigterm=False) as started,
+        on_terminal(agent, *words_of(command, tmp_path.name), str(started.script)) as (process, _),
+    ):
+        started.wait_for_start()
+        os.killpg(process.pid, number)
+        process.wait(30)
+        assert number == KILL or not started.running()
+        started.wait_for_end()
+
+
+@needs_linux("adopting orphans")
+def test_a_job_ends_with_its_killed_guardian(agent: AgentProcess, tmp_path: Path) -> None:
+    with family(tmp_path, then="kill -9 $PPID; exec sleep 300") as started:
+        agent.run("lock", "-shell=false", "unguarded", str(started.script))
+        started.wait_for_end()
+
+
+@needs_linux("/proc")
+def test_a_job_inherits_the_descriptors_group_and_locale_of_lock(agent: AgentProcess) -> None:
+    job = "echo a >&3; echo b >&7; echo ${LC_CTYPE-unset}; cut -d' ' -f5 /proc/self/stat"
+    lock = [sys.executable, "-m", "registry", "lock", f"-http-addr={agent.http_address}"]
+    words = ["sh", "-c", '"$@" 3>&1 7>&1', "sh", *lock, "inherits", f"{job}; ls /proc/self/fd"]
+    environment = {k: v for k, v in os.environ.items() if not k.startswith(("LC_", "LANG"))}
+    output = subprocess.check_output(words, env=environment, text=True, timeout=60)
+    assert output.split() == ["a", "b", "unset", str(os.getpgrp()), *"012347"]  # `ls` opens 4
 
 
 @pytest.mark.slow
