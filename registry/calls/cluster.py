@@ -229,6 +229,26 @@ class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
     index: int
 
 
+class RestoreSpaceCall(Call[list[str]], frozen=True, array_like=True):
+    """Asks any server which servers lack the disk space to restore a dump, and how much."""
+
+    method = "restore-space"
+    level = 3
+    authorize = needs("acl", "write")
+
+    state_bytes: int
+
+
+class OwnSpaceCall(Call[str], frozen=True, array_like=True):
+    """Asks a server how much disk space it lacks to restore a dump. "" means that it has enough."""
+
+    method = "raft.restore-space"
+    level = 3
+    authorize = needs("acl", "write")
+
+    state_bytes: int
+
+
 class PingAgentsCall(Call[list[str]], frozen=True, array_like=True):
     """Makes a server ping agents, given by name and IP address. See `RpcServer.ping`."""
 

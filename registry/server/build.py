@@ -74,6 +74,7 @@ from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
 from registry.server.reading.reads import Reads
 from registry.server.reading.secondary import SecondaryReads
+from registry.server.restore_space import RestoreSpace
 from registry.server.restores import drop_abandoned, prepare_restore
 from registry.server.routing import (
     CallRouter,
@@ -160,10 +161,17 @@ def build_server(
         token=own_token,
         on_failure=host.on_failure,
     )
+    space = RestoreSpace(
+        consensus=core.driver,
+        peers=core.peers,
+        token=own_token,
+        store_directory=settings.store_directory,
+    )
 
     handlers: CallHandlers = {
         **_own_handlers(core, access, cluster),
         **keys.handlers(),
+        **space.handlers(),
         **comparer.handlers(),
         **{kind: answer for each in extensions for kind, answer in each.calls.items()},
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},

@@ -27,6 +27,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl: AclSettings | None = None
     #: Where snapshots for peers are written; None: they stay in memory.
     snapshot_directory: Path | None = None
+    #: Where the store has its files; None if nothing is stored.
+    store_directory: Path | None = None
     #: The configured `data_dir`, or None if nothing is stored. Our files may be in a subdirectory.
     data_dir: Path | None = None
     #: Whether the server id was configured, and when the data directory was created. They show

@@ -16,6 +16,7 @@ from registry.calls.cluster import (
     ReadyCall,
     RemoveCall,
     ReplicationHistoryCall,
+    RestoreSpaceCall,
     ServerFacts,
     TransferCall,
 )
@@ -99,6 +100,7 @@ class InstantBackend:
             AutopilotCall: lambda call: AutopilotReport(False, 0, ()),
             ReadyCall: lambda call: "",
             ReplicationHistoryCall: lambda call: [],
+            RestoreSpaceCall: lambda call: [],
             ReportCall: lambda call: ComparisonReport(Comparison(), []),
             CompareCall: lambda call: ComparisonReport(Comparison(), []),
             RemoveCall: _remove_server,

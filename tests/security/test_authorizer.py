@@ -16,8 +16,10 @@ from registry.calls.base import Call, with_token
 from registry.calls.cluster import (
     AutopilotCall,
     FactsCall,
+    OwnSpaceCall,
     RemoveCall,
     ReplicationHistoryCall,
+    RestoreSpaceCall,
     TransferCall,
 )
 from registry.calls.credentials import KeysCall
@@ -178,6 +180,8 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
                 KeyReportCall(hop),
                 KeyReportCall(hop, []),
                 TryKeysCall([]),
+                RestoreSpaceCall(1),
+                OwnSpaceCall(1),
                 KeysCall(KeyOperation.LIST),
                 FireCall("deploy", b""),
                 RelayCall("dc2", "raft.peers", b"", repeatable=True),

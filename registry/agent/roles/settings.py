@@ -57,6 +57,7 @@ def server_settings(
         acl=_acl_settings(config, data_dir, plugins) if config.acl.enabled else None,
         data_dir=Path(config.data_dir) if data_dir else None,
         snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
+        store_directory=data_dir / "store" if data_dir else None,
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
         is_dev=config.dev_mode,

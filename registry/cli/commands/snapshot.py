@@ -118,6 +118,7 @@ def _download(call: Invocation, partial: Path) -> None:
 
 @command(
     "snapshot restore [options] FILE",
+    switch("allow-low-disk", "Restore even if a server seems to lack the disk space."),
     switch("allow-missing-keys", "Restore even if a server lacks a key that the secrets need."),
 )
 def restore(call: Invocation) -> None:
@@ -134,7 +135,7 @@ def restore(call: Invocation) -> None:
         _progress(file),
     ):
         before = read_for_hint(call, DRAINS_PATH, list[DrainObject], stale=True)
-        parameters = {"allow-missing-keys": call["allow-missing-keys"]}
+        parameters = {name: call[name] for name in ("allow-low-disk", "allow-missing-keys")}
         call.client.put("/v1/snapshot", parameters, body=file)
     print("Restored snapshot")
     _warn_of_drains(before or [], read_for_hint(call, DRAINS_PATH, list[DrainObject], stale=False))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 from collections.abc import AsyncIterator
 from functools import partial
 from typing import IO, TypeVar
@@ -18,7 +19,8 @@ from registry.agent.snapshot_file import (
     save_archive,
     spool,
 )
-from registry.errors import Corrupt
+from registry.calls.cluster import RestoreSpaceCall
+from registry.errors import Corrupt, ServerTooOld
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.operations import (
     BYTES,
@@ -61,6 +63,14 @@ _WITHOUT_KEYS = QueryFlag(
     errors=(_NO_KEY,),
     is_strict=True,
 )
+_NO_SPACE = ErrorResponse(409, "nothing was restored, because a disk is too full: …")
+_SPACE_REMEDY = "Free or add space. To risk that these servers stop, restore with -allow-low-disk"
+_WITHOUT_SPACE = QueryFlag(
+    "allow-low-disk",
+    "Restore even if a server seems to lack the disk space.",
+    errors=(_NO_SPACE,),
+    is_strict=True,
+)
 _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,))
 _RESTORED = SuccessResponse(NOTHING, "Restored")
 
@@ -82,7 +92,7 @@ def file_response(parts: AsyncIterator[bytes], index: int) -> ApiResponse:
 
 @routes.put(
     "/v1/snapshot",
-    *(DATACENTER, _STALE, _WITHOUT_KEYS, _FILE),
+    *(DATACENTER, _STALE, _WITHOUT_KEYS, _WITHOUT_SPACE, _FILE),
     *(_RESTORED, _BAD_ROW, _CORRUPT, _OVERTAKEN),
 )
 async def restore(request: ApiRequest) -> ApiResponse:
@@ -112,10 +122,22 @@ async def restore(request: ApiRequest) -> ApiResponse:
         needed = [] if _WITHOUT_KEYS.of(request) else content.keys.needed
         if gap := await keys_error(request.agent.backend, needed):
             raise _NO_KEY.error(f"{gap}. {_KEY_REMEDY}")
+        if not _WITHOUT_SPACE.of(request) and (lack := await _space_error(request, state)):
+            raise _NO_SPACE.error(f"{lack}. {_SPACE_REMEDY}")
         accepted(await replace_state(partial(_write_step, request), state))
     finally:
         await close_in_thread(state)
     return ApiResponse(200)
+
+
+async def _space_error(request: ApiRequest, state: IO[bytes]) -> str:
+    """Return which servers lack the disk space to restore `state`, or "" if none reports that."""
+    state_bytes = state.seek(0, io.SEEK_END)
+    state.seek(0)
+    try:
+        return "; ".join(await request.agent.backend.ask(RestoreSpaceCall(state_bytes)))
+    except ServerTooOld:
+        return ""
 
 
 async def _write_step(request: ApiRequest, command: Command[T]) -> T | Refused:

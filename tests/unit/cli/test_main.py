@@ -231,7 +231,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "services register": ("address id kind meta name port socket tag tagged-address", SERVER_FLAGS),
     "snapshot decode": ("", set()),
     "snapshot inspect": ("format kvdepth kvdetails kvfilter", set()),
-    "snapshot restore": ("allow-missing-keys", SERVER_FLAGS),
+    "snapshot restore": ("allow-low-disk allow-missing-keys", SERVER_FLAGS),
     "snapshot save": ("append-filename consul-version", SERVER_FLAGS),
     "status": ("all format", CLIENT_FLAGS),
     "timeline": ("follow format kind limit node prefix service since until", SERVER_FLAGS),
