@@ -77,6 +77,8 @@ class AgentNode:
         self.failed = Publisher[Exception]()
         #: Publishes before closing, after leadership was transferred and the cluster was left.
         self.closing = Publisher[None]()
+        #: Publishes once the agent has its data directory and all of its ports.
+        self.listening = Publisher[None]()
         #: Set once the agent serves requests.
         self.running = asyncio.Event()
 
@@ -207,6 +209,7 @@ class AgentNode:
                 watches = await parts.watches.prepare(loaded.watches)
                 for front_end in parts.front_ends:
                     await front_end.start()
+                self.listening.publish(None)
                 tasks += [
                     group.create_task(self._run_vital(work)) for work in parts.serving_tasks()
                 ]

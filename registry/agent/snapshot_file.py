@@ -31,7 +31,7 @@ from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, close_in_thread, file_in_background
-from registry.runtime.tar_files import TAR_ERRORS, open_tar
+from registry.runtime.tar_files import TAR_ERRORS, open_tar, tar_reason
 from registry.runtime.wall_clock import now_ms
 from registry.server.secrets.calls import KeyReportCall, NeededKey
 from registry.server.secrets.census import KeyCensus
@@ -326,7 +326,7 @@ def _members(
                 if isinstance(target, io.BytesIO):
                     texts[entry.name] = target.getvalue()
     except TAR_ERRORS as error:
-        raise Corrupt(f"failed to decompress snapshot: {error}") from error
+        raise Corrupt(f"failed to decompress snapshot: {tar_reason(error)}") from error
     return texts, sums
 
 

@@ -31,7 +31,7 @@ def duration(value: str) -> int:
     try:
         return parse_duration(value)
     except ValueError:
-        raise ValueError("parse error") from None
+        raise ValueError("use a number with a unit, such as 30s, 5m or 2h") from None
 
 
 def duration_flag(name: str, about: str, default_s: float = 0) -> Flag:

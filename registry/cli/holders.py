@@ -372,4 +372,4 @@ def _decode_holders(entry: dict[str, Any]) -> tuple[int, list[str]]:
         holders = value.get("Holders") or {}
         return int(value.get("Limit") or 0), sorted(holders)
     except (ValueError, AttributeError, TypeError) as error:
-        raise Rejected(f"cannot read the semaphore's holders: {error}") from error
+        raise Rejected("cannot read the semaphore's holders; choose another prefix") from error

@@ -87,7 +87,7 @@ class Response:
             return json.loads(self.body) if self.body else None
         except ValueError as error:
             raise RemoteProtocolError(
-                f"the answer is not JSON ({error}); is this the address of an agent?"
+                "the answer is not JSON; is this the address of an agent?"
             ) from error
 
     @property

@@ -144,7 +144,9 @@ def token_of(settings: Settings) -> str:
             reason = (error.strerror or str(error)).lower()
             raise ConfigError(f"Error loading token file: open {token_file}: {reason}") from error
         except UnicodeDecodeError as error:
-            raise ConfigError(f"Error loading token file: {token_file}: {error}") from error
+            raise ConfigError(
+                f"Error loading token file: {token_file} is not UTF-8 text"
+            ) from error
     return token
 
 

@@ -252,12 +252,21 @@ def _own_address(bind: str, interfaces: Iterable[Interface]) -> str:
         return bind
     kind = "private IPv4" if address.version == 4 else "public IPv6"
     found = private_ipv4(interfaces) if address.version == 4 else public_ipv6(interfaces)
-    if len(found) != 1:
-        what = f"Multiple {kind} addresses found." if found else f"No {kind} address found."
-        raise InvalidKey(
-            "bind_addr", f"{what} Please configure one with 'bind' and/or 'advertise'."
-        )
-    return found[0]
+    if len(found) == 1:
+        return found[0]
+    what = f"Multiple {kind} addresses found." if found else f"No {kind} address found."
+    choices = [each for each in interfaces if each.address in found] or [
+        each for each in interfaces if each.version == address.version
+    ]
+    choices.sort(key=lambda each: not each.is_default)
+    text = f"{what} Please configure one with 'bind' and/or 'advertise'."
+    flags = ", ".join(map(_bind_flag, choices))
+    raise InvalidKey("bind_addr", f"{text} Add one of these flags: {flags}" if flags else text)
+
+
+def _bind_flag(interface: Interface) -> str:
+    remark = ", has the default route" if interface.is_default else ""
+    return f"-bind={interface.address} ({interface.name}{remark})"
 
 
 def _ip(key: str, text: str) -> str:

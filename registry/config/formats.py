@@ -17,10 +17,11 @@ from typing import Any, NoReturn
 
 from registry.errors import ConfigError, HclError
 from registry.values.text.hcl import HclReader, parse_integer, without_surrogates
+from registry.values.text.json_syntax import BOM_REMEDY, explained
 
 Load = Callable[[Path, str], Mapping[str, Any]]
 
-_BOM_REMEDY = "save the file as UTF-8 without a byte order mark (BOM)"
+_ONE_OBJECT = 'a file holds one object; list several services as {"services": [{...}, {...}]}'
 _STRING_OR_COMMENT = re.compile(r'"(?:[^"\\]|\\.)*"?|#.*|//.*')
 #: The start of `{{ port }}`, `{% if %}`, `<%= port %>`, `${PORT}` or `$PORT`.
 _TEMPLATE = re.compile(r"\{\{[- ]*[\w.$(]|\{%|<%|\$[{(A-Za-z_]")
@@ -34,15 +35,12 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
     try:
         value = json.loads(text, parse_constant=_no_constant, parse_int=parse_integer)
         value = without_surrogates(value)
-    except json.JSONDecodeError as error:
-        if error.pos == len(text) and error.msg.startswith("Expecting ','"):
-            error = json.JSONDecodeError("missing } or ] at the end", text, len(text.rstrip()))
-        before = text[: error.pos].rstrip()
-        if before.endswith(",") and text.startswith(("}", "]"), error.pos):
-            # Point at the comma, as Python does from 3.13 on.
-            error = json.JSONDecodeError("trailing comma", text, len(before) - 1)
+    except json.JSONDecodeError as raised:
+        error = explained(raised)
         where = f"{path}:{error.lineno}:{error.colno}"
-        reason = _template_reason(text, error.lineno) or _syntax_reason(error)
+        reason = _template_reason(text, error.lineno) or error.msg
+        if raised.msg == "Extra data" and text.startswith(("{", ","), raised.pos):
+            reason = _ONE_OBJECT
         raise ConfigError(f"invalid JSON: {reason}", file=where) from None
     except RecursionError:
         raise ConfigError("invalid JSON: nested too deeply", file=str(path)) from None
@@ -63,27 +61,6 @@ def _template_reason(text: str, line: int) -> str:
     return ""
 
 
-def _syntax_reason(error: json.JSONDecodeError) -> str:
-    """Return what to change at the place of a syntax error, or else the parser's own text."""
-    before = error.doc[: error.pos].rstrip()
-    rest = error.doc[error.pos :]
-    if not before and not rest:
-        return "the file is empty"
-    if "trailing comma" in error.msg:
-        return "remove the comma after the last item"
-    if rest.startswith("\N{BYTE ORDER MARK}"):
-        return _BOM_REMEDY
-    if rest.startswith(("//", "/*", "#")):
-        return "JSON has no comments; remove the comment, or use HCL"
-    if rest.startswith(("'", "\N{LEFT DOUBLE QUOTATION MARK}")):
-        return 'write strings in straight double quotes, "..."'
-    if error.msg == "Extra data" and rest.startswith(("{", ",")):
-        return 'a file holds one object; list several services as {"services": [{...}, {...}]}'
-    if before[-1:].isdigit() and rest[:1].isalpha():
-        return 'put a value with a unit in quotes, such as "10s"'
-    return _lowered(error.msg)
-
-
 def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
     """Read HCL 1. Text that starts with `{` is read as JSON, with trailing commas allowed.
 
@@ -100,7 +77,7 @@ def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
         return HclReader(text).read()
     except HclError as error:
         where = f"{path}:{error.line}:{error.column}"
-        reason = _BOM_REMEDY if text.startswith("\N{BYTE ORDER MARK}") else error.reason
+        reason = BOM_REMEDY if text.startswith("\N{BYTE ORDER MARK}") else error.reason
         reason = _template_reason(text, error.line) or reason
         raise ConfigError(f"invalid HCL: {reason}", file=where) from None
 

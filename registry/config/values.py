@@ -668,7 +668,7 @@ class AgentConfig(Struct, frozen=True):
     node_name: str = "localhost"
     #: Timeouts and caches.
     performance: Performance = Performance()
-    #: Write the process id to this file.
+    #: Write the process id to this file, once the agent has opened its ports.
     pid_file: str = ""
     #: The ports that the agent listens on.
     ports: Ports = Ports()

@@ -195,6 +195,8 @@ class LogNotice(msgspec.Struct, frozen=True):
 
     text: str
     is_warning: bool = True
+    #: Whether it reports an unanswered probe. The shell may know a cause on this host.
+    is_of_probe: bool = False
 
 
 SwimOutput: TypeAlias = (

@@ -15,6 +15,8 @@ READ_BYTES_MAX: Final = 1 << 20
 #: What a damaged file can raise while it is read.
 TAR_ERRORS: Final = (tarfile.TarError, OSError, EOFError, zlib.error, ValueError, RecursionError)
 
+NO_ARCHIVE: Final = "the file is damaged or incomplete, or `snapshot save` did not write it"
+
 #: The members that describe the next member. `tarfile` reads them into memory, whatever their size.
 _EXTENDED_HEADERS: Final = (
     tarfile.XHDTYPE,
@@ -45,3 +47,9 @@ def open_tar(file: IO[bytes]) -> Iterator[tarfile.TarFile]:
         # `gzip` verifies its checksum and length only at the end of the file.
         if len(plain.read(READ_BYTES_MAX)) == READ_BYTES_MAX:
             raise ValueError("data follows the end of the archive")
+
+
+def tar_reason(error: Exception) -> str:
+    """Explain one of `TAR_ERRORS`. An error of the disk or of a limit keeps its own text."""
+    is_of_format = isinstance(error, gzip.BadGzipFile | tarfile.ReadError | EOFError | zlib.error)
+    return NO_ARCHIVE if is_of_format else str(error)

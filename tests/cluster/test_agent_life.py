@@ -163,6 +163,24 @@ def test_sighup_reloads_and_sigterm_ends_cleanly(agent: AgentProcess, tmp_path: 
     assert agent.stop() == 0
     assert not pid_file.exists()
     assert "Gracefully shutting down agent" in log_of(agent)
+    assert "agent: Consul agent running!" in log_of(agent)
+
+
+@pytest.mark.slow
+def test_the_pid_file_belongs_to_the_agent_that_has_the_ports(tmp_path: Path) -> None:
+    pid_file = tmp_path / "data" / "pid"
+    client = AgentProcess(tmp_path, arguments=(), config={"pid_file": str(pid_file)})
+    client.write_config("socket.json", {"addresses": {"http": "unix://data/http.sock"}})
+    assert not pid_file.parent.exists()
+    try:
+        client.start(wait=False)
+        wait_until(lambda: "agent running!" in log_of(client), "the start")
+        again = ("agent", f"-config-dir={client.config_dir}", "-http-port=-1")
+        assert "in use" in client.run(*again, status=1)
+        assert client.process is not None
+        assert pid_file.read_text() == f"{client.process.pid}\n"
+    finally:
+        client.kill()
 
 
 @pytest.mark.slow

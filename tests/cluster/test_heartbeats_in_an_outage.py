@@ -78,7 +78,9 @@ def test_a_heartbeat_waits_for_no_server(tmp_path: Path) -> None:
         assert [beat(each) for each in (own, colleague, stranger)] == [200, 200, 403]
         agent.kill()
         agent.start(wait=False)
-        wait_until(lambda: agent.log_path.read_text().count("agent running!") == 2, "the start")
+        wait_until(
+            lambda: agent.log_path.read_text().count("==> Consul agent running!") == 2, "the start"
+        )
         assert [beat(each) for each in (own, stranger)] == [200, 403]
         wait_until(lambda: beat(own) == probe("sidecar") == 200, "the alias")
         agent.client.put("/v1/agent/check/fail/c", own)

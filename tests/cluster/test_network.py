@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -415,6 +416,21 @@ def test_an_unstable_link_causes_no_elections(
     elections = term(cluster) - before
     tell(f"loose contact: one cluster after {whole_s:.1f} s, {elections} elections")
     assert elections <= 1
+
+
+@pytest.mark.parametrize("bind", ["0.0.0.0", None], ids=["advertised", "bound"])
+def test_an_agent_says_that_its_host_has_lost_its_address(tmp_path: Path, bind: str | None) -> None:
+    if reason := unavailable_reason():
+        pytest.skip(reason)
+    with NamespaceNetwork(2, seed=SEED) as network:
+        cluster = network.cluster(tmp_path, clients=1)
+        [client] = cluster.clients
+        client.write_config("30-bind.json", {"bind_addr": bind or client.address})
+        with cluster:
+            network.move(client.address)
+            said = f"restart the agent with the new address: address={client.address}"
+            wait_until(lambda: said in client.log_path.read_text(), client.log_tail)
+            assert "no longer has" not in cluster.servers[0].log_path.read_text()
 
 
 def test_leaving_a_network_deletes_its_namespaces() -> None:

@@ -94,7 +94,7 @@ def stored(agent: AgentProcess) -> bytes:
 
 def start_alone(agent: AgentProcess) -> None:
     def starts() -> int:
-        return agent.log_path.read_bytes().count(b"agent running!")
+        return agent.log_path.read_bytes().count(b"==> Consul agent running!")
 
     before = starts()
     agent.start(wait=False)

@@ -380,7 +380,7 @@
           stdout: []
           stderr: ['Error! This agent has no service with the ID: ${p}-none']
 
-- what: A wrong flag or a missing argument gets one line, which says where the help is, instead of the help
+- what: A wrong flag or a missing argument gets one line, which says what to write and where the help is, instead of the help
   why: The help pushes the mistake off the screen
   cases:
     cla-policy-json:
@@ -394,7 +394,7 @@
         expect:
           exit: 1
           stdout: []
-          stderr: ['invalid value "x" for flag -expires-ttl: parse error; see PROGRAM acl token create -h']
+          stderr: ['invalid value "x" for flag -expires-ttl: use a number with a unit, such as 30s, 5m or 2h; see PROGRAM acl token create -h']
     cla-role:
       12:
         expect:

@@ -159,7 +159,7 @@ def test_one_command_opens_the_shop_again_and_again(tmp_path: Path) -> None:
     )
     log = shop.log.read_text()
     assert log.startswith("==> Starting registry agent...")
-    assert re.findall(r".*(?:Consul|DEBUG|script.checks).*", log) == ["==> Consul agent running!"]
+    assert set(re.findall(r"(?:Consul|DEBUG|script.checks).*", log)) == {"Consul agent running!"}
     assert f"  Web UI:   http://{host}:8500/ui/" in screen.splitlines()[-20:]
     assert "registry timeline" in screen.splitlines()[-1]
     assert not re.findall(r".*(?:ERROR|Traceback|cannot).*", log)

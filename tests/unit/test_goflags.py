@@ -88,10 +88,12 @@ def test_flags_after_arguments() -> None:
         pytest.param(["---name=x"], "bad flag syntax: ---name=x", id="three dashes"),
         pytest.param(["-=x"], "bad flag syntax: -=x", id="no name"),
         pytest.param(
-            ["-ui=maybe"], 'invalid boolean value "maybe" for -ui: parse error', id="bad switch"
+            ["-ui=maybe"],
+            'invalid boolean value "maybe" for -ui: use true or false',
+            id="bad switch",
         ),
         pytest.param(
-            ["-count=x"], 'invalid value "x" for flag -count: parse error', id="bad number"
+            ["-count=x"], 'invalid value "x" for flag -count: use a whole number', id="bad number"
         ),
         pytest.param(
             ["-count=99999999999999999999"],
@@ -99,13 +101,19 @@ def test_flags_after_arguments() -> None:
             id="number too large",
         ),
         pytest.param(
-            ["-size=-1"], 'invalid value "-1" for flag -size: parse error', id="negative size"
+            ["-size=-1"],
+            'invalid value "-1" for flag -size: use a whole number without a sign',
+            id="negative size",
         ),
         pytest.param(
-            ["-size=+1"], 'invalid value "+1" for flag -size: parse error', id="signed size"
+            ["-size=+1"],
+            'invalid value "+1" for flag -size: use a whole number without a sign',
+            id="signed size",
         ),
         pytest.param(
-            ["-size= 1"], 'invalid value " 1" for flag -size: parse error', id="blank in a number"
+            ["-size= 1"],
+            'invalid value " 1" for flag -size: use a whole number',
+            id="blank in a number",
         ),
         pytest.param(
             ["-size=18446744073709551616"],

@@ -89,7 +89,7 @@ def _unix_sockets(config: AgentConfig) -> Iterator[MissingOnHost]:
     found = {key: address for key, address in _listeners(config) if address.startswith("unix://")}
     for key, address in found.items():
         path = Path(address.removeprefix("unix://"))
-        if reason := _socket_error(path):
+        if reason := _socket_error(path, config):
             yield MissingOnHost(key, f"{key}: cannot listen on {address}: {reason}")
     if found:
         try:
@@ -98,10 +98,10 @@ def _unix_sockets(config: AgentConfig) -> Iterator[MissingOnHost]:
             yield error
 
 
-def _socket_error(path: Path) -> str | None:
+def _socket_error(path: Path, config: AgentConfig) -> str | None:
     if len(os.fsencode(path)) > SOCKET_PATH_MAX:
         return f"the path is longer than {SOCKET_PATH_MAX} bytes"
-    if not os.path.isdir(path.parent):
+    if not _has_directory(path, config):
         return f"there is no directory {path.parent}"
     if os.path.lexists(path) and not stat.S_ISSOCK(path.lstat().st_mode):
         return "a file that is not a socket exists there"
@@ -118,10 +118,16 @@ def _files(config: AgentConfig) -> Iterator[MissingOnHost]:
         reason = _path_error(path) if path else None
         if path and os.path.isdir(path):
             reason = "it is a directory"
-        elif path and key == "pid_file" and not os.path.isdir(Path(path).parent):
+        elif path and key == "pid_file" and not _has_directory(path, config):
             reason = f"there is no directory {Path(path).parent}"
         if reason:
             yield MissingOnHost(key, f"{key}: cannot write {path}: {reason}")
+
+
+def _has_directory(path: str | Path, config: AgentConfig) -> bool:
+    """Whether the directory of a file exists, or will be created with the data directory."""
+    directory = Path(path).absolute().parent
+    return os.path.isdir(directory) or Path(config.data_dir).absolute().is_relative_to(directory)
 
 
 def _ui(config: AgentConfig) -> Iterator[MissingOnHost]:

@@ -22,6 +22,7 @@ from registry.agent.process.host import socket_owner
 from registry.config.values import AgentConfig, UnixSockets
 from registry.errors import ConfigError
 from registry.runtime.open_files import BACKLOG
+from registry.runtime.private_files import make_private_directory
 
 _REASONS = {
     errno.EADDRINUSE: "the port is taken; stop the other program or choose another port",
@@ -166,6 +167,8 @@ def _open_unix(path: Path, unix: UnixSockets) -> socket.socket:
     owner = socket_owner(unix)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
+        if not path.parent.exists():  # a new data directory
+            make_private_directory(path.parent)
         _remove_stale(path)
         sock.bind(str(path))
         sock.setblocking(False)

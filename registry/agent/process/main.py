@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
 import uvloop
 
@@ -19,6 +17,7 @@ from registry.agent.node import AgentNode
 from registry.agent.process import logs
 from registry.agent.process.banner import start_banner
 from registry.agent.process.collector import start_collector
+from registry.agent.process.pid_file import remove_pid_file, write_pid_file
 from registry.agent.process.signals import EarlySignals, handle_signals
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
@@ -30,7 +29,7 @@ from registry.agent.process.watchdog import (
     ShutdownWatchdog,
     exit_reason,
 )
-from registry.errors import RegistryError, StorageError
+from registry.errors import RegistryError
 from registry.runtime import open_files
 from registry.runtime.background import SWITCH_INTERVAL_S
 from registry.runtime.tasks import task_group
@@ -58,17 +57,19 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     node.failed.subscribe(watchdog.failed)
     node.closing.subscribe(lambda _: watchdog.exit_after(CLOSING_S, _HANGS))
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    with _pid_file(loaded.config.pid_file):
-        try:
-            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                runner.run(_serve(node, watchdog, signals))
-        except Exception:
-            if node.failure is None:
-                raise
-            # Logged again, so that the cause is in the last lines of the log.
-            text = f"the agent has ended: {exit_reason(node.failure)}"
-            logger.error("%s", text)
-            raise RegistryError(text) from node.failure
+    node.listening.subscribe(lambda _: write_pid_file(loaded.config.pid_file))
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.run(_serve(node, watchdog, signals))
+    except Exception:
+        if node.failure is None:
+            raise
+        # Logged again, so that the cause is in the last lines of the log.
+        text = f"the agent has ended: {exit_reason(node.failure)}"
+        logger.error("%s", text)
+        raise RegistryError(text) from node.failure
+    finally:
+        remove_pid_file(loaded.config.pid_file)
     return 0
 
 
@@ -86,7 +87,9 @@ async def _serve(node: AgentNode, watchdog: ShutdownWatchdog, signals: EarlySign
 
 async def _announce(node: AgentNode) -> None:
     await node.running.wait()
-    logs.write_line(sys.stdout, "==> Consul agent running!")  # scripts wait for these words
+    # Scripts wait for these words: today's Consul logs them, and Consul 1.8 prints them.
+    logger.info("Consul agent running!")
+    logs.write_line(sys.stdout, "==> Consul agent running!")
 
 
 def _signals(
@@ -119,19 +122,3 @@ def _signals(
         # right after the hook that sends SIGUSR2.
         signal.SIGUSR2: lambda: begin(node.stop_for_restart, STOPPING_S),
     }
-
-
-@contextlib.contextmanager
-def _pid_file(path: str) -> Iterator[None]:
-    """Write the process id to the file `path`, and remove the file at the end."""
-    if not path:
-        yield
-        return
-    try:
-        Path(path).write_text(f"{os.getpid()}\n")
-    except OSError as error:
-        raise StorageError(f"cannot write the pid file {path}: {error.strerror}") from error
-    try:
-        yield
-    finally:
-        Path(path).unlink(missing_ok=True)

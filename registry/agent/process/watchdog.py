@@ -22,6 +22,7 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
+from registry.agent.process.pid_file import remove_pid_file
 from registry.errors import Corrupt, DiskFull, DuplicateServer, RegistryError, StorageError
 
 logger = logging.getLogger("registry.agent")
@@ -89,8 +90,7 @@ class ShutdownWatchdog:
         """Log the reason and exit with status 1, without closing anything."""
 
         def log_reason() -> None:
-            if self._pid_file:
-                Path(self._pid_file).unlink(missing_ok=True)
+            remove_pid_file(self._pid_file)
             logger.error("%s", reason)
             print(f"==> {reason}", file=sys.stderr, flush=True)
 

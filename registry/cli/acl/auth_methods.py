@@ -17,6 +17,7 @@ from registry.cli.acl.objects import (
 )
 from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, duration_flag
+from registry.cli.json_input import parse_json
 from registry.values.text.goflags import Flag
 
 #: Key in a Kubernetes auth method's `Config` -> the flag that sets it.
@@ -110,10 +111,7 @@ def _changed(call: Invocation, method: Fields) -> Fields:
 
 
 def _config(argument: str) -> Fields:
-    try:
-        config = json.loads(read_text(argument, _NO_CONFIG))
-    except (ValueError, RecursionError) as error:
-        raise CommandError(f"{_NO_CONFIG} invalid JSON: {error}") from None
+    config = parse_json(read_text(argument, _NO_CONFIG), _NO_CONFIG)
     if not isinstance(config, dict):
         raise CommandError(f"{_NO_CONFIG} expected a JSON object")
     return config

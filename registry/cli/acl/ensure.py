@@ -22,6 +22,7 @@ import msgspec
 from registry.api_objects.keys import TokensInUse
 from registry.cli.acl.objects import Fields, read_text
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
+from registry.cli.json_input import parse_json
 from registry.cli.output import say_now, warn
 from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError, Client, token_of
@@ -67,11 +68,14 @@ def ensure(call: Invocation) -> None:
     the former secret. A token that you only delete is created again, with the same secret.
     """
     path = call.only_argument("FILE")
+    content = parse_json(read_text(f"@{path}", "Error!"), f"{path}:")
     try:
-        text = read_text(f"@{path}", "Error!")
-        declared = msgspec.json.decode(text, type=list[_Declared])
-    except msgspec.DecodeError as error:
-        raise CommandError(f"{path}: {error}") from error
+        declared = msgspec.convert(content, list[_Declared])
+    except msgspec.ValidationError as error:
+        raise CommandError(
+            f"{path}: write a list of objects that have only Name, Rules and SecretFile. "
+            "Each is a string, and a Name has letters, digits, - and _"
+        ) from error
     if len({each.name for each in declared}) < len(declared):
         raise CommandError(f"{path}: two tokens have the same Name")
     grace_s = call["grace"] / SECOND

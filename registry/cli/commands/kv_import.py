@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from registry.cli.command import CommandError, Invocation, command, fails_as, read_data
 from registry.cli.commands.kv import decode_base64
+from registry.cli.json_input import parse_json
 from registry.cli.output import drop_output
 from registry.cli.processes import ended_by_signals
 from registry.client import ApiError, key_path
@@ -32,7 +33,9 @@ _PROGRESS_KEYS_MIN = 100
 #: Matches a lone UTF-16 surrogate, which JSON can express but UTF-8 cannot.
 _HALF_LETTER = re.compile("[\ud800-\udfff]")
 
-_JSON_TYPES = {bool: "bool", int: "number", float: "number", str: "string", list: "array"}
+#: Consul's beginning of the error for input that cannot be parsed.
+_UNREADABLE = "Cannot unmarshal data:"
+_EXAMPLE = '{"key": "app/port", "value": "BASE64"}'
 
 
 class _Entry(NamedTuple):
@@ -232,40 +235,24 @@ class _Progress:
 
 
 def _parse(data: bytes) -> list[dict[str, Any]]:
-    try:
-        text = data.decode("utf-8", "replace")
-        raw = json.loads(text)
-    except json.JSONDecodeError as error:
-        what = f"invalid character: {error}"
-        if error.pos >= len(text.rstrip()):
-            what = "unexpected end of JSON input"
-        raise CommandError(f"Cannot unmarshal data: {what}") from error
+    raw = parse_json(data.decode("utf-8", "replace"), _UNREADABLE)
     if not isinstance(raw, list | None):
-        raise _type_error("", "[]*impexp.Entry", raw)
-    return [_import_entry(entry) for entry in raw or []]
+        raise CommandError(f"{_UNREADABLE} give a list as `kv export` writes it: [{_EXAMPLE}]")
+    return [_import_entry(entry, number) for number, entry in enumerate(raw or [], 1)]
 
 
-def _import_entry(raw: Any) -> dict[str, Any]:
+def _import_entry(raw: Any, number: int) -> dict[str, Any]:
     """Read an entry: field names in any letter case, and defaults for missing or null fields."""
     if not isinstance(raw, dict):
-        raise _type_error("", "impexp.Entry", raw)
+        raise CommandError(f"{_UNREADABLE} entry {number} must be an object, such as {_EXAMPLE}")
     entry: dict[str, Any] = {"key": "", "key_base64": "", "flags": 0, "value": ""}
     for given, value in raw.items():
         name = given.lower()
         if name not in entry or value is None:
             continue
         is_number = type(value) is int and 0 <= value < 1 << 64
-        if not (is_number if name == "flags" else type(value) is type(entry[name])):
-            kind = "uint64" if name == "flags" else _JSON_TYPES[type(entry[name])]
-            raise _type_error(f"Go struct field Entry.{name} of type ", kind, value)
+        if not (is_number if name == "flags" else isinstance(value, str)):
+            kind = "a whole number from 0 to 2^64 - 1" if name == "flags" else "a string"
+            raise CommandError(f'{_UNREADABLE} "{name}" of entry {number} must be {kind}')
         entry[name] = value
     return entry
-
-
-def _type_error(place: str, kind: str, value: Any) -> CommandError:
-    """The error for a JSON value of the wrong type, in the wording that existing scripts expect."""
-    found = _JSON_TYPES.get(type(value), "object")
-    if found == "number" and kind == "uint64":
-        found = f"number {json.dumps(value)}"
-    place = place or "Go value of type "
-    return CommandError(f"Cannot unmarshal data: json: cannot unmarshal {found} into {place}{kind}")

@@ -249,18 +249,8 @@ def ok_to_stop(call: Invocation) -> int:
 
 def _duration_text(value: str) -> str:
     """Return the text unchanged after checking that it is a valid duration."""
-    try:
-        duration(value)
-    except ValueError:
-        raise ValueError(f"time: invalid duration {value}") from None
+    duration(value)
     return value
-
-
-def _count(value: str) -> int:
-    try:
-        return unsigned(value)
-    except ValueError:
-        raise ValueError(f'strconv.ParseUint: parsing "{value}": invalid syntax') from None
 
 
 #: One flag for each setting of autopilot, in the order of the output.
@@ -279,12 +269,12 @@ _SETTING_FLAGS = (
     Flag(
         "max-trailing-logs",
         "A server that is this many entries behind is unhealthy.",
-        _count,
+        unsigned,
     ),
     Flag(
         "min-quorum",
         "Keep dead servers if fewer voters would remain; initially bootstrap_expect.",
-        _count,
+        unsigned,
     ),
     Flag(
         "server-stabilization-time",

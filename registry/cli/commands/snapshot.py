@@ -25,7 +25,7 @@ from registry.cli.output import warn
 from registry.cli.responses import decode
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
-from registry.runtime.tar_files import READ_BYTES_MAX, TAR_ERRORS, open_tar
+from registry.runtime.tar_files import NO_ARCHIVE, READ_BYTES_MAX, TAR_ERRORS, open_tar, tar_reason
 from registry.values.text.goflags import Flag, switch
 from registry.values.text.quote import quote
 
@@ -62,6 +62,8 @@ def save(call: Invocation) -> None:
     A file for Consul is not a complete backup. The command names what it lacks.
     """
     path = Path(call.only_argument("FILE"))
+    if not path.name:
+        raise CommandError("Error! FILE needs a file's name, such as backup.snap")
     if call["append-filename"]:
         path = path.with_stem("-".join((path.stem, *_name_parts(call))))
     # Download under a temporary name, so that FILE is never incomplete.
@@ -189,16 +191,14 @@ def verify(path: Path) -> dict[str, Any]:
 
 def verify_file(file: BinaryIO) -> dict[str, Any]:
     head = file.read(_GZIP_HEAD_BYTES)
-    if len(head) < _GZIP_HEAD_BYTES:
-        raise Corrupt(f"failed to decompress snapshot: {'unexpected ' if head else ''}EOF")
-    if not head.startswith(b"\x1f\x8b"):
-        raise Corrupt("failed to decompress snapshot: gzip: invalid header")
+    if len(head) < _GZIP_HEAD_BYTES or not head.startswith(b"\x1f\x8b"):
+        raise Corrupt(f"failed to decompress snapshot: {NO_ARCHIVE}")
     file.seek(0)
     try:
         with open_tar(file) as archive:
             texts, sums = _read(archive)
     except TAR_ERRORS as error:
-        raise Corrupt(f"failed to decompress snapshot: gzip: {error}") from error
+        raise Corrupt(f"failed to decompress snapshot: {tar_reason(error)}") from error
     for name in _HASHED:
         listed = f"{sums.get(name)}  {name}"
         if name not in sums or listed not in texts.get("SHA256SUMS", "").splitlines():
@@ -210,7 +210,7 @@ def _meta(text: str) -> dict[str, Any]:
     try:
         meta = json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise Corrupt(f"failed to decode meta.json: {error}") from error
+        raise Corrupt("failed to decode meta.json: it is not JSON") from error
     if not isinstance(meta, dict) or meta.get("Version") != 1:
         raise Corrupt("unsupported snapshot version")
     if missing := {"ID", "Size", "Index", "Term"} - meta.keys():

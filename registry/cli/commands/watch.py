@@ -127,7 +127,7 @@ def _watch_view(call: Invocation) -> None:
     given = {name: call[name] for name in _FIELDS if call[name]}
     if "passingonly" in given:
         if (value := given["passingonly"]) not in BOOLEANS:
-            reason = f'strconv.ParseBool: parsing "{value}": invalid syntax'
+            reason = f'use true or false, not "{value}"'
             raise CommandError(f"Failed to parse passingonly flag: {reason}")
         given["passingonly"] = BOOLEANS[value]
     if kind.startswith(_AGENTS_OWN):

@@ -42,6 +42,7 @@ from registry.cli.init.cluster import (
     shared_files,
 )
 from registry.cli.init.tokens import Revocations
+from registry.cli.json_input import parse_json
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
 from registry.runtime.certificates import certificates_in, new_authority, new_key
@@ -311,10 +312,13 @@ def read_certificate(path: Path) -> Certificate:
 
 def read_json(path: Path, kind: type[T]) -> T:
     """Decode a JSON file. Raises `CommandError` if the content is invalid."""
+    content = parse_json(path.read_bytes().decode(errors="replace"), f"{path}:")
     try:
-        return msgspec.json.decode(path.read_bytes(), type=kind)
-    except msgspec.DecodeError as error:
-        raise CommandError(f"{path}: {error}") from error
+        return msgspec.convert(content, kind)
+    except msgspec.ValidationError as error:
+        raise CommandError(
+            f"{path} is not as this command wrote it; undo your edit ({error})"
+        ) from error
 
 
 def _write(folder: Path, files: Files) -> None:

@@ -43,7 +43,7 @@ from registry.membership.shell.foreign_servers import ForeignServerGuard
 from registry.membership.shell.joins import Joins
 from registry.membership.shell.listeners import EventStream, Listeners
 from registry.membership.shell.live_core import LiveCore, now_ms
-from registry.membership.shell.sockets import PacketInbox, bind
+from registry.membership.shell.sockets import PacketInbox, bind, is_local
 from registry.membership.shell.streams import Streams
 from registry.membership.swim.crypto import Keyring
 from registry.runtime.listener import Listener
@@ -53,6 +53,9 @@ from registry.values.members import Member, MemberStatus
 
 #: How many packets the loop handles before it lets other tasks run.
 _PACKETS_PER_STEP = 256
+
+#: The error about a lost address is repeated this often.
+_ADDRESS_ERROR_INTERVAL_MS = 60_000
 
 
 class GossipPool:
@@ -75,6 +78,10 @@ class GossipPool:
         #: The addresses of the other members that were alive in the last run, by name.
         self._last_addresses: dict[str, str] = {}
         self._name_lost: NameLost | None = None
+        #: The bound and advertised addresses that this host had at the start. Behind NAT, the
+        #: advertised address is not among them.
+        self._local_addresses: list[Address] = []
+        self._next_address_error_ms = 0
 
     # Start and end.
 
@@ -87,6 +94,7 @@ class GossipPool:
         udp, tcp = bind(self.settings.bind)
         bound = (self.settings.bind[0], tcp.getsockname()[1])
         host, port = self.settings.advertise or bound
+        self._local_addresses = list(filter(is_local, (bound, (host, bound[1]))))
         try:
             self._live.begin((host, port or bound[1]), ring, snapshot)
             loop = asyncio.get_running_loop()
@@ -193,10 +201,25 @@ class GossipPool:
                 self._live.left.set()
             case NameLost():
                 self._name_lost = output
+            case LogNotice(is_of_probe=True) if lost := self._lost_address():
+                self._report_lost_address(lost)
             case LogNotice(text, is_warning):
                 self._log.log(logging.WARNING if is_warning else logging.DEBUG, "%s", text)
             case _:
                 raise AssertionError(f"an output that the shell does not know: {output}")
+
+    def _lost_address(self) -> str:
+        """Return an IP address of this member that the host no longer has, or ""."""
+        return next((each[0] for each in self._local_addresses if not is_local(each)), "")
+
+    def _report_lost_address(self, address: str) -> None:
+        if now_ms() >= self._next_address_error_ms:
+            self._next_address_error_ms = now_ms() + _ADDRESS_ERROR_INTERVAL_MS
+            self._log.error(
+                "this host no longer has the agent's address, so other agents cannot reach it; "
+                "give the address back, or restart the agent with the new address: address=%s",
+                address,
+            )
 
     def _deliver(self, event: SerfEvent) -> None:
         self._live.metrics.count_event(event)

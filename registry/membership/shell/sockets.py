@@ -40,9 +40,22 @@ def bind(address: Address) -> tuple[socket.socket, socket.socket]:
     raise AssertionError("unreachable: the last attempt returns or raises")
 
 
+def is_local(address: Address) -> bool:
+    """Whether an interface of this host has the IP address now. The port may be in use."""
+    try:
+        with socket.socket(_family(address), socket.SOCK_DGRAM) as probe:
+            probe.bind(address)
+    except OSError as error:
+        return error.errno != errno.EADDRNOTAVAIL
+    return True
+
+
+def _family(address: Address) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+
+
 def _bound_socket(address: Address, kind: socket.SocketKind) -> socket.socket:
-    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-    made = socket.socket(family, kind)
+    made = socket.socket(_family(address), kind)
     made.setblocking(False)
     try:
         if kind is socket.SOCK_STREAM:

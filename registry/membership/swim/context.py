@@ -116,8 +116,8 @@ class SwimContext:
         self._seq_no = (self._seq_no + 1) & 0xFFFF_FFFF
         return self._seq_no
 
-    def note(self, text: str, *, is_warning: bool = True) -> None:
-        self.outputs.append(LogNotice(text, is_warning))
+    def note(self, text: str, *, is_warning: bool = True, is_of_probe: bool = False) -> None:
+        self.outputs.append(LogNotice(text, is_warning, is_of_probe))
 
     def drop(self, reason: str, detail: str) -> None:
         """Count dropped input. Log only the 1st, 2nd, 4th, 8th … drop for each reason.

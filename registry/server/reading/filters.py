@@ -159,7 +159,7 @@ def _syntax_error(error: Any) -> str:
     position = getattr(error, "pos_in_stream", None)
     if position is None or line is None or line < 0:
         return "unexpected end of the expression"
-    return f"{line}:{column} ({position}): no match found"
+    return f'{line}:{column} ({position}): write conditions such as Name == "web" or "v1" in Tags'
 
 
 @cache

@@ -24,7 +24,7 @@ BOOLEANS = {
 
 
 class FlagError(ConfigError):
-    """Invalid arguments; the message is the line that Go prints."""
+    """Invalid arguments; the message begins like the line that Go prints."""
 
 
 class UnknownFlag(FlagError):
@@ -40,7 +40,7 @@ class HelpWanted(Exception):
 
 def boolean(value: str) -> bool:
     if value not in BOOLEANS:
-        raise ValueError("parse error")
+        raise ValueError("use true or false")
     return BOOLEANS[value]
 
 
@@ -55,7 +55,7 @@ def integer(value: str) -> int:
 def unsigned(value: str) -> int:
     """An unsigned 64-bit number, in the syntax of `_whole`. Raises `ValueError`."""
     if value.startswith(("+", "-")):
-        raise ValueError("parse error")
+        raise ValueError("use a whole number without a sign")
     number = _whole(value)
     if number >= 1 << 64:
         raise ValueError("value out of range")
@@ -77,9 +77,9 @@ def _whole(value: str) -> int:
     try:
         number = int(value, 8 if octal else 0)
     except ValueError:
-        raise ValueError("parse error") from None
+        raise ValueError("use a whole number") from None
     if value != value.strip():
-        raise ValueError("parse error")
+        raise ValueError("use a whole number")
     return number
 
 

@@ -37,7 +37,7 @@ def refusal(cli: RunCommand, *arguments: str) -> str:
         ),
         pytest.param(
             ["-dev", "-http-port=x"],
-            'invalid value "x" for flag -http-port: parse error; see registry agent -h',
+            'invalid value "x" for flag -http-port: use a whole number; see registry agent -h',
             id="type of a flag",
         ),
         pytest.param(

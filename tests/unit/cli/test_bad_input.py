@@ -13,6 +13,7 @@ from registry.testing.command_line import RunCommand
     ("words", "error"),
     [
         pytest.param(["members", "-http-addr=http://["], "invalid agent address", id="address"),
+        pytest.param(["snapshot", "save", "."], "FILE needs a file's name", id="snapshot"),
         pytest.param(
             ["members", "-token=\udcff"], "the ACL token contains invalid characters", id="token"
         ),

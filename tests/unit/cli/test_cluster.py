@@ -447,7 +447,7 @@ def test_a_concurrent_change_of_autopilot_is_not_overwritten(cli: RunCommand, st
     assert done == (1, message, "")
     assert stub.requests[1].path == f"{path}?cas=7"
     done = cli("operator", "autopilot", "set-config", "-server-stabilization-time=soon")
-    assert "for flag -server-stabilization-time: time: invalid duration soon;" in done.err
+    assert "for flag -server-stabilization-time: use a number with a unit" in done.err
     done = cli("operator", "autopilot", "set-config", "-min-quorum=-1")
     assert 'for flag -min-quorum: strconv.ParseUint: parsing "-1": invalid' in done.err
 

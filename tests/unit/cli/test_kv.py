@@ -56,7 +56,9 @@ def test_put_flags(registry: RunCommand, flags: str) -> None:
             "Error! Failed to read file: open none: no such file or directory",
             id="put-no-file",
         ),
-        pytest.param(["put", "-flags=-1", "a"], "for flag -flags: parse error", id="put-minus"),
+        pytest.param(
+            ["put", "-flags=-1", "a"], "for flag -flags: use a whole number", id="put-minus"
+        ),
         pytest.param(
             ["put", "-flags=18446744073709551616", "a"], "value out of range", id="put-range"
         ),
@@ -107,31 +109,33 @@ def test_put_flags(registry: RunCommand, flags: str) -> None:
         pytest.param(["import"], "Error! Missing DATA argument", id="import-nothing"),
         pytest.param(["import", "a", "b"], "expected 1, got 2", id="import-too-many"),
         pytest.param(["import", ""], "Error! Empty DATA argument", id="import-empty"),
-        pytest.param(["import", "{a"], "Cannot unmarshal data: invalid character", id="import-bad"),
-        pytest.param(["import", "[{ "], "data: unexpected end of JSON input", id="import-cut"),
+        pytest.param(["import", "{a"], "line 1, column 2: write a name in double", id="import-bad"),
+        pytest.param(["import", __file__], f"write @{__file__}", id="import-without-at"),
+        pytest.param(["import", "[" * 500_000], "invalid JSON", id="import-deep"),
+        pytest.param(["import", "[{ "], "missing } or ] at the end", id="import-cut"),
         pytest.param(
             ["import", "{}"],
-            "data: json: cannot unmarshal object into Go value of type []*impexp.Entry",
+            "data: give a list as `kv export` writes it",
             id="import-object",
         ),
         pytest.param(
             ["import", "[[]]"],
-            "data: json: cannot unmarshal array into Go value of type impexp.Entry",
+            "data: entry 1 must be an object",
             id="import-list",
         ),
         pytest.param(
             ["import", '[{"key":1}]'],
-            "json: cannot unmarshal number into Go struct field Entry.key of type string",
+            '"key" of entry 1 must be a string',
             id="import-key",
         ),
         pytest.param(
             ["import", '[{"key":"k/a","flags":-1}]'],
-            "json: cannot unmarshal number -1 into Go struct field Entry.flags of type uint64",
+            '"flags" of entry 1 must be a whole number',
             id="import-flags",
         ),
         pytest.param(
             ["import", '[{"key":"k/a","flags":true}]'],
-            "json: cannot unmarshal bool into Go struct field Entry.flags of type uint64",
+            '"flags" of entry 1 must be a whole number',
             id="import-truth",
         ),
         pytest.param(
@@ -272,7 +276,7 @@ def test_import_accepts_files_of_other_programs(registry: RunCommand, agent: Age
         ({"key": "k/z", "value": "?"}, "base 64 decoding value for key k/z"),
         ({"key": "k/z", "key_base64": "?"}, "base 64 decoding name of key k/z"),
         ({"value": ""}, "Missing key name"),
-        ({"key": "k/z", "flags": "1"}, "cannot unmarshal string"),
+        ({"key": "k/z", "flags": "1"}, "must be a whole number"),
     ],
 )
 def test_nothing_of_an_invalid_file_is_imported(

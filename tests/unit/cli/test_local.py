@@ -431,7 +431,7 @@ def test_maint(registry: RunCommand) -> None:
         ),
         pytest.param(
             ["-type=service", "-service=a", "-passingonly=x"],
-            'Failed to parse passingonly flag: strconv.ParseBool: parsing "x": invalid syntax\n',
+            'Failed to parse passingonly flag: use true or false, not "x"\n',
             id="passingonly",
         ),
         pytest.param(

@@ -305,7 +305,7 @@ def test_the_overview_lists_all_commands(cli: RunCommand, words: list[str]) -> N
         ),
         pytest.param(["kv", "get", "-separator"], 1, "flag needs an argument", id="no-value"),
         pytest.param(["lock", "-n=x", "a", "b"], 1, 'invalid value "x" for flag -n', id="number"),
-        pytest.param(["lock", "-try=5", "a", "b"], 1, "for flag -try: parse error", id="duration"),
+        pytest.param(["lock", "-try=5", "a", "b"], 1, "for flag -try: use a number", id="duration"),
         pytest.param(["kv", "get", "-keys=x"], 1, 'invalid boolean value "x" for -keys', id="bool"),
         pytest.param(["members", "-stale"], 1, "not defined: -stale", id="not-a-server-command"),
     ],

@@ -128,9 +128,9 @@ def test_a_failed_save_keeps_the_old_file(cli: RunCommand, stub: Stub, tmp_path:
 @pytest.mark.parametrize(
     ("damage", "message"),
     [
-        pytest.param(lambda raw: b"", "snapshot: EOF", id="empty"),
-        pytest.param(lambda raw: b"text", "snapshot: unexpected EOF", id="short"),
-        pytest.param(lambda raw: b"a longer text", "gzip: invalid header", id="no-gzip"),
+        pytest.param(lambda raw: b"", "did not write it", id="empty"),
+        pytest.param(lambda raw: b"text", "did not write it", id="short"),
+        pytest.param(lambda raw: b"a longer text", "did not write it", id="no-gzip"),
         pytest.param(lambda raw: raw[: len(raw) // 2], "failed to|hash check", id="cut"),
         pytest.param(lambda raw: gzip.compress(b"text" * 999), "failed to decompress", id="no-tar"),
     ],

@@ -73,7 +73,9 @@ def test_files_and_directories_keep_their_order() -> None:
         pytest.param(["-foo"], "flag provided but not defined: -foo", id="unknown"),
         pytest.param(["foo"], "unexpected arguments: foo", id="argument"),
         pytest.param(
-            ["-http-port=x"], 'invalid value "x" for flag -http-port: parse error', id="number"
+            ["-http-port=x"],
+            'invalid value "x" for flag -http-port: use a whole number',
+            id="number",
         ),
         pytest.param(
             ["-retry-interval=5"],

@@ -30,12 +30,12 @@ def test_json(text: str, expected: dict[str, object]) -> None:
     ("text", "message"),
     [
         pytest.param("", "f:1:1: invalid JSON: the file is empty", id="empty"),
-        pytest.param("{", "f:1:2: invalid JSON: expecting property name", id="cut off"),
-        pytest.param('{\n "a":}', "f:2:6: invalid JSON: expecting value", id="second line"),
+        pytest.param("{", "f:1:2: invalid JSON: missing } or ]", id="cut off"),
+        pytest.param('{\n "a":}', "f:2:6: invalid JSON: write a value", id="second line"),
         pytest.param('{"a": 1\n', "f:1:8: invalid JSON: missing } or ]", id="unclosed"),
         pytest.param("[]", "f:1: invalid JSON: a configuration file holds one object", id="list"),
         pytest.param('{"a": NaN}', "f: invalid JSON: not a JSON number: NaN", id="nan"),
-        pytest.param('{"a": 1} x', "f:1:10: invalid JSON: extra data", id="trailing text"),
+        pytest.param('{"a": 1} x', "f:1:10: invalid JSON: remove the text", id="trailing text"),
         pytest.param("[" * 100_000, "f: invalid JSON: nested too deeply", id="deep"),
     ],
 )

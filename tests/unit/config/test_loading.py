@@ -153,7 +153,7 @@ def test_the_later_of_two_services_with_one_id_wins(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "content", "reason"),
     [
-        pytest.param("a.json", "{", ":1:2: invalid JSON: expecting property name", id="bad JSON"),
+        pytest.param("a.json", "{", ":1:2: invalid JSON: missing } or ]", id="bad JSON"),
         pytest.param("a.json", b"{\n\xff}", ":2: the file is not UTF-8 text", id="not text"),
         pytest.param(
             "a.json", '{\n\n"no_such": 1}', ":3: invalid config key no_such", id="unknown key"
@@ -491,22 +491,29 @@ def test_rules_about_keys(text: str, reason: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("interfaces", "reason"),
+    ("interfaces", "reason", "flags"),
     [
-        pytest.param((), "No private IPv4 address found.", id="none"),
+        pytest.param((), "No private IPv4 address found.", "", id="none"),
         pytest.param(
-            (Interface(name="a", address="10.0.0.1"), Interface(name="b", address="10.0.0.2")),
+            (
+                Interface(name="a", address="10.0.0.1"),
+                Interface(name="b", address="10.0.0.2", is_default=True),
+            ),
             "Multiple private IPv4 addresses found.",
+            " Add one of these flags: -bind=10.0.0.2 (b, has the default route), "
+            "-bind=10.0.0.1 (a)",
             id="two",
         ),
     ],
 )
 def test_a_wildcard_needs_one_private_address(
-    interfaces: tuple[Interface, ...], reason: str
+    interfaces: tuple[Interface, ...], reason: str, flags: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
         load("-data-dir=/x", host=HostFacts("box", interfaces))
-    assert str(caught.value) == f"{reason} Please configure one with 'bind' and/or 'advertise'."
+    assert (
+        str(caught.value) == f"{reason} Please configure one with 'bind' and/or 'advertise'.{flags}"
+    )
     config = load("-data-dir=/x", "-advertise=10.0.0.9", host=HostFacts("box", interfaces)).config
     assert config.advertise_addr == "10.0.0.9"
 
