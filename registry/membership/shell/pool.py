@@ -81,7 +81,7 @@ class GossipPool:
         #: The bound and advertised addresses that this host had at the start. Behind NAT, the
         #: advertised address is not among them.
         self._local_addresses: list[Address] = []
-        self._next_address_error_ms = 0
+        self._next_address_error_ms = 0.0
 
     # Start and end.
 
