@@ -25,8 +25,10 @@ _MIB: Final = 1 << 20
 #: How long a silent server delays a restore.
 ANSWER_S: Final = 3.0
 
-#: RocksDB merges a small store as a whole, and a larger store in parts of about this size at most.
-_MERGE_BYTES_MAX: Final = 512 * _MIB
+#: RocksDB merges a small store as a whole, and a larger store in parts of about this size.
+_MERGE_BYTES: Final = 320 * _MIB
+#: The log is trimmed when it reaches this size (`RaftSettings`).
+_LOG_BYTES_MAX: Final = 96 * _MIB
 #: While a memtable is written out, its content is on the disk twice.
 _MEMTABLE_BYTES: Final = 16 * _MIB
 
@@ -35,10 +37,12 @@ def needed_bytes(state_bytes: int, store_bytes: int) -> int:
     """Estimate the free space that restoring a dump of `state_bytes` takes at its peak.
 
     The dump is stored three times: in the log, as pieces, and as the new state. Meanwhile RocksDB
-    merges the first two copies with its old files, and deletes the input only afterwards.
+    merges the first two copies with its old files, and deletes the input only afterwards. It may
+    also rewrite the new state in one merge, however large that is.
     """
-    merged_bytes = min(store_bytes + 2 * state_bytes, _MERGE_BYTES_MAX)
-    return 3 * state_bytes + merged_bytes + min(state_bytes, _MEMTABLE_BYTES)
+    merged_bytes = min(store_bytes + 2 * state_bytes, max(_MERGE_BYTES, state_bytes))
+    log_bytes = min(state_bytes, _LOG_BYTES_MAX)
+    return log_bytes + 2 * state_bytes + merged_bytes + min(state_bytes, _MEMTABLE_BYTES)
 
 
 def _space_error(directory: Path, state_bytes: int) -> str:

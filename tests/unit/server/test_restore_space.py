@@ -79,3 +79,8 @@ def test_the_estimate_is_a_little_above_the_measured_growth(
 ) -> None:
     """The figures are from three servers with random values, on disks with plenty of room."""
     assert peak_mib <= needed_bytes(state_mib << 20, store_mib << 20) >> 20 <= 1.3 * peak_mib
+
+
+def test_a_large_restore_needs_less_in_proportion() -> None:
+    """This restore was measured to take 610 MiB."""
+    assert 610 <= needed_bytes(238 << 20, 477 << 20) >> 20 <= 4 * 238
