@@ -20,6 +20,12 @@ def main() -> int:
 
             pause_collector()
             use_one_arena()
+        from registry.runtime.utf8_mode import restart_in_utf8_mode
+
+        restart_in_utf8_mode()
+        from registry.runtime.network_defaults import apply_to_process
+
+        apply_to_process()
         from registry.cli.main import main as run
     except KeyboardInterrupt:
         return 130

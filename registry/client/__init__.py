@@ -33,8 +33,7 @@ __all__ = [
     "token_of",
 ]
 
-#: The `wait` of `follow`'s blocking reads, and the extra time allowed for the response. The margin
-#: covers the random delay of up to a sixteenth that an agent adds to `wait`.
+#: The default `wait` of a blocking read, and the extra time allowed for its response.
 FOLLOW_S, FOLLOW_MARGIN_S = 300, 30
 
 #: `events` reconnects if a connection is silent for this long. Agents send something every 15 s.
@@ -148,12 +147,18 @@ class Client:
 
         In `parameters`, None or False omits a name, True sends it without a value, and a list
         repeats it. `headers` are added to those of every request. `accept` lists the statuses that
-        are not errors. `timeout` is in seconds; None waits without limit, as blocking reads need.
+        are not errors. `timeout` is in seconds; with None, a read with the parameter `index` times
+        out soon after its `wait`, and any other request waits without limit.
         After 429 with `Retry-After` the request has had no effect. It is repeated within `timeout`
         and `RETRY_S`, unless its body is a file. Raises `ApiError` and `AgentUnreachable`.
         """
         if json_body is not None:
             body = json.dumps(json_body).encode()
+        if timeout is None and method == "GET" and parameters and "index" in parameters:
+            wait = parameters.get("wait") or f"{FOLLOW_S}s"
+            timeout = _blocking_timeout_s(str(wait))
+            if parameters["index"]:  # the agent's default may be longer than ours
+                parameters = {**parameters, "wait": wait}
         target = self._target(method, path, parameters)
         may_repeat = 429 not in accept and isinstance(body, bytes | None)
         ends_s = time.monotonic() + min(RETRY_S, timeout or RETRY_S)
@@ -205,14 +210,9 @@ class Client:
         index = 0
         failures = 0
         while True:
-            waiting = {"index": index, "wait": f"{FOLLOW_S}s"} if index else {}
+            waiting = {"index": index or None, "wait": None}
             try:
-                answer = self.get(
-                    path,
-                    {**(parameters or {}), **waiting},
-                    accept=accept,
-                    timeout=FOLLOW_S + FOLLOW_S / 16 + FOLLOW_MARGIN_S,
-                )
+                answer = self.get(path, {**(parameters or {}), **waiting}, accept=accept)
             except (AgentUnreachable, ApiError) as error:
                 _pause_after(error, failures, on_failure)
                 failures += 1
@@ -290,6 +290,17 @@ class Client:
         """The entries below a prefix in the API's format (Value in base64), sorted by key."""
         response = self.get(key_path("/v1/kv", prefix), {"recurse": True}, accept=(200, 404))
         return response.json() or []
+
+
+def _blocking_timeout_s(wait: str) -> float:
+    """Return the timeout of a blocking read. An agent adds up to a sixteenth to `wait`."""
+    from registry.values.text.durations import parse_duration  # most commands start without it
+
+    try:
+        wait_s = parse_duration(wait) / 1e9
+    except ValueError:  # the agent reports it
+        wait_s = 0
+    return (wait_s if wait_s > 0 else FOLLOW_S) * 17 / 16 + FOLLOW_MARGIN_S
 
 
 def _asked_pause_s(response: Response) -> float:

@@ -14,6 +14,7 @@ from urllib.parse import quote, urlsplit
 
 from registry.errors import ConfigError, Unavailable
 from registry.redaction import INVALID_URL, redact_url
+from registry.runtime.network_defaults import keep_alive, set_peer_rules
 
 DEFAULT_ADDRESS = "http://127.0.0.1:8500"
 
@@ -89,7 +90,7 @@ class Connector:
         parts = urlsplit(self.url)
         if parts.scheme == "https":
             return _TlsConnection(parts.netloc, timeout, self._settings)
-        return http.client.HTTPConnection(parts.netloc, timeout=timeout)
+        return _TcpConnection(parts.netloc, timeout=timeout)
 
     def _unreachable(self, method: str, target: str, error: Exception) -> AgentUnreachable:
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
@@ -157,7 +158,7 @@ def _fixed_headers(settings: Settings) -> dict[str, str]:
             raise ConfigError("the ACL token contains invalid characters")
         headers["X-Consul-Token"] = token
     if credentials := environment("HTTP_AUTH"):
-        headers["Authorization"] = "Basic " + base64.b64encode(credentials.encode()).decode()
+        headers["Authorization"] = "Basic " + base64.b64encode(os.fsencode(credentials)).decode()
     return headers
 
 
@@ -180,8 +181,7 @@ def _tls_context(settings: Settings) -> Any:
     ca_file = settings.ca_file or environment("CACERT") or None
     ca_path = settings.ca_path or environment("CAPATH") or None
     try:
-        context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
+        context = set_peer_rules(ssl.create_default_context(cafile=ca_file, capath=ca_path))
         # Load each file ourselves: in a directory, OpenSSL finds only files with hashed names.
         for folder, _, names in os.walk(ca_path) if ca_path else ():
             for name in names:
@@ -198,6 +198,12 @@ def _tls_context(settings: Settings) -> Any:
     return context
 
 
+class _TcpConnection(http.client.HTTPConnection):
+    def connect(self) -> None:
+        super().connect()
+        keep_alive(self.sock)
+
+
 class _TlsConnection(http.client.HTTPSConnection):
     """An HTTPS connection that can verify the certificate against a name other than the host."""
 
@@ -208,6 +214,7 @@ class _TlsConnection(http.client.HTTPSConnection):
 
     def connect(self) -> None:
         http.client.HTTPConnection.connect(self)
+        keep_alive(self.sock)
         name = self._expected_name or self.host
         self.sock = self._tls.wrap_socket(self.sock, server_hostname=name)
 

@@ -17,6 +17,7 @@ from registry.config.data_dir import own_directory
 from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig, ListenerTls, Tls
 from registry.rpc.security import BOUND_KEY_PROTOCOL
+from registry.runtime.network_defaults import set_peer_rules
 
 Listener = Literal["https", "internal_rpc"]
 LISTENERS: tuple[Listener, ...] = ("internal_rpc", "https")
@@ -120,7 +121,7 @@ def _context(
     is_newest = settings.tls_min_version in _TLS_1_3
     context.minimum_version = ssl.TLSVersion.TLSv1_3 if is_newest else ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca_file may hold an intermediate
+    set_peer_rules(context)
     for key in ("cert_file", "key_file", "ca_file"):
         _validate_readable(f"{path}.{key}", getattr(settings, key))
     if uses_issued(config, listener):

@@ -281,7 +281,7 @@ class _Spawner:
         with ours, theirs:
             self._pid = os.posix_spawn(
                 sys.executable,
-                [sys.executable, "-I", "-S", guardian.__file__],
+                [sys.executable, "-I", "-S", "-Xutf8", guardian.__file__],
                 os.environ,
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0),

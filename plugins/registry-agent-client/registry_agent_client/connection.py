@@ -63,6 +63,7 @@ class Connection:
         self._transport = httpx.AsyncHTTPTransport(
             verify=self._tls,
             uds=self._unix_socket,
+            socket_options=None if self._unix_socket else environment.KEEPALIVE_OPTIONS,
             limits=httpx.Limits(max_connections=None, max_keepalive_connections=None),
         )
         self._requests = asyncio.Semaphore(REQUESTS_MAX)

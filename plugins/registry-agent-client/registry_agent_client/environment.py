@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import socket
 import ssl
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +15,13 @@ DEFAULT_ADDRESS = "127.0.0.1:8500"
 
 #: Prefixes of environment variables; the first one found wins.
 PREFIXES = ("REGISTRY_", "CONSUL_")
+
+#: TCP keepalive as in the agent, so that a firewall does not forget an idle connection.
+KEEPALIVE_OPTIONS = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
+    (socket.IPPROTO_TCP, option, value)
+    for name, value in (("IDLE", 15), ("ALIVE", 15), ("INTVL", 15), ("CNT", 9))
+    if (option := getattr(socket, f"TCP_KEEP{name}", 0))
+]
 
 
 def variable(name: str) -> str:
@@ -61,7 +69,7 @@ class Credentials:
     def headers(self, token: str) -> dict[str, str]:
         headers = {"X-Consul-Token": token} if token else {}
         if self._user_and_password:
-            encoded = base64.b64encode(self._user_and_password.encode()).decode()
+            encoded = base64.b64encode(os.fsencode(self._user_and_password)).decode()
             headers["Authorization"] = f"Basic {encoded}"
         return headers
 
@@ -88,6 +96,8 @@ def tls_context(url: str) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # accept the same CAs on every Python
+        context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)
         # Load each file ourselves: OpenSSL finds only files that are named by the hash of their
         # subject.
         for path in filter(Path.is_file, Path(ca_path).rglob("*")) if ca_path else ():

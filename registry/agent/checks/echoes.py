@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import json
 import re
 from collections.abc import Callable, Iterable, Sequence
 from itertools import product
@@ -24,7 +25,16 @@ def secrets_of(headers: Iterable[tuple[str, str]]) -> list[str]:
     """Return the values to hide, also without a scheme such as "Bearer", the longest first."""
     values = (value for name, value in headers if _may_be_key(name, value))
     parts = (part for value in values for part in (value, value.partition(" ")[2]))
-    return sorted((each for each in parts if each not in _PUBLIC_VALUES), key=len, reverse=True)
+    forms = (form for each in parts if each not in _PUBLIC_VALUES for form in _echoed_forms(each))
+    return sorted(forms, key=len, reverse=True)
+
+
+def _echoed_forms(value: str) -> list[str]:
+    """Return a value as servers may echo it. Many read the UTF-8 of a header as Latin-1."""
+    if value.isascii():
+        return [value]
+    readings = value, value.encode().decode("latin-1")
+    return [form for x in readings for form in (x, json.dumps(x)[1:-1], ascii(x)[1:-1])]
 
 
 def _may_be_key(header: str, value: str) -> bool:

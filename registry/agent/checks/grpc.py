@@ -14,11 +14,13 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from registry.agent.checks.base import BoundRunner
-from registry.agent.checks.tcp import split_address
+from registry.agent.checks.tcp import connect, split_address
+from registry.agent.outbound.check_tls import accept_dated_servers, tls_error_text
 from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise_if_out_of_files
 from registry.config import check_types
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
+from registry.runtime.network_defaults import set_peer_rules
 from registry.runtime.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
 from registry.values.definitions import CheckDefinition
@@ -113,14 +115,21 @@ class GrpcRunner(BoundRunner):
         # Importing grpcio takes 0.1 s and some MiB, so only agents with gRPC checks do it.
         with own_time():
             await import_in_thread("grpc.aio")
+        result = await self._call(pins=self._skip_verify)
+        if "CERTIFICATE_VERIFY_FAILED" in result.output and self._use_tls and not self._skip_verify:
+            # grpcio has its own list of authorities, so verify as the other checks do.
+            return await self._call(pins=True)
+        return result
+
+    async def _call(self, *, pins: bool) -> CheckResult:
         import grpc.aio
 
         try:
-            channel = await self._connect()
+            channel = await self._connect(pins)
         except (OSError, ValueError) as error:
             raise_if_exhausted(error)
-            text = f"rpc error: code = Unavailable desc = {error}"
-            return CheckResult(CRITICAL, text)
+            reason = tls_error_text(error) if isinstance(error, ssl.SSLError) else error
+            return CheckResult(CRITICAL, f"rpc error: code = Unavailable desc = {reason}")
         try:
             call = channel.unary_unary(
                 METHOD, request_serializer=encode_request, response_deserializer=decode_response
@@ -143,7 +152,7 @@ class GrpcRunner(BoundRunner):
         reason = "rpc error: code = DeadlineExceeded desc = context deadline exceeded"
         return CheckResult(CRITICAL, reason)
 
-    async def _connect(self) -> grpc.aio.Channel:
+    async def _connect(self, pins: bool) -> grpc.aio.Channel:
         import grpc
 
         # A proxy in the environment must not change which target is checked.
@@ -155,13 +164,17 @@ class GrpcRunner(BoundRunner):
                 options.append(("grpc.default_authority", self._target))
         if not self._use_tls:
             return grpc.aio.insecure_channel(target, options=options)
-        roots = None
-        if self._skip_verify:
-            roots, name = await self._presented_certificate()
+        files = self.context.dialer.tls
+        with own_time():
+            roots, *identity = await asyncio.to_thread(files.read) if files else (None, None, None)
+        name = self._server_name
+        if pins:
+            roots = await self._presented_certificate()
+            if self._skip_verify:
+                name = await self._name_of(roots)
+        if name:
             options.append(("grpc.ssl_target_name_override", name))
-        elif self._server_name:
-            options.append(("grpc.ssl_target_name_override", self._server_name))
-        credentials = grpc.ssl_channel_credentials(root_certificates=roots)
+        credentials = grpc.ssl_channel_credentials(roots, *identity)
         return grpc.aio.secure_channel(target, credentials, options=options)
 
     async def _resolved_target(self) -> str:
@@ -175,28 +188,30 @@ class GrpcRunner(BoundRunner):
         mapped = (each if ":" in each else f"::ffff:{each}" for each in addresses)
         return "ipv6:" + ",".join(f"[{each}]:{port}" for each in mapped)
 
-    async def _presented_certificate(self) -> tuple[bytes, str]:
-        """Return the certificate that the target presents (PEM), and a name in it.
+    async def _presented_certificate(self) -> bytes:
+        """Return the target's certificate (PEM), verified unless the definition skips that.
 
-        grpcio cannot skip verification. Trusting exactly this certificate, under its own name, has
-        the same effect.
+        grpcio cannot skip its own verification, but it can trust exactly this certificate.
         """
-        host, port = split_address(self._target)
+        transport, _ = await connect(self, asyncio.Protocol, self._target, tls=True, alpn="h2")
+        with closing(transport):
+            certificate = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        return ssl.DER_cert_to_PEM_cert(certificate).encode()
 
-        async def handshake(context: ssl.SSLContext) -> Any:
-            transport, _ = await self.context.dialer.connect(asyncio.Protocol, host, port, context)
-            with closing(transport):
-                return transport.get_extra_info("ssl_object")
-
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    async def _name_of(self, certificate: bytes) -> str:
+        """Return a name in the target's certificate. Python decodes only what it has verified."""
+        dialer = self.context.dialer
+        context = set_peer_rules(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
         context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-        pem = ssl.DER_cert_to_PEM_cert((await handshake(context)).getpeercert(binary_form=True))
-        # Python decodes a certificate only if it has verified it.
-        context.verify_mode = ssl.CERT_REQUIRED
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the chain need not end at a root
-        context.load_verify_locations(cadata=pem)
-        return pem.encode(), _name_in((await handshake(context)).getpeercert()) or host
+        accept_dated_servers(context)
+        context.load_verify_locations(cadata=certificate.decode())
+        if dialer.tls:
+            with own_time():
+                await asyncio.to_thread(dialer.tls.load_certificate, context)
+        address = split_address(self._target)
+        transport, _ = await dialer.connect(asyncio.Protocol, *address, context, self._server_name)
+        with closing(transport):
+            return _name_in(transport.get_extra_info("peercert"))
 
 
 def _name_in(cert: dict[str, Any]) -> str:

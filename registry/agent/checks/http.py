@@ -64,7 +64,7 @@ class HttpRunner(BoundRunner):
             return self._failure(f"unsupported protocol scheme {quote(scheme)}")
         body = definition.body.encode()
         headers = [(name, each) for name, values in definition.header.items() for each in values]
-        defaults = [("User-Agent", USER_AGENT), ("Accept", ACCEPT)]
+        defaults = [("User-Agent", USER_AGENT), ("Accept", ACCEPT), ("Connection", "close")]
         try:
             return make_request(self._method, definition.http, headers, body, defaults=defaults)
         except RequestFailed as error:
@@ -91,6 +91,7 @@ class HttpRunner(BoundRunner):
                 verify=not definition.tls_skip_verify,
                 server_name=definition.tls_server_name,
                 follow=not (definition.disable_redirects or expects_redirect),
+                is_check=True,
             )
         except RequestFailed as error:
             if not response.code:

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Callable
 
 from registry.agent.checks.base import BoundRunner
+from registry.agent.outbound.check_tls import tls_error_text
 from registry.agent.outbound.dialer import P, os_error_text
 from registry.agent.outbound.overload import raise_if_exhausted
 from registry.config import check_types
@@ -39,7 +40,7 @@ async def connect(
     host, port = split_address(address)
     dialer = runner.context.dialer
     verify = not runner.definition.tls_skip_verify
-    context = await dialer.tls_context(verify=verify, protocol=alpn) if tls else None
+    context = await dialer.tls_context(verify=verify, protocol=alpn, is_check=True) if tls else None
     return await dialer.connect(protocol, host, port, context, runner.definition.tls_server_name)
 
 
@@ -66,7 +67,7 @@ def dial_text(address: str, error: Exception, network: str = "tcp") -> str:
     if isinstance(error, socket.gaierror):
         return f"dial {network}: lookup {address.rpartition(':')[0]}: no such host"
     if isinstance(error, ssl.SSLError):
-        return f"tls: {error.reason or error}".lower()
+        return tls_error_text(error)
     if isinstance(error, OSError):
         return f"dial {network} {address}: connect: {os_error_text(error)}"
     return f"dial {network}: {error}"

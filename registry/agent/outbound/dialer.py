@@ -11,15 +11,18 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import chain, zip_longest
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
+from registry.agent.outbound.check_tls import accept_dated_servers, load_system_authorities
 from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise_if_out_of_files
-from registry.config.tls import issued_file, load_authorities
+from registry.config.tls import authority_files, issued_file, load_authorities
 from registry.config.values import AgentConfig
 from registry.errors import Overloaded
+from registry.runtime.network_defaults import set_peer_rules
 from registry.runtime.tasks import is_set_within, shielded
 
 #: Most concurrent DNS lookups. Each takes a thread, which cannot be interrupted.
@@ -38,6 +41,22 @@ class ClientTls(msgspec.Struct, frozen=True):
     cert_file: str = ""
     key_file: str = ""
     is_issued: bool = False  # from `auto_encrypt`, so `cert_file` may not exist yet
+
+    def _has_certificate(self) -> bool:
+        return bool(self.cert_file) and (not self.is_issued or os.path.exists(self.cert_file))
+
+    def load_certificate(self, context: ssl.SSLContext) -> None:
+        if self._has_certificate():
+            context.load_cert_chain(self.cert_file, self.key_file or None)
+
+    def read(self) -> tuple[bytes | None, bytes | None, bytes | None]:
+        """Return the authorities, the key and the certificate in PEM. Blocks; raises `OSError`."""
+        files = authority_files(self.ca_file) + authority_files(self.ca_path)
+        authorities = b"\n".join(map(Path.read_bytes, files)) or None
+        if not self._has_certificate():
+            return authorities, None, None
+        key = Path(self.key_file or self.cert_file).read_bytes()
+        return authorities, key, Path(self.cert_file).read_bytes()
 
 
 def client_tls(config: AgentConfig) -> ClientTls | None:
@@ -60,9 +79,9 @@ class Dialer:
         self, tls: ClientTls | None = None, networks: AllowedNetworks | None = None
     ) -> None:
         """If `networks` is given, connecting to a host outside these networks raises `Rejected`."""
-        self._tls = tls
+        self.tls = tls
         self.networks = networks
-        self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
+        self._contexts: dict[tuple[bool, str, bool], ssl.SSLContext] = {}
         self._making = asyncio.Lock()
         # DNS lookups get their own threads. With the event loop's `getaddrinfo`, two hanging
         # lookups would block all others.
@@ -72,7 +91,7 @@ class Dialer:
 
     def configure(self, tls: ClientTls | None) -> None:
         """Use these TLS files for new connections. The files are read again."""
-        self._tls = tls
+        self.tls = tls
         self._contexts = {}
 
     def close(self) -> None:
@@ -90,7 +109,7 @@ class Dialer:
         """Open a TCP connection. Raises `OSError`, or `ValueError` for an invalid name."""
         loop = asyncio.get_running_loop()
         addresses = await self.resolve(host)
-        name = (server_name or host) if tls else None
+        name = tls_name(server_name or host) if tls else None
         if len(addresses) > 1:
             sock = await _connect_to_any(addresses, port)
             return await loop.create_connection(protocol, sock=sock, ssl=tls, server_hostname=name)
@@ -133,12 +152,14 @@ class Dialer:
         self._lookups[host] = lookup
         lookup.add_done_callback(end)
 
-    async def tls_context(self, *, verify: bool, protocol: str = "") -> ssl.SSLContext:
+    async def tls_context(
+        self, *, verify: bool, protocol: str = "", is_check: bool = False
+    ) -> ssl.SSLContext:
         """Return a shared TLS context that negotiates `protocol` (ALPN).
 
         The first call reads the certificates in a thread, which takes tens of milliseconds.
         """
-        key = verify, protocol
+        key = verify, protocol, is_check
         if key in self._contexts:
             return self._contexts[key]
         with own_time():
@@ -147,27 +168,34 @@ class Dialer:
                 if key not in contexts:
                     # Without a free file descriptor, OpenSSL would silently load no authorities.
                     raise_if_out_of_files()
-                    context = await asyncio.to_thread(self._ssl_context, verify)
+                    context = await asyncio.to_thread(self._ssl_context, verify, is_check)
                     if protocol:
                         context.set_alpn_protocols([protocol])
                     contexts[key] = context
                 return contexts[key]
 
-    def _ssl_context(self, verify: bool) -> ssl.SSLContext:
-        tls = self._tls or ClientTls()
+    def _ssl_context(self, verify: bool, is_check: bool) -> ssl.SSLContext:
+        tls = self.tls or ClientTls()
         if tls.ca_file or tls.ca_path:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
             load_authorities(context, tls.ca_file)
             load_authorities(context, tls.ca_path)
         else:
             context = ssl.create_default_context()
-        if tls.cert_file and (not tls.is_issued or os.path.exists(tls.cert_file)):
-            context.load_cert_chain(tls.cert_file, tls.key_file or None)
+            if is_check and verify:
+                load_system_authorities(context)
+        tls.load_certificate(context)
         if not verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        return context
+        if is_check:
+            accept_dated_servers(context)
+        return set_peer_rules(context)
+
+
+def tls_name(host: str) -> str:
+    """Return a host as certificates name it: without a final dot or the zone of an IPv6 address."""
+    return host.partition("%")[0].removesuffix(".") or host or "localhost"
 
 
 def family_of(address: str) -> socket.AddressFamily:

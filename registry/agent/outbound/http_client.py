@@ -2,7 +2,7 @@
 
 Each request has a new connection: a target that accepts no connections any more must not look
 healthy. Proxies in the environment are ignored, and so is `Set-Cookie`. Only the end of a body
-stays in memory. httptools does the parsing: general clients need several times the CPU time.
+stays in memory. httptools parses the body: general clients need several times the CPU time.
 """
 
 from __future__ import annotations
@@ -21,14 +21,16 @@ from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 import httptools
 import msgspec
 
-from registry.agent.outbound.dialer import Dialer, os_error_text
+from registry.agent.outbound.check_tls import tls_error_text
+from registry.agent.outbound.dialer import Dialer, os_error_text, tls_name
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.overload import raise_if_exhausted
+from registry.agent.outbound.response_head import ResponseHead
 from registry.redaction import INVALID_URL
 
 REDIRECTS_MAX = 10
-#: Limit for consecutive bytes of a response outside its body: headers, trailers, chunk extensions.
-HEAD_BYTES_MAX = 100 * 1024
+#: Limit for consecutive bytes of trailers or chunk extensions.
+TRAILER_BYTES_MAX = 100 * 1024
 #: The socket is paused when this many received bytes have not been processed.
 UNREAD_BYTES_MAX = 64 * 1024
 #: A compressed body is expanded in pieces of this size, one in each turn of the event loop.
@@ -36,8 +38,7 @@ PIECE_BYTES = 256 * 1024
 
 #: A method, or the name of a header (RFC 9110, section 5.6.2).
 TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_HEADER_VALUE = re.compile(r"(?![ \t])[\x01-\x09\x0e-\x7f]*(?<![ \t])")
-_END_OF_HEAD = re.compile(rb"\n\r?\n")
+_HEADER_VALUE = re.compile(r"[^\x00\x0a-\x0d\ud800-\udfff]*")
 _HOST = re.compile(r"[\w.~%:!$&'()*+,;=-]+")
 #: The characters of a path or query that are sent as they are, besides letters and digits.
 _UNESCAPED = "!$%&'()*+,/:;=?@[\\]^|"
@@ -124,14 +125,15 @@ def make_request(
     """Return a request; a user in the URL becomes basic authentication. Raises `RequestFailed`."""
     parsed = _parse_url(url)
     given = urlsplit(url)
-    headers = _without(headers, _FRAMING)
+    headers = [(name, value.strip(" \t")) for name, value in _without(headers, _FRAMING)]
+    headers = [(name, value) for name, value in headers if value or name.lower() != "host"]
     if not TOKEN.fullmatch(method):
         raise RequestFailed("net/http: invalid method")
     if not all(TOKEN.fullmatch(name) and _HEADER_VALUE.fullmatch(value) for name, value in headers):
         raise RequestFailed(_INVALID_HEADER)
-    if given.username or given.password:
+    if (given.username or given.password) and headers == _without(headers, {"authorization"}):
         user = b64encode(unquote_to_bytes(f"{given.username}:{given.password or ''}")).decode()
-        headers = [*_without(headers, {"authorization"}), ("Authorization", f"Basic {user}")]
+        headers = [*headers, ("Authorization", f"Basic {user}")]
     return Request(method, parsed, headers, body, list(defaults))
 
 
@@ -144,24 +146,29 @@ async def send(
     server_name: str = "",
     follow: bool = True,
     needs_body: bool = False,
+    is_check: bool = False,
 ) -> None:
     """Send a request and fill in `response`, even if reading the response's body fails.
 
     Raises `RequestFailed`, or `Overloaded` like `Dialer`. The caller sets the time limit.
     With `needs_body`, a redirect that would drop the request's body is a failure.
+    With `is_check`, TLS, redirects and early responses are treated as in Consul's checks.
     """
     for _ in range(REDIRECTS_MAX + 1):
         url = request.url
         tls = None
         try:
             if url.scheme == "https":
-                tls = await dialer.tls_context(verify=verify, protocol="http/1.1")
+                tls = await dialer.tls_context(
+                    verify=verify, protocol="http/1.1", is_check=is_check
+                )
             factory = partial(_Exchange, request, follow)
             transport, exchange = await dialer.connect(factory, url.host, url.port)
         except (OSError, ValueError) as error:
             raise _failure(error, url, f"dial tcp {url.address}: connect") from error
         try:
-            await exchange.send(tls, server_name or url.host)
+            if tls or not (is_check and transport.is_closing()):
+                await exchange.send(tls, tls_name(server_name or url.host))
             response.was_requested = True
             await exchange.read_into(response.body)
         except (OSError, ValueError, zlib.error) as error:
@@ -170,11 +177,11 @@ async def send(
             transport.abort()
             if exchange.location is None:
                 response.code = exchange.code
-                response.phrase = exchange.phrase.decode("ascii", "ignore")
+                response.phrase = exchange.head.phrase.decode("utf-8", "replace")
         if exchange.location is None:
             return
         had_headers = bool(request.headers)
-        request = _redirected(request, exchange.code, exchange.location)
+        request = _redirected(request, exchange.code, exchange.location, is_check)
         if needs_body and not request.body:
             raise RequestFailed(
                 f"HTTP status {exchange.code} redirects to a GET without the data: "
@@ -191,23 +198,26 @@ def _parse_url(text: str, base: Url | None = None) -> Url:
         if base is not None:
             text = urljoin(f"{base.scheme}://{base.authority}{base.target}", text)
         parts = urlsplit(text)
-        host = parts.hostname or (base.host if base else "")
+        host = parts.hostname or (base.host if base else "localhost" if parts.port else "")
+        host = host.replace("%25", "%", 1)  # the zone of an IPv6 address
         host = host if host.isascii() else host.encode("idna").decode()
         if parts.scheme not in _PORTS or not _HOST.fullmatch(host):
             raise RequestFailed(INVALID_URL)
         path = parts.path or "/"
-        if "/." in path:  # resolve the segments "." and ".."
+        if (
+            base and "/." in path
+        ):  # as in Consul, only a redirect resolves the segments "." and ".."
             path = urlsplit(urljoin("http://h", f"/.{path}")).path
-        target = quote(path, _UNESCAPED)
+        target = quote(path, _UNESCAPED, errors="surrogateescape")
         if "?" in text.partition("#")[0]:
-            target += "?" + quote(parts.query, _UNESCAPED + "`{}")
+            target += "?" + quote(parts.query, _UNESCAPED + "`{}", errors="surrogateescape")
         port = _PORTS[parts.scheme] if parts.port is None else parts.port
     except ValueError:
         raise RequestFailed(INVALID_URL) from None  # the error may quote a password
     return Url(parts.scheme, host, port, target)
 
 
-def _redirected(request: Request, code: int, location: bytes) -> Request:
+def _redirected(request: Request, code: int, location: bytes, is_check: bool) -> Request:
     """Return the request that follows a redirect.
 
     Another scheme, host or port is another server, except in an upgrade to HTTPS on the same host's
@@ -217,8 +227,10 @@ def _redirected(request: Request, code: int, location: bytes) -> Request:
     old = request.url
     method = request.method
     body = request.body
-    new = _parse_url(location.decode("utf-8", "replace"), old)
-    if (code in (302, 303) and method not in ("GET", "HEAD")) or (code, method) == (301, "POST"):
+    new = _parse_url(location.decode("utf-8", "surrogateescape"), old)
+    # After 301, Consul turns any method into GET. A handler's PUT stays, or it would lose its data.
+    becomes_get = code in (302, 303) or (code == 301 and (is_check or method == "POST"))
+    if becomes_get and method not in ("GET", "HEAD"):
         method = "GET"
         body = b""
     is_upgrade = (old.scheme, old.port, new.scheme, new.port) == ("http", 80, "https", 443)
@@ -245,7 +257,7 @@ def _failure(error: Exception, url: Url, place: str) -> ConnectionFailed:
     if isinstance(error, ssl.SSLError):
         if error.reason in _PLAIN_HTTP:
             return ConnectionFailed("http: server gave HTTP response to HTTPS client")
-        return ConnectionFailed(f"tls: {error.reason or error}".lower())
+        return ConnectionFailed(tls_error_text(error))
     if isinstance(error, socket.gaierror | UnicodeError):
         return ConnectionFailed(f"dial tcp: lookup {url.host}: no such host")
     if isinstance(error, OSError) and error.errno:
@@ -261,14 +273,12 @@ class _Exchange(asyncio.Protocol):
 
     def __init__(self, request: Request, follow: bool) -> None:
         self.code = 0
-        self.phrase = b""
+        self.head = ResponseHead()
         #: The target of a redirect that we will follow. The redirect's body is not read.
         self.location: bytes | None = None
         self._request = request
         self._follow = follow
-        self._headers: dict[bytes, bytes] = {}
-        self._head: bytearray | None = bytearray()
-        self._head_bytes = self._unread_bytes = 0
+        self._trailer_bytes = self._unread_bytes = 0
         self._unread: list[bytes] = []
         self._is_complete = False
         self._error: Exception | None = None
@@ -277,7 +287,6 @@ class _Exchange(asyncio.Protocol):
         # Small health endpoints often break HTTP's rules. Lenient parsing is safe here, because the
         # strict rules protect reused connections, and we reuse none.
         self._parser.set_dangerous_leniencies(
-            lenient_version=True,
             lenient_headers=True,
             lenient_chunked_length=True,
             lenient_optional_cr_before_lf=True,
@@ -310,7 +319,7 @@ class _Exchange(asyncio.Protocol):
             error = self._error
             self._unread = []
             self._unread_bytes = 0
-            if data and (window_bits := _window_bits(self._headers, data)):
+            if data and (window_bits := _window_bits(self.head.headers, data)):
                 inflater = inflater or _Inflater(window_bits)
                 for piece in inflater.expand(data):
                     body.write(piece)
@@ -330,64 +339,47 @@ class _Exchange(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._is_complete or self._error is not None:
             return
-        self._head_bytes += len(data)
         self._unread_bytes += len(data)
         try:
-            self._parser.feed_data(self._without_repeated_headers(data))
+            self._parse(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             self._error = RequestFailed(f"malformed HTTP response: {error}")
-        if self._head_bytes > HEAD_BYTES_MAX:
-            self._error = RequestFailed(f"server response headers exceeded {HEAD_BYTES_MAX} bytes")
+        except ValueError as error:
+            self._error = RequestFailed(str(error))
         if self._unread_bytes > UNREAD_BYTES_MAX:
             self._transport.pause_reading()
         self._has_news.set()
 
-    def _without_repeated_headers(self, data: bytes) -> bytes:
-        """Buffer the response headers until they are complete, and return them without duplicates.
-
-        httptools rejects a repeated `Content-Length` line, which Consul accepts.
-        """
-        if self._head is None:
-            return data
-        searched = max(0, len(self._head) - 2)
-        self._head += data
-        if not (end := _END_OF_HEAD.search(self._head, searched)):
-            return b""
-        received = bytes(self._head)
-        self._head = None
-        lines = dict.fromkeys(received[: end.start()].split(b"\n"))
-        return b"\n".join(lines) + received[end.start() :]
+    def _parse(self, data: bytes) -> None:
+        if not self.code:
+            data = self.head.feed(data)
+            if not self.head.is_complete:
+                return
+            # httptools rejects heads that Consul accepts, so it gets only what the body needs.
+            self._parser.feed_data(b"HTTP/1.1 200 OK\r\n%b\r\n" % self.head.framing())
+        self._trailer_bytes += len(data)
+        self._parser.feed_data(data)
+        if self._trailer_bytes > TRAILER_BYTES_MAX:
+            raise ValueError(f"server response headers exceeded {TRAILER_BYTES_MAX} bytes")
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._error is None and not self._is_complete:
-            is_framed = b"content-length" in self._headers or b"transfer-encoding" in self._headers
-            self._is_complete = bool(self.code) and not is_framed and error is None
+            self._is_complete = bool(self.code) and not self.head.framing() and error is None
             self._error = error or ConnectionFailed("EOF")
         self._has_news.set()
         del self._parser  # break the reference cycle between the parser and this object
 
-    def on_status(self, phrase: bytes) -> None:
-        if not self.code:
-            self.phrase += phrase
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if not self.code:
-            self._headers[name.lower()] = value.strip()
-
     def on_headers_complete(self) -> None:
         if self.code:  # whatever follows the response is ignored
             return
-        if 100 <= (code := self._parser.get_status_code()) < 200 and code != 101:
-            self.phrase, self._headers = b"", {}  # an interim response
-            return
-        self.code = code
+        code = self.code = self.head.code
         if self._follow and code in _REDIRECTS:
-            self.location = self._headers.get(b"location")
+            self.location = self.head.headers.get(b"location") or None
         has_no_body = self._request.method == "HEAD" or code in (101, 204, 304)
         self._is_complete = has_no_body or self.location is not None
 
     def on_body(self, data: bytes) -> None:
-        self._head_bytes = 0
+        self._trailer_bytes = 0
         if not self._is_complete:
             self._unread.append(data)
 

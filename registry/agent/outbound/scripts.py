@@ -224,7 +224,7 @@ async def _connect_to_new_reaper() -> _Reaper:
 
 def _start_process(channel: socket.socket) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
-        [sys.executable, "-I", "-S", reaper.__file__, str(open_files.original_limit)],
+        [sys.executable, "-I", "-S", "-Xutf8", reaper.__file__, str(open_files.original_limit)],
         stdin=subprocess.DEVNULL,
         stdout=channel.fileno(),
         start_new_session=True,  # shield the reaper from signals to the agent's group

@@ -10,8 +10,6 @@ import sys
 from collections.abc import Callable
 from functools import partial
 
-import uvloop
-
 from registry.agent.build import FrontEnds
 from registry.agent.node import AgentNode
 from registry.agent.process import logs
@@ -32,6 +30,7 @@ from registry.agent.process.watchdog import (
 from registry.errors import RegistryError
 from registry.runtime import open_files
 from registry.runtime.background import SWITCH_INTERVAL_S
+from registry.runtime.event_loop import KeepaliveLoop
 from registry.runtime.tasks import task_group
 
 logger = logging.getLogger("registry.agent")
@@ -59,7 +58,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     node.listening.subscribe(lambda _: write_pid_file(loaded.config.pid_file))
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=KeepaliveLoop) as runner:
             runner.run(_serve(node, watchdog, signals))
     except Exception:
         if node.failure is None:

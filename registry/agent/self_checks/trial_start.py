@@ -74,7 +74,7 @@ async def run_trial(name: str, arguments: Sequence[str], held: Sequence[PortUse]
     output = OutputTail(_OUTPUT_BYTES_MAX)
     # Only `python -m registry` imports from the working directory.
     options = () if sys.modules["__main__"].__spec__ else ("-P",)
-    command = [sys.executable, *options, "-c", _PROGRAM]
+    command = [sys.executable, "-Xutf8", *options, "-c", _PROGRAM]
     try:
         async with asyncio.timeout(TRIAL_S):
             status = await run_process(command, output, stdin=request)

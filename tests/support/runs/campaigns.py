@@ -240,7 +240,7 @@ CAMPAIGNS = {
     ),
     "network": Campaign(
         "a cluster whose network is cut, slow and lossy, for minutes",
-        _tests("tests/cluster/test_network.py -s"),
+        _tests("tests/cluster/test_network.py tests/cluster/test_idle_connections.py -s"),
     ),
     "procedures": Campaign(
         "200 simulated and 6 real sequences of the manual's procedures; green must mean working",

@@ -527,7 +527,11 @@ def test_watch_starts_from_index_0_after_a_failure(
     done = cli("watch", "-type=nodes", "! grep n2")  # fails when n2 exists
     assert done.status == 1
     asked = [request.path for request in stub.requests[1:]]
-    assert asked == ["/v1/catalog/nodes", "/v1/catalog/nodes?index=1", "/v1/catalog/nodes"]
+    assert asked == [
+        "/v1/catalog/nodes",
+        "/v1/catalog/nodes?index=1&wait=300s",
+        "/v1/catalog/nodes",
+    ]
 
 
 @pytest.mark.parametrize(

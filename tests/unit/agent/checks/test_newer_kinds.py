@@ -150,7 +150,7 @@ async def test_tcp_over_tls(certificate: tuple[ssl.SSLContext, str]) -> None:
     context, ca_file = certificate
     async with listening(serve, context) as address:
         tls = {"TCP": address, "TCPUseTLS": True}
-        assert (await run(**tls)).output == "tls: certificate_verify_failed"
+        assert (await run(**tls)).output.startswith("tls: failed to verify certificate: self")
         assert (await run(**tls, ca_file=ca_file)).status == "critical"  # wrong host name
         assert (await run(**tls, ca_file=ca_file, TLSServerName="shop.example")).status == "passing"
         assert (await run(**tls, TLSSkipVerify=True)).status == "passing"

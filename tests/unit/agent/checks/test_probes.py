@@ -493,6 +493,30 @@ async def test_grpc_with_tls(
         server.stop(None).wait()
 
 
+@pytest.mark.parametrize("is_mutual", [False, True])
+async def test_grpc_has_the_certificates_of_other_checks(
+    dialer: Dialer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_mutual: bool
+) -> None:
+    files = FileAuthority(tmp_path).issue("localhost")
+    own = ClientTls(files["ca_file"], "", files["cert_file"], files["key_file"])
+    authority, *identity = own.read()
+    if is_mutual:
+        dialer.configure(own)
+    else:
+        monkeypatch.setenv("SSL_CERT_FILE", own.ca_file)
+    server = health_server({"": 1})
+    credentials = grpc.ssl_server_credentials([identity], authority, is_mutual)
+    address = f"127.0.0.1:{server.add_secure_port('127.0.0.1:0', credentials)}"
+    server.start()
+    try:
+        for name, status in (("localhost", "passing"), ("other", "critical")):
+            check = CheckDefinition(id="c", grpc=address, grpc_use_tls=True, tls_server_name=name)
+            found = await run_once(bound(grpc_check.GrpcRunner(check), dialer))
+            assert found.status == status, found.output
+    finally:
+        server.stop(None).wait()
+
+
 @pytest.mark.parametrize(
     ("raw", "status"),
     [

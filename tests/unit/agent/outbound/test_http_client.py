@@ -74,6 +74,10 @@ async def fetch(
         OK + b"Content-Length: 2\r\n\r\nhi\nand more",
         OK + b"Content-Length: 2\r\n\r\nhi" + b"HTTP/1.1 500 No\r\nContent-Length: 1\r\n\r\n!",
         OK + b"Content-Length: 2\r\nContent-Length: 2\r\n\r\nhi",
+        OK + b"Content-Length: 2\r\ncontent-length:2\r\n\r\nhi",
+        OK + b"Served By: a\r\n b\r\nContent-Length: 2\r\n\r\nhi",
+        b"HTTP/1.1  200  OK\r\nContent-Length: 2\r\n\r\nhi",
+        pytest.param(OK + b"A: %b\r\nContent-Length: 2\r\n\r\nhi" % (b"a" * 2**20), id="large"),
         b"HTTP/1.0 200\nContent-Length: 2\n\nhi",
         b"HTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n" + OK + b"Content-Length: 2\r\n\r\nhi",
         CHUNKED + b"1\r\nh\r\n1 \r\ni\r\n0\r\nTrailer: x\r\n\r\n",
@@ -88,6 +92,7 @@ async def test_a_response_ends_without_the_connection(response: bytes) -> None:
     ("response", "outcome"),
     [
         (OK + b"\r\nhi", (200, "hi")),
+        (OK + b"Content-Length:\r\n 2\r\n\r\nhi", (200, "hi")),
         (OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b"hi", mtime=0), (200, "hi")),
         (OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(b"hi"), (200, "hi")),
         (OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(b"hi")[2:-4], (200, "hi")),
@@ -109,17 +114,37 @@ async def test_the_response_to_head_has_no_body() -> None:
 
 
 @pytest.mark.parametrize(
-    ("start", "endless"),
+    ("start", "endless", "limit"),
     [
-        (OK + b"A: ", b"a"),
-        (b"", b"HTTP/1.1 100 Continue\r\n\r\n"),
-        (CHUNKED + b"1;", b"a"),
-        (CHUNKED + b"0\r\nA: ", b"a"),
+        (OK + b"A: ", b"a" * 16, "10485760 bytes"),
+        (b"", b"HTTP/1.1 100 Continue\r\n\r\n", "20000 lines"),
+        (CHUNKED + b"1;", b"a", "102400 bytes"),
+        (CHUNKED + b"0\r\nA: ", b"a", "102400 bytes"),
     ],
 )
-async def test_only_a_body_may_be_endless(start: bytes, endless: bytes) -> None:
+async def test_only_a_body_may_be_endless(start: bytes, endless: bytes, limit: str) -> None:
     async with serving(start, endless=endless * 4096) as (address, _):
-        assert await fetch(f"http://{address}") == "server response headers exceeded 102400 bytes"
+        assert await fetch(f"http://{address}") == f"server response headers exceeded {limit}"
+
+
+@pytest.mark.parametrize(
+    ("response", "reason"),
+    [
+        (b"SSH-2.0-OpenSSH\r\n", "status line"),
+        (b"\x15\x03\x03", "status line"),
+        (OK + b"healthy\r\n\r\n", "no colon"),
+        (OK + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\nhi", "Content-Length"),
+        (OK + b"Content-Length: two\r\n\r\nhi", "Content-Length"),
+    ],
+)
+async def test_a_malformed_response_gives_its_reason(response: bytes, reason: str) -> None:
+    async with serving(response) as (address, _):
+        assert reason in await fetch(f"http://{address}")
+
+
+def test_header_values_are_trimmed_and_sent_in_utf8() -> None:
+    request = make_request("GET", "http://:81", [("Team", " K\xf6ln "), ("Host", "")], b"")
+    assert request.encoded.endswith(b"Host: localhost:81\r\nTeam: K\xc3\xb6ln\r\n\r\n")
 
 
 async def test_a_compressed_body_is_never_whole_in_memory() -> None:
@@ -156,7 +181,7 @@ async def test_a_long_response_over_tls_is_complete(tmp_path: Path) -> None:
     [
         ("http://web", "GET / HTTP/1.1\r\nHost: web\r\n"),
         ("https://Web:443?a", "GET /?a HTTP/1.1\r\nHost: web\r\n"),
-        ("http://[::1]:81//a/../b#c", "GET //b HTTP/1.1\r\nHost: [::1]:81\r\n"),
+        ("http://[::1]:81//a/../b#c", "GET //a/../b HTTP/1.1\r\nHost: [::1]:81\r\n"),
         ("http://\xe4.test/%41 \xe4?{ }", "GET /%41%20%C3%A4?{%20} HTTP/1.1\r\nHost: xn--4ca.test"),
         ("http://u%40:p@web", "GET / HTTP/1.1\r\nHost: web\r\nAuthorization: Basic dUA6cA==\r\n"),
     ],
@@ -213,3 +238,10 @@ async def test_a_body_does_not_follow_a_redirect_to_another_server(code: int, me
             error = await fetch(f"http://{address}", method, b"s3")
     assert f"redirected to http://{other}" in error
     assert seen == []
+
+
+async def test_a_check_sends_what_consul_sends() -> None:
+    async with serving(b"HTTP/1.1 301 X\r\nLocation: /b\r\n\r\n", EMPTY) as (address, seen):
+        request = make_request("PUT", f"http://u:p@{address}", [("Authorization", "s3")], b"")
+        await send(Dialer(), request, Response(OutputTail(8)), verify=True, is_check=True)
+    assert seen[1] == f"GET /b HTTP/1.1\r\nHost: {address}\r\nAuthorization: s3\r\n\r\n".encode()
