@@ -114,8 +114,9 @@ class FileSelection:
             raise ErrorCollector(found).error
         lost = list(lost_checks(loaded))
         names = {each.id or each.name: each.name for each in loaded.services}
+        versions = (*self._former_settings(), *filter(_has_content, sources))
         files = FilesInForce(
-            versions={each.name: each for each in sources if _has_content(each)},
+            versions={each.name: each for each in versions},
             half_written=self._half_written,
             faults=(*self._faults(errors, names), *(_conflict(each, names) for each in lost)),
             stand_ins=tuple(each.stand_in for each in (*unusable, *lost) if each.stand_in),
@@ -179,6 +180,17 @@ class FileSelection:
                 yield replace(source, is_kept=True)
             elif kept := self._kept.get(source.name):
                 yield replace(kept, is_kept=True)
+
+    def _former_settings(self) -> Iterator[ConfigSource]:
+        """Yield a placeholder for each file of settings that was deleted since the start.
+
+        Settings such as `acl` stay in force until a restart, so the file must not return empty.
+        """
+        if self._is_start:
+            return
+        for name, version in self._kept.items():
+            if version.content is Content.SETTINGS and escape_bytes(name) not in self._by_name:
+                yield placeholder(name, Content.SETTINGS)
 
     def _stands_alone(self, error: ConfigError) -> bool:
         """Whether `error` is in a file that is known to have no settings of the agent."""

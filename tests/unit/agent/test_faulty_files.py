@@ -159,6 +159,21 @@ async def test_an_emptied_file_of_settings_stays_faulty(
         assert "rack" not in (await agent.ok("GET agent/self"))["Meta"]
 
 
+async def test_a_file_of_settings_that_is_moved_away_must_not_return_empty(host: Host) -> None:
+    host.write("meta", {"node_meta": {"rack": "r1"}})
+    async with host.agent() as agent:
+        (host.files / "meta.json").rename(host.files / "meta.json.old")
+        await agent.ok(RELOAD)
+        host.write("meta", "\n")
+        assert "delete the file or write {}" in (await agent.send(RELOAD)).text
+    await host.assert_no_start("meta.json")
+
+    (host.files / "meta.json").unlink()
+    async with host.agent() as agent:  # a start without the file forgets it
+        host.write("meta", "\n")
+        await agent.ok(RELOAD)
+
+
 async def test_no_start_without_the_format_of_a_file_of_settings(host: Host) -> None:
     (host.files / "acl.conf").write_text('{"acl": {"enabled": true}}')
     async with host.agent("-config-format=json"):
