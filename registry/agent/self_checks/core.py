@@ -154,8 +154,7 @@ async def faulty_files(server: Server, agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f"On {each.node}, {each.id} {each.error}.",
-            remedy="Correct the file. `registry reload` on its host and the agent's log show the "
-            "full error.",
+            remedy="Correct the file. The agent's log on that host has the full error.",
             node=each.node,
             service=each.service,
             is_public=bool(each.service),

@@ -208,6 +208,8 @@ async def test_only_a_requested_reload_turns_tls_off(
         await agent.until("agent/services", lambda found: "web" in found)
         assert verifies(await agent.ok("GET agent/self"))
         await agent.until("operator/findings", lambda found: "turns off TLS" in str(found))
+        # Advice to reload only to see the error would turn off TLS.
+        assert "Correct the file. The agent" in (await agent.send("GET operator/findings")).text
         await agent.ok(RELOAD)
         assert not verifies(await agent.ok("GET agent/self"))
         await agent.until("operator/findings", lambda found: "turns off TLS" not in str(found))
