@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.files.kept import store_versions
 from registry.agent.files.problems import DefinitionValidator
-from registry.agent.files.reports import blocked_files
+from registry.agent.files.reports import blocked_files, broken_plugins, failing_watches
 from registry.agent.files.selection import FileSelection
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.process.host import host_errors
@@ -103,6 +103,8 @@ class Reloader:
         #: The hooks of each plugin that need a restart, as reported by the last reload.
         self._reported: dict[str, list[str]] = {}
         self._logged_faults: set[str] = set()
+        self._faults: Sequence[FileFault] = ()
+        watches.failing_changed.subscribe(lambda _: self._tell_leader())
 
     async def start(self) -> None:
         """Store and report the state of the files with which the agent has started."""
@@ -111,6 +113,7 @@ class Reloader:
     async def run(self, wanted: asyncio.Event) -> None:
         """Reload after each edit, and each time that `wanted` is set, until cancelled."""
         self._watch_files()
+        self._tell_leader()  # the start has called further hooks of the plugins
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watching.run())
             group.create_task(self._reload_after_edits())
@@ -231,12 +234,18 @@ class Reloader:
     def _report(self, faults: Sequence[FileFault]) -> None:
         """Tell the leader of the faulty files, and log the errors that are new."""
         self._facade.has_failed_reload = bool(faults)
-        self._sync.report_files(blocked_files(faults))
+        self._faults = faults
+        self._tell_leader()
         errors = [str(error) for fault in faults for error in fault.errors]
         for error in errors:
             if error not in self._logged_faults:
                 logger.error("reload failed for a faulty file: error=%s", error)
         self._logged_faults = set(errors)
+
+    def _tell_leader(self) -> None:
+        plugins = broken_plugins(self._plugins.load_errors())
+        watches = failing_watches(self._watches.failing, self.loaded)
+        self._sync.report_files((*plugins, *blocked_files(self._faults), *watches))
 
     def validate_files(self) -> None:
         """Raise `ConfigError` if the files or the host would fail a start. It changes nothing."""

@@ -24,11 +24,15 @@ class AbsentNode(msgspec.Struct, frozen=True, rename="pascal"):
 Cause = Literal["unknown-token", "denied", "old-server", "rejected", "no-contact", "unchecked"]
 
 
+#: The kinds of a `BlockedRecord` that are faults on its agent's host. They become findings.
+HOST_FAULTS = ("file", "plugin", "watch")
+
+
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
     """A node, service or check that its agent cannot write to the catalog.
 
     `kind` is "node", "service" or "check", or "agent" for all records of an agent that does not
-    report to the leader. `service` is the service's name, or "".
+    report to the leader, or one of `HOST_FAULTS`. `service` is the service's name, or "".
     """
 
     node: str

@@ -84,6 +84,10 @@ def try_start() -> NoReturn:
             import_module(name)
         if has_rocksdb():  # otherwise `read_startup` has refused a server that needs it
             import_module("registry.storage.rocks")
+        startup.plugins.collect_all()
+        if broken := startup.plugins.load_errors():
+            reason = "; ".join(map(str, broken.values()))[:_REPORT_CHARACTERS_MAX]
+            places = f"the plugin {', '.join(broken)} (repair it, or list it in plugins.disable)"
     except (ConfigError, OtherFormat) as error:
         reason = str(error)[:_REPORT_CHARACTERS_MAX]
         places = error_places(error) if isinstance(error, ConfigError) else "data_dir"

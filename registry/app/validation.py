@@ -70,6 +70,7 @@ def validate_paths(
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
+            of_plugins = _examine_plugins(examination, plugins)
             imported = _previewed_import(examination, plugins)
             mistakes = list(_mistakes(examination, plugins))
     except ConfigError as error:  # usually a plugin that cannot be loaded
@@ -78,7 +79,7 @@ def validate_paths(
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
     findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
-    findings += [*_invalid_filters(loaded), *mistakes, *empty]
+    findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins]
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
@@ -133,6 +134,20 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
     for error in more.found:
         errors.add(located(sources, error))
     errors.found += (each.error for each in lost_checks(loaded))
+
+
+def _examine_plugins(examination: Examination, plugins: Plugins) -> list[Finding]:
+    """Add an error for each plugin that cannot be loaded. Return their other faults as warnings."""
+    if examination.is_finalized:  # otherwise the plugins have not got their settings
+        plugins.collect_all()
+    broken = plugins.load_errors()
+    examination.errors.found += broken.values()
+    return [
+        Finding(Verdict.WARNING, "plugins", f"plugin {each['Name']}: {error}")
+        for each in plugins.report()
+        if each["Name"] not in broken and each["Configured"]
+        for error in each["Errors"]
+    ]
 
 
 def _previewed_import(examination: Examination, plugins: Plugins) -> list[Finding]:

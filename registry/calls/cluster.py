@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
 import msgspec
 
@@ -13,6 +13,7 @@ from registry.raft.messages import EngineCondition, LogPosition, Peer
 from registry.raft.shell.reports import LogStatus
 from registry.state.acl.declarations import any_token, needs
 from registry.state.operator import AutopilotSettings
+from registry.values.fields.levels import Since
 
 
 class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +32,8 @@ class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
     voter: bool
     stable_since_ms: int
     condition: EngineCondition = EngineCondition()
+    #: Whether the server is unhealthy only because of a delay that has just begun.
+    is_briefly_late: Annotated[bool, Since(3)] = False
 
 
 class Readiness(msgspec.Struct, frozen=True):

@@ -24,6 +24,10 @@ BLOCKED_MAX, TEXT_MAX = 32, 256
 
 #: The `kind` of a `BlockedRecord` for a faulty configuration file. Its `id` is `FILE:LINE`.
 FILE_KIND: Final = "file"
+#: The `kind` for a plugin that cannot load. Its `id` is the plugin's name.
+PLUGIN_KIND: Final = "plugin"
+#: The `kind` for a watch that keeps failing. Its `id` is `FILE:LINE`.
+WATCH_KIND: Final = "watch"
 
 
 #: How many agents sync per second when all of them must, as after an election.

@@ -50,11 +50,13 @@ from registry.config.merging import flattened, merged, overlaid
 from registry.config.rules import validate_host
 from registry.config.skipped_files import files_without_plugin
 from registry.config.tls import certificate_paths
+from registry.config.unloaded_plugins import has_missing_handler, missing_check_types
 from registry.config.unsupported import no_effect_reason, refused_keys
 from registry.config.validation_report import Finding, Verdict, of_warning, warning_lines
 from registry.config.values import DEV, AgentConfig
 from registry.config.watched_paths import FileVersion, file_versions
 from registry.errors import ConfigError
+from registry.hooks import CheckType
 from registry.plugins import Plugins
 from registry.plugins.collection import FORMATS_HOOK, HOOK_NAMES
 from registry.plugins.settings import PluginSelection
@@ -389,6 +391,7 @@ class _Definitions:
         self._check_types = plugins.check_types() if plugins else []
         self._transforms = plugins.service_transforms() if plugins else []
         self._handlers = [kind.key for kind in plugins.watch_handlers()] if plugins else []
+        self._has_broken_plugin = bool(plugins and plugins.load_errors())
         self._places: dict[tuple[str, ...], str] = {}
         self._services: dict[str, ServiceDefinition] = {}
         self._checks: dict[tuple[str, str], CheckDefinition] = {}  # by id and service id
@@ -425,11 +428,16 @@ class _Definitions:
                             raise
                         raise InvalidKey(where, error.reason) from None
 
+    def _types_for(self, mapping: Mapping[str, Any]) -> list[CheckType]:
+        known = self._check_types
+        return known + missing_check_types(mapping, known) if self._has_broken_plugin else known
+
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
-        service = read_service(mapping, source="file", where=where, check_types=self._check_types)
+        types = self._types_for(mapping)
+        service = read_service(mapping, source="file", where=where, check_types=types)
         validate_service(service)
         if self._transforms:
-            service = transformed_now(self._transforms, service, "file", self._check_types)
+            service = transformed_now(self._transforms, service, "file", types)
         service_id = service.id or service.name
         place = source.locate(where)
         subject = f"service {service_id}"
@@ -440,7 +448,9 @@ class _Definitions:
         self._services[fold(service_id)] = replace(service, checks=checks)
 
     def _check(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
-        check = read_check(mapping, source="file", where=where, check_types=self._check_types)
+        check = read_check(
+            mapping, source="file", where=where, check_types=self._types_for(mapping)
+        )
         # In a file, a check without a name is named after its id.
         check = replace(check, name=check.name or check.id)
         validate_check(check)
@@ -451,6 +461,10 @@ class _Definitions:
         self._note("check", check_id, place, check.service_id)
 
     def _watch(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
+        if self._has_broken_plugin and has_missing_handler(mapping, self._handlers):
+            text = "this watch does not run: its handler is unknown, and a plugin cannot be loaded"
+            self._warn([text], where, source.locate(where))
+            return
         watch = read_watch(mapping, where=where, handlers=self._handlers)
         self._places["watch", str(len(self._watches))] = source.locate(where)
         self._watches.append(watch)

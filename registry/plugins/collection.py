@@ -135,7 +135,7 @@ class Plugins:
         declared = [hook for hook in HOOK_NAMES if hook in marked]
         for hook in declared:
             if reason := options_error(marked[hook], returns_list=hook in _LIST_HOOKS):
-                record.failed("load", reason)
+                record.failed_to_load("load", reason)
                 return
         # Declare only the hooks that this plugin implements. Declaring all takes milliseconds.
         if declared:
@@ -144,7 +144,7 @@ class Plugins:
             try:
                 manager.add_hookspecs(module)  # compares the plugin's arguments with the hooks'
             except pluggy.PluginValidationError as error:
-                record.failed("load", _last_line(error))
+                record.failed_to_load("load", _last_line(error))
                 return
         self._managers[record.name] = manager
         record.hooks = declared
@@ -190,6 +190,22 @@ class Plugins:
                 hint = did_you_mean(closest_name(name, known)) or f"; available: {', '.join(known)}"
                 yield f"plugins.disable: there is no feature or plugin {name!r}{hint}"
 
+    def load_errors(self) -> dict[str, ConfigError]:
+        """Return an error for each enabled plugin that could not be loaded, by its name.
+
+        A plugin counts if its import failed, or a hook that says what it provides. To have all of
+        those hooks tried, call `collect_all` first.
+        """
+        return {
+            name: ConfigError(
+                f"the plugin {name} cannot be loaded ({reason}); "
+                "repair it, or list it in plugins.disable"
+            )
+            for name, record in self._records.items()
+            for hook, reason in record.load_errors.copy().items()
+            if hook == "registry_settings" or self.is_configured(record)
+        }
+
     def _unknown(self, name: str, names: Iterable[str], key: str) -> ConfigError:
         known = ", ".join(sorted(names)) or "none"
         return ConfigError(f"there is no plugin {name!r}; available: {known}", field=key)
@@ -216,6 +232,8 @@ class Plugins:
             if "registry_settings" in record.hooks
         }
         for name in given:
+            if name in self._disabled or name in self.load_errors():
+                continue  # its settings must not stop the agent
             if name not in self._records:
                 raise self._unknown(name, self._records.keys() - {BUILTIN}, SETTINGS_KEY)
             if name not in types:
@@ -359,11 +377,13 @@ class Plugins:
         hook = "registry_settings"
         try:
             kind = record.call_now(hook, self.hook_of(record, hook), limit_s=COLLECT_LIMIT_S)
-        except PluginError:
+        except PluginError as error:
+            record.load_errors[hook] = error.reason
             return None
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+            record.load_errors.pop(hook, None)
             return kind
-        record.failed(hook, f"returned {kind!r}, expected a subclass of msgspec.Struct")
+        record.failed_to_load(hook, f"returned {kind!r}, expected a subclass of msgspec.Struct")
         return None
 
     # -- life
@@ -591,15 +611,17 @@ class Plugins:
 
         try:
             given = record.call_now(hook, items, limit_s=COLLECT_LIMIT_S)
-        except RegistryError:
+        except RegistryError as raised:
+            record.load_errors[hook] = getattr(raised, "reason", str(raised))
             return []
         for item in given:
             error = struct_error(item, kind)
             if not error and record.source != BUILTIN:  # features have other signatures
                 error = functions_error(item)
             if error:
-                record.failed(hook, error)
+                record.failed_to_load(hook, error)
                 return []
+        record.load_errors.pop(hook, None)
         return list(given)
 
     def _record(self, name: str, source: str, version: str) -> PluginRecord:
@@ -634,6 +656,7 @@ class Plugins:
             record = self._record(found.name, found.source, found.version)
             record.errors = importing.errors
             record.errors_total = importing.errors_total
+            record.load_errors["load"] = importing.errors[0].removeprefix("load: ")
             return
         finally:
             importing.threads.close()
@@ -657,7 +680,7 @@ def _record_hook_errors(
         if name not in HOOK_NAMES and not all(each.optionalhook for each in caller.get_hookimpls()):
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
-            record.failed(name, f"there is no hook of this name{hint}")
+            record.failed_to_load(name, f"there is no hook of this name{hint}")
     of_features = [each.hook.name for each in implementations_in(plugin)]
     if record.source != BUILTIN:
         for name in of_features:

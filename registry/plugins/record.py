@@ -127,6 +127,8 @@ class PluginRecord:
     needs_restart: list[str] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     errors_total: int = 0
+    #: Why the import ("load") or a hook that says what the plugin provides has failed, by hook.
+    load_errors: dict[str, str] = field(default_factory=dict)
     calls: int = 0
     seconds: float = 0.0
     breakers: dict[str, Breaker] = field(default_factory=dict)
@@ -205,6 +207,10 @@ class PluginRecord:
             text = "plugin failed plugin=%s hook=%s reason=%s"
             logger.error(text, self.name, hook, reason, exc_info=traceback)
         return PluginError(self.name, hook, reason)
+
+    def failed_to_load(self, hook: str, reason: str) -> None:
+        """Record a failure because of which the agent lacks what this hook provides."""
+        self.load_errors[hook] = self.failed(hook, reason).reason
 
     def task_failed(self, task: TaskStatus, error: BaseException) -> None:
         """Record the failure of a supervised task, which will be restarted."""

@@ -66,3 +66,26 @@ def test_an_open_overview_recovers_after_a_late_heartbeat(
         expect(main).to_contain_text("1 critical")
         expect(main).to_contain_text("All is well")
         page.close()
+
+
+def test_the_overview_waits_for_its_problems_and_ignores_a_short_delay(
+    open_window: Callable[..., Page], tmp_path: Path
+) -> None:
+    health = "/v1/operator/autopilot/state"
+    with AgentCluster(tmp_path, servers=1, config={"ui": True}) as cluster:
+        leader = cluster.leader()
+        late = leader.client.get(health).json()
+        for each in late["Servers"].values():
+            each.update(Healthy=False, BrieflyLate=True)
+        held: list[Route] = []
+        page = open_window(leader)
+        page.route(f"**{health}*", lambda route: route.fulfill(json=late))
+        page.route("**/v1/operator/findings*", lambda route: held.append(route))
+        with page.expect_response("**/v1/internal/ui/health/triage*"):
+            page.goto("overview")
+        main = page.get_by_role("main")
+        expect(main.locator(".counts")).to_be_visible()
+        expect(main.locator(".sign.loading")).to_be_visible()
+        held.pop().continue_()
+        expect(main).to_contain_text("All is well")
+        page.close()

@@ -28,6 +28,8 @@ class Problem(NamedTuple):
 
     error: ConfigError
     stand_in: CheckDefinition | None = None
+    #: False if the cause is a plugin that cannot be loaded.
+    is_of_file: bool = True
 
 
 @dataclass(frozen=True)
@@ -52,8 +54,14 @@ class DefinitionValidator:
 
     def unusable_checks(self, loaded: LoadedConfig) -> Iterator[Problem]:
         """Yield a problem for each check that this agent cannot or must not run."""
+        broken = ", ".join(self.plugins.load_errors())
         for given, place in _placed_checks(loaded):
             check = complete_check(given, self.config)
+            if broken and check.plugin_type and not self.plugins.check_type(check.plugin_type):
+                reason = f'there is no check type "{check.plugin_type}", and the plugin {broken}'
+                error = ConfigError(f"{reason} cannot be loaded", file=place)
+                yield Problem(error, stand_in(check, error), is_of_file=False)
+                continue
             try:
                 validate_script_permission(check, "file", self.config)
                 if self.running_checks.get(check.id) != check:
@@ -91,7 +99,7 @@ class DefinitionValidator:
         """Yield the errors that stop the start of a new agent."""
         loaded, orphans = self.without_orphans(loaded)
         yield from orphans
-        yield from (each.error for each in self.unusable_checks(loaded))
+        yield from (each.error for each in self.unusable_checks(loaded) if each.is_of_file)
         yield from self.watch_errors(loaded)
 
 

@@ -1,20 +1,38 @@
-"""Describes faulty files for the leader, which shows them in `status`, `why` and the UI."""
+"""Describes faulty files, plugins and watches for the leader, and so for `status` and the UI."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, zip_longest
 
 from registry.api_objects.diagnostics import BlockedRecord
-from registry.calls.syncs import BLOCKED_MAX, FILE_KIND, TEXT_MAX
+from registry.calls.syncs import BLOCKED_MAX, FILE_KIND, PLUGIN_KIND, TEXT_MAX, WATCH_KIND
 from registry.config.files import FileFault
+from registry.config.loading import LoadedConfig
 from registry.errors import escape_bytes
+from registry.values.definitions import WatchDefinition
 
 
 def blocked_files(faults: Sequence[FileFault]) -> tuple[BlockedRecord, ...]:
     """Return a record for each service of each file. Files take turns, because room is limited."""
     in_turns = chain.from_iterable(zip_longest(*map(_records, faults)))
     return tuple(islice(filter(None, in_turns), BLOCKED_MAX))
+
+
+def broken_plugins(names: Iterable[str]) -> Iterator[BlockedRecord]:
+    for name in names:
+        yield BlockedRecord("", PLUGIN_KIND, name[:TEXT_MAX], "", "rejected", "cannot be loaded")
+
+
+def failing_watches(
+    failing: Sequence[WatchDefinition], loaded: LoadedConfig
+) -> Iterator[BlockedRecord]:
+    """Name each watch by its place, because the reader may have no right to see what it watches."""
+    reported = failing[:BLOCKED_MAX]
+    for number, watch in enumerate(loaded.watches):
+        if watch in reported:
+            place = loaded.places["watch", str(number)][-TEXT_MAX:]
+            yield BlockedRecord("", WATCH_KIND, place, "", "rejected", "keeps failing")
 
 
 def _records(fault: FileFault) -> Iterator[BlockedRecord]:

@@ -143,7 +143,7 @@ class FileSelection:
         loaded, orphans = validator.without_orphans(loaded)
         unusable = list(validator.unusable_checks(loaded))
         of_watches = list(validator.watch_errors(loaded))
-        found = [*orphans, *(each.error for each in unusable), *of_watches]
+        found = [*orphans, *(each.error for each in unusable if each.is_of_file), *of_watches]
         return loaded, found, None if of_watches else unusable
 
     def _whole_versions(self, errors: Iterable[ConfigError]) -> list[ConfigSource]:

@@ -15,6 +15,7 @@ from registry.agent.self_checks.asking import log_engine
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall
+from registry.calls.syncs import FILE_KIND, PLUGIN_KIND, WATCH_KIND
 from registry.errors import ConfigError, RegistryError, Rejected
 from registry.hooks import SelfCheck
 from registry.membership.agent_tags import FAILING_TAG
@@ -148,13 +149,23 @@ async def restart(agent: AgentFacade) -> list[Finding]:
     return []
 
 
+_SUBJECTS = {FILE_KIND: "", PLUGIN_KIND: "the plugin ", WATCH_KIND: "the watch in "}
+_REMEDIES = {
+    FILE_KIND: "Correct the file. The agent's log on that host has the full error.",
+    PLUGIN_KIND: "Repair the plugin, or list it in plugins.disable, and restart that agent. "
+    "`registry plugins info NAME` on its host shows the error.",
+    WATCH_KIND: "`registry watches` on its host shows the error. After the repair, "
+    "`registry reload` runs the handler again.",
+}
+
+
 async def faulty_files(server: Server, agent: AgentFacade) -> list[Finding]:
-    """Report the configuration files that servers and client agents could not apply."""
+    """Report the faulty files, plugins and watches of all agents."""
     return [
         Finding(
             severity="warning",
-            text=f"On {each.node}, {each.id} {each.error}.",
-            remedy="Correct the file. The agent's log on that host has the full error.",
+            text=f"On {each.node}, {_SUBJECTS[each.kind]}{each.id} {each.error}.",
+            remedy=_REMEDIES[each.kind],
             node=each.node,
             service=each.service,
             is_public=bool(each.service),

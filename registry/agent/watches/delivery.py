@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from registry.agent.clock import Clock, Wakeup
 from registry.agent.watches.calls import HandlerCalls
+from registry.agent.watches.failures import FailureStreak
 from registry.agent.watches.status import HandlerFailed, WatchStatus
 from registry.errors import RegistryError
 from registry.runtime.backoff import Backoff
@@ -29,7 +30,9 @@ class Delivery:
         definition: WatchDefinition,
         handle: Callable[[int, bytes], Awaitable[None]],
         clock: Clock,
+        streak: FailureStreak,
     ) -> None:
+        self.streak = streak
         self._definition = definition
         self.handle = handle
         self.status = WatchStatus()
@@ -77,7 +80,9 @@ class Delivery:
             await self.handle(index, data)
         except Exception as error:  # a plugin's failure must not stop the watch
             self._note_failure(error, is_new=is_new)
+            self.streak.failed()
         else:
+            self.streak.succeeded()
             self._note_success()
         if self._is_replaceable or (data is self.data and not self._failures):
             self.wants_data.set()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
@@ -18,10 +19,11 @@ from typing import Any
 
 import msgspec
 
-from registry.agent.clock import pause
+from registry.agent.clock import Wakeup, pause
 from registry.agent.facade import AgentFacade
 from registry.agent.watches.calls import HandlerCalls
 from registry.agent.watches.delivery import Delivery
+from registry.agent.watches.failures import FailureStreak
 from registry.agent.watches.handled_events import HandledEvents
 from registry.agent.watches.handlers import ExecHandler, HttpHandler, make_handler
 from registry.agent.watches.permissions import read_error
@@ -32,6 +34,7 @@ from registry.runtime.backoff import retry_pause_s
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.tasks import task_group
 from registry.values.definitions import WatchDefinition
+from registry.values.reporting.publisher import Publisher
 from registry.values.watch_types import SeenEvents
 
 logger = logging.getLogger("registry.agent")
@@ -46,7 +49,12 @@ class Watch:
 
     definition: WatchDefinition
     delivery: Delivery
+    read_streak: FailureStreak
     seen_events: SeenEvents = field(default_factory=SeenEvents)
+
+    @property
+    def report_at_s(self) -> float:
+        return min(self.delivery.streak.report_at_s, self.read_streak.report_at_s)
 
 
 class Watches:
@@ -63,6 +71,10 @@ class Watches:
         self._tasks = KeyedTasks(self._follow)
         self._watches: dict[str, Watch] = {}
         self._has_begun = False
+        self._streak_changed = Wakeup(facade.local.clock)
+        #: The watches that keep failing, and a publisher for each change of that list.
+        self.failing: list[WatchDefinition] = []
+        self.failing_changed = Publisher[None]()
         self._handled = HandledEvents(data_dir)
         self._default_token = facade.tokens.default
         facade.tokens.listeners.append(self._use_default_token)
@@ -113,6 +125,7 @@ class Watches:
     def _start(self, watches: dict[str, Watch]) -> None:
         self._watches = watches
         self._tasks.replace(watches)
+        self._streak_changed.set()
         entries = [(watch.definition, watch.delivery.status) for watch in watches.values()]
         self._facade.part(WatchList).entries = entries
 
@@ -130,14 +143,32 @@ class Watches:
                 handle.dialer = self._facade.local.dialer
             elif isinstance(handle, ExecHandler):
                 handle.scripts = self._facade.local.scripts
-            made.append(Watch(each, Delivery(each, handle, self._facade.local.clock)))
+            delivery = Delivery(each, handle, self._facade.local.clock, self._new_streak())
+            made.append(Watch(each, delivery, self._new_streak()))
         return made
+
+    def _new_streak(self) -> FailureStreak:
+        return FailureStreak(self._facade.local.clock, self._streak_changed.set)
 
     async def run(self) -> None:
         """Run the watches until cancelled."""
         async with task_group() as group:
             self._calls = HandlerCalls(group)
+            group.create_task(self._list_failing())
             await self._tasks.run()
+
+    async def _list_failing(self) -> None:
+        """Keep `failing` up to date, until cancelled."""
+        while True:
+            now_s = self._facade.local.clock.monotonic()
+            watches = self._watches.values()
+            failing = [each.definition for each in watches if each.report_at_s <= now_s]
+            if failing != self.failing:
+                self.failing = failing
+                self.failing_changed.publish(None)
+            waits_s = (each.report_at_s - now_s for each in watches)
+            next_s = min((each for each in waits_s if 0 < each < math.inf), default=None)
+            await self._streak_changed.wait(next_s)
 
     async def _follow(self, watch: Watch) -> None:
         await self._calls.wait_for_earlier(watch.definition)
@@ -161,10 +192,13 @@ class Watches:
                     elif (data := await self._render(definition, value)) != watch.delivery.data:
                         await watch.delivery.offer(index, data)
                     failures = 0
+                    watch.read_streak.succeeded()
             except RegistryError as error:
                 failures += 1
                 _note_read_error(watch, read_error(definition, error), logging.ERROR)
                 is_outage = isinstance(error, Unavailable)
+                if not is_outage:  # `status` reports an outage itself
+                    watch.read_streak.failed()
                 await pause(local.clock, retry_pause_s(failures, local.rng, is_outage=is_outage))
 
     async def _handle_events(self, watch: Watch, index: int, listed: list[dict[str, Any]]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 
 from registry.app.validation import installed_schema, validate_paths
@@ -40,6 +41,8 @@ def validate(call: Invocation) -> int:
         return 0
     if not call.arguments:
         raise CommandError("Must specify at least one config file or directory")
+    # The report names a plugin's error. Without a handler, Python would also print its traceback.
+    logging.getLogger("registry.plugins").addHandler(logging.NullHandler())
     try:
         findings, errors = validate_paths(call.arguments, call["config-format"], call["plugin-dir"])
     except ConfigError as error:

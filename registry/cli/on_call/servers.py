@@ -66,7 +66,9 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     by_address = {_address(each): each for each in members}
     report = reader.part("autopilot", "/v1/operator/autopilot/state", needs_leader=True)
     unhealthy = {
-        key for key, each in (report or {}).get("Servers", {}).items() if not each["Healthy"]
+        key
+        for key, each in (report or {}).get("Servers", {}).items()
+        if not (each["Healthy"] or each.get("BrieflyLate"))
     }
     healthy = (report or {}).get("Servers", {}).keys() - unhealthy
     # If the leader answers although gossip does not list it as alive, gossip is blocked. Its

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from registry.api_objects.comparison import ComparisonObject
-from registry.api_objects.diagnostics import AbsentNode, BlockedRecord
+from registry.api_objects.diagnostics import HOST_FAULTS, AbsentNode, BlockedRecord
 from registry.api_objects.steering import DrainObject
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import absences, blocked, capacity, out_of_service, screen
@@ -134,7 +134,7 @@ def _read_report(reader: Reader) -> Report:
         findings=_read_findings(reader),
         absent_nodes=absent,
         # Faulty files are among the findings.
-        not_synced=[each for each in blocked.read_blocked(reader) if each.kind != "file"],
+        not_synced=[each for each in blocked.read_blocked(reader) if each.kind not in HOST_FAULTS],
         out_of_service=[] if reader.failure else out_of_service.read_all(reader, histories),
         comparison=comparison,
         comparison_error=comparison_error,

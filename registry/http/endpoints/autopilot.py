@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from typing import Any, TypedDict
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from registry.agent.autopilot import configured_autopilot
@@ -85,6 +86,7 @@ class AutopilotServerObject(ApiObject, frozen=True):
     status: str
     meta: dict[str, str] | None
     node_type: str
+    briefly_late: bool | UnsetType
 
 
 class AutopilotStateObject(WithLogStatus):
@@ -187,7 +189,10 @@ async def autopilot_health(request: ApiRequest) -> ApiResponse:
 
 @routes.get("/v1/operator/autopilot/state", *READ)
 async def autopilot_state(request: ApiRequest) -> AutopilotStateObject:
-    """Return the health and the Raft role of each server."""
+    """Return the health and the Raft role of each server.
+
+    `BrieflyLate` marks a server that is unhealthy only because of a delay of less than 3 s.
+    """
     report = await request.agent.backend.ask(AutopilotCall())
     return {
         "Healthy": report.healthy,
@@ -220,4 +225,5 @@ def _server_state(server: ServerHealth) -> AutopilotServerObject:
         status="leader" if server.leader else "voter" if server.voter else "non-voter",
         meta=None,
         node_type="voter",
+        briefly_late=server.is_briefly_late or UNSET,
     )

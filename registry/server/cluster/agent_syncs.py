@@ -22,11 +22,10 @@ from itertools import chain, islice
 
 from msgspec.structs import astuple, replace
 
-from registry.api_objects.diagnostics import BlockedRecord
+from registry.api_objects.diagnostics import HOST_FAULTS, BlockedRecord
 from registry.api_objects.keys import TokensInUse
 from registry.calls.syncs import (
     BLOCKED_MAX,
-    FILE_KIND,
     REPORT_WAIT_S,
     TEXT_MAX,
     AgentProof,
@@ -195,9 +194,9 @@ class AgentSyncs:
         return list(islice(chain(wanted, self._unchecked()), LISTED_MAX))
 
     def faulty_files(self) -> list[BlockedRecord]:
-        """Return one record for each faulty configuration file that an agent has reported."""
-        files = (each for each in self._reported_records() if each.kind == FILE_KIND)
-        return list({(each.node, each.id): each for each in islice(files, LISTED_MAX)}.values())
+        """Return one record for each faulty file, plugin or watch that an agent has reported."""
+        files = (each for each in self._reported_records() if each.kind in HOST_FAULTS)
+        return list({(it.node, it.kind, it.id): it for it in islice(files, LISTED_MAX)}.values())
 
     def _reported_records(self) -> Iterator[BlockedRecord]:
         oldest_s = time.monotonic() - 2 * REPORT_WAIT_S

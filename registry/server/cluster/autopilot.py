@@ -55,6 +55,12 @@ SAMPLES_MAX = 900
 #: the member list starts empty, and a server that starts late must not lose its vote.
 UNSEEN_MAX_S = 60.0
 
+#: `status` and the web UI report a late server only after this time. Autopilot does not wait.
+LASTING_DELAY_S = 3.0
+
+_SILENT = "it has not responded within autopilot.last_contact_threshold"
+_BEHIND = "its log is behind the leader's"
+
 
 #: Used unless the configuration or an operator sets other values.
 DEFAULT_SETTINGS = AutopilotSettings(
@@ -124,10 +130,10 @@ def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
             "a recovery has left it out"
         )
     if follower.silence_ms * MILLISECOND > settings.last_contact_threshold_ns:
-        return "it has not responded within autopilot.last_contact_threshold"
+        return _SILENT
     trailing = inputs.last_index - follower.match
     if follower.match_term != inputs.last_term or trailing > settings.max_trailing_logs:
-        return "its log is behind the leader's"
+        return _BEHIND
     return None
 
 
@@ -392,6 +398,8 @@ class Autopilot:
         since = self._since[server.id]
         is_leader = server.id == inputs.leader_id
         follower = inputs.followers.get(server.id, FollowerView(0, 0, -1, False))
+        is_late = health_error(inputs, server.id) in (_SILENT, _BEHIND)
+        delay_s = max(self.monotonic() - since.at_s, follower.silence_ms / 1000)
         return ServerHealth(
             id=server.id,
             name=member.name if member else "",
@@ -406,6 +414,7 @@ class Autopilot:
             voter=server.role is VotingRole.VOTER,
             stable_since_ms=since.at_ms,
             condition=inputs.condition(server.id),
+            is_briefly_late=is_late and delay_s < LASTING_DELAY_S,
         )
 
     async def act(self) -> None:

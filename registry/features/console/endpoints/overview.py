@@ -238,6 +238,7 @@ def _server(server: ServerHealth, report: AutopilotReport, build: str) -> Server
     # Servers apply committed entries at once.
     return ServerObject.of(
         server,
+        healthy=server.healthy or server.is_briefly_late,
         applied_index=committed,
         commit_index=committed,
         lag_entries=lag,

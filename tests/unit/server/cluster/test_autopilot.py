@@ -208,6 +208,15 @@ class TestHealth:
         # A change of health restarts the time.
         assert c.stable_since_ms - b.stable_since_ms == 6000
 
+    async def test_a_delay_is_brief_until_it_has_lasted(self) -> None:
+        some = fake_cluster("abc")
+        for name, silence_ms in (("b", 300), ("c", 5000)):
+            some.followers_seen[name] = seen(silence_ms=silence_ms)
+        found = [(each.healthy, each.is_briefly_late) for each in some.autopilot.report().servers]
+        assert found == [(True, False), (False, True), (False, False)]
+        await some.spend(4)
+        assert not any(each.is_briefly_late for each in some.autopilot.report().servers)
+
     def test_the_report_of_a_server_without_contact(self) -> None:
         some = fake_cluster("ab")
         some.followers_seen.clear()

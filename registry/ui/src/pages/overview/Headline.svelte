@@ -16,12 +16,12 @@
 </script>
 
 <div class="headline">
-  <span class={["sign", kind, critical > 0 && "critical"]} aria-hidden="true">
+  <span class={["sign", kind, isKnown && critical > 0 && "critical"]} aria-hidden="true">
     <Icon name={kind === "attention" ? "warning" : kind === "fine" ? "check" : "overview"} size={24} />
   </span>
   <div aria-live="polite">
     <h1>{t(kind === "fine" && isPartial ? "partial" : kind, { n: found.length })}</h1>
-    <p class="faint">{about || (kind === "fine" ? t(isPartial ? "partialAbout" : "fineAbout") : "\u00a0")}</p>
+    <p class="faint">{(isKnown && about) || (kind === "fine" ? t(isPartial ? "partialAbout" : "fineAbout") : "\u00a0")}</p>
   </div>
 </div>
 

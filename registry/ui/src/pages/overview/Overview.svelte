@@ -30,7 +30,7 @@
 </script>
 
 <div class="stack">
-  <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
+  <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isLoaded && (now.isReady || found.length > 0)} />
   {#if now.summary}<Counts summary={now.summary} {triage} />{/if}
   <Unfinished />
   {#if isEmpty && !found.length}

@@ -2,7 +2,7 @@
   import { logText, type LogStatus } from "../../lib/log";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
-  import type { Differing, Server, Servers } from "./state.svelte";
+  import { isFailing, type Differing, type Server, type Servers } from "./state.svelte";
   import { t } from "./words";
 
   const { servers, log, differing }: { servers: Servers; log: LogStatus | null | undefined; differing: Differing[] } = $props();
@@ -13,7 +13,7 @@
 
   function role(server: Server): string {
     if (server.LogEngine?.Problem) return logText("without");
-    if (!server.Healthy) return t("unhealthy");
+    if (isFailing(server)) return t("unhealthy");
     if (differs(server)) return t("otherState");
     return t(server.Status === "leader" ? "leader" : server.Status === "voter" ? "follower" : "nonvoter");
   }
@@ -26,7 +26,7 @@
   </header>
   <ul>
     {#each list as server (server.ID)}
-      {@const isBad = !server.Healthy || differs(server)}
+      {@const isBad = isFailing(server) || differs(server)}
       <li>
         <i class:bad={isBad} aria-hidden="true"></i>
         <span class="cut">{server.Name}</span>

@@ -15,6 +15,9 @@ export type Summary = Api["TotalsObject"];
 export type Server = Api["AutopilotServerObject"];
 export type Servers = Api["AutopilotStateObject"];
 
+/** One late heartbeat is no failure. */
+export const isFailing = (server: Server): boolean => !server.Healthy && !server.BrieflyLate;
+
 /** A server whose state is known to differ from that of others. */
 export type Differing = Api["ComparedServerObject"];
 
@@ -41,6 +44,7 @@ export class Now {
   /** The error text while the servers do not answer. */
   outage = $state("");
 
+  #hasCounted = $state(false);
   #isOpen = true;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #comparisonTimer: ReturnType<typeof setTimeout> | undefined;
@@ -71,6 +75,11 @@ export class Now {
       clearTimeout(this.#timer);
       clearTimeout(this.#comparisonTimer);
     });
+  }
+
+  /** Whether each source of problems has answered or failed, so that the problems can be counted. */
+  get isLoaded(): boolean {
+    return this.#hasCounted && [this.triage, this.findings].every((each) => each.value !== undefined || each.problem);
   }
 
   get isReady(): boolean {
@@ -113,6 +122,7 @@ export class Now {
       this.log ??= null;
       this.log = await askEngine().catch(() => null);
     }
+    this.#hasCounted = true;
     if (!this.outage) void this.#readComparison();
     // The stream does not report the end of a failure that the leader has survived.
     const hasFailure = this.log?.Available === false || (!this.outage && this.servers?.Healthy === false);

@@ -8,7 +8,7 @@ import { router } from "../../lib/router.svelte";
 import { duration } from "../../lib/shown";
 import { t as catalogText } from "../../parts/catalog/words";
 import type { IconName } from "../../parts/Icon.svelte";
-import type { Now } from "./state.svelte";
+import { isFailing, type Now } from "./state.svelte";
 import { t } from "./words";
 
 export interface Trouble {
@@ -113,7 +113,7 @@ function fromServers({ servers, outage, log }: Now): Trouble[] {
     return [{ ...base, id: "leader", title: t("noLeader"), about, lines: [] }];
   }
   return Object.values(servers?.Servers ?? {})
-    .filter((server) => !server.Healthy)
+    .filter(isFailing)
     .map((server) => ({
       ...base,
       id: `server:${server.ID}`,
