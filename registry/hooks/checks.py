@@ -25,17 +25,43 @@ class CheckResult(msgspec.Struct, frozen=True):
     output: str = ""
 
 
+class CheckTarget(msgspec.Struct, frozen=True, kw_only=True):
+    """What a check should reach, and how long it may take.
+
+    `address` and `port` are those that clients get for the check's service. If the service has no
+    address, `address` is the node's. A check of the node has the port 0. `timeout_s` is the time
+    limit of one run in seconds: pass it to your driver.
+    """
+
+    address: str = ""
+    port: int = 0
+    timeout_s: float = 10.0
+
+
 class CheckRunner(Protocol):
-    """Runs one check. A new runner is created when the check's definition changes.
+    """Runs one check. A new runner is created when the check's definition or target changes.
 
     If it has the method `async def follow(self, report)`, the agent calls that once in place of
-    `run`. It calls `report(result)` at each change, until it is cancelled.
+    `run`. It calls `report(result)` at each change, until it is cancelled. Both methods receive
+    the `CheckTarget` if they have a parameter named `target`.
+
+    If it has a plain or async method `close()`, the agent calls that when it no longer needs the
+    runner. The agent first waits up to 5 seconds for the last run.
     """
 
     async def run(self) -> CheckResult:
-        """Run the check once. Called every interval, and cancelled at its timeout. An exception or
-        a timeout makes the check critical, with the reason as output. Neither counts as a failure
-        of the plugin, so the traceback is logged only at the level DEBUG."""
+        """Run the check once. Called every interval, and cancelled at its timeout. A thread cannot
+        be cancelled, so the check runs again only when the run's threads have ended. An exception
+        or a timeout makes the check critical, with the reason as output. Neither counts as a
+        failure of the plugin, so the traceback is logged only at the level DEBUG."""
+        ...
+
+
+class TargetRunner(Protocol):
+    """A `CheckRunner` that asks for its target."""
+
+    async def run(self, *, target: CheckTarget) -> CheckResult:
+        """Like `CheckRunner.run`."""
         ...
 
 
@@ -51,12 +77,13 @@ class CheckType(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
 
     `create(settings, definition)` receives the converted value, and the `CheckDefinition` with the
     fields that all checks have. To reject the definition, it raises `ValueError` with one sentence.
+    The agent also calls it to validate a definition, so open connections in `run`.
     """
 
     key: str
     type_name: str
     settings: TypeForm[SettingsT]
-    create: Callable[[SettingsT, CheckDefinition], CheckRunner]
+    create: Callable[[SettingsT, CheckDefinition], CheckRunner | TargetRunner]
 
 
 @hookspec

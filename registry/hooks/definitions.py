@@ -21,15 +21,17 @@ from registry.hooks.markers import hookspec
 class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):
     """A format of configuration and definition files: a file-name suffix and its parser.
 
-    `suffix` starts with a dot (".toml"). `load` receives the file's path and text and returns one
-    mapping, with the same keys as the JSON format. For an invalid file, it raises
+    `suffix` is the last dot of a file's name and what follows it: ".tmpl", not ".json.tmpl".
+
+    `load` receives the file's path and text and returns one mapping, with the same keys as the
+    JSON format. For an invalid file, it raises
     `registry.errors.ConfigError("line 3: no port", file=str(path))`. Any exception makes the
     configuration invalid, so the agent refuses the start or the reload.
 
     An agent skips files whose suffix it does not know. So list the plugin in `plugins.require`.
     """
 
-    suffix: Annotated[str, msgspec.Meta(pattern=r"^\.")]
+    suffix: Annotated[str, msgspec.Meta(pattern=r"^\.[^./]+$")]
     load: Callable[[Path, str], Mapping[str, Any]]
 
 

@@ -6,6 +6,7 @@ from collections.abc import (
     Awaitable,
     Callable,
     Iterable,
+    Mapping,
     Sequence,
 )
 from typing import Annotated, Any, Generic, Literal
@@ -15,7 +16,41 @@ import msgspec
 from registry.hooks.generics import SettingsT, TypeForm
 from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
+from registry.plugin_api import Check, Entry, InstanceHealth, Node, Service
 from registry.values.definitions import WatchDefinition
+
+
+class UserEvent(msgspec.Struct, frozen=True, kw_only=True):
+    """An event that was fired with `registry event`."""
+
+    id: str
+    name: str
+    payload: bytes = b""
+
+
+class WatchData(bytes):
+    """The result of a watch: the JSON that `registry watch` prints, and the same data with types.
+
+    The watch's type decides which attribute is filled. The others are empty. Do not modify them.
+
+    | type | attribute |
+    |---|---|
+    | "key", "keyprefix" | `entries`: each `Entry`; empty if the key does not exist |
+    | "services" | `services`: the tags by the service's name |
+    | "nodes" | `nodes`: each `Node` |
+    | "service" | `instances`: each `InstanceHealth` |
+    | "checks" | `checks`: each `Check` |
+    | "event" | `events`: each new `UserEvent` |
+    | "agent_service" | `service`: the `Service` |
+    """
+
+    entries: Sequence[Entry] = ()
+    services: Mapping[str, Sequence[str]] = {}
+    nodes: Sequence[Node] = ()
+    instances: Sequence[InstanceHealth] = ()
+    checks: Sequence[Check] = ()
+    events: Sequence[UserEvent] = ()
+    service: Service | None = None
 
 
 class WatchHandler(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
@@ -26,13 +61,16 @@ class WatchHandler(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True
 
     `create(settings, watch)` receives the converted value and the `WatchDefinition`. To reject the
     watch, it raises `ValueError` with one sentence. It returns a plain or async function of (index,
-    data as JSON bytes). Each watch makes one call at a time; changes during a call are merged into
-    the next call.
+    `WatchData`). Each watch makes one call at a time; changes during a call are merged into the
+    next call. To keep a connection, return an object with `__call__` and `close`. It is closed like
+    a `CheckRunner`.
     """
 
     key: str
     settings: TypeForm[SettingsT]
-    create: Callable[[SettingsT, WatchDefinition], Callable[[int, bytes], Awaitable[None] | None]]
+    create: Callable[
+        [SettingsT, WatchDefinition], Callable[[int, WatchData], Awaitable[None] | None]
+    ]
 
 
 @hookspec

@@ -5,12 +5,16 @@ It starts from the HTTP API's objects, which `registry.values.watch_types` then 
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import msgspec
 
+from registry.agent.api.keys import public_entry
+from registry.agent.local.anti_entropy import catalog_service
 from registry.errors import Rejected
+from registry.hooks import UserEvent, WatchData
 from registry.http.endpoints.agent_services import agent_service_object, content_hash
 from registry.http.endpoints.catalog import tags_by_name
 from registry.http.endpoints.kv import entry_json
@@ -24,7 +28,7 @@ from registry.http.schemas.catalog_objects import (
     instance_object,
     node_object,
 )
-from registry.runtime.background import in_background
+from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
 from registry.values.definitions import WatchDefinition
 from registry.values.text.quote import quote
@@ -52,17 +56,45 @@ _FILTERED: Mapping[str, type] = {
 async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
     """Encode `value`, the current result of a watch, as JSON for the watch's handler.
 
-    Raises `Rejected` if the watch's filter is invalid.
+    A plugin's handler gets a `WatchData`. Raises `Rejected` if the watch's filter is invalid.
     """
     kind = watch.type
+    shown = value
     if watch.filter:
-        value = await _filtered(watch, value)
+        value, shown = await _filtered(watch, value)
     elif kind in _ITEM_OBJECTS:
-        value = list(map(_ITEM_OBJECTS[kind], value))
+        shown = list(map(_ITEM_OBJECTS[kind], value))
     elif kind == "agent_service":
         rendered = agent_service_object(*value)
-        value = msgspec.structs.replace(rendered, content_hash=content_hash(rendered))
-    return encode(for_handler(kind, msgspec.to_builtins(value))).encode()
+        shown = msgspec.structs.replace(rendered, content_hash=content_hash(rendered))
+    encoded = encode(for_handler(kind, msgspec.to_builtins(shown))).encode()
+    return _with_types(encoded, kind, value) if watch.plugin_handler else encoded
+
+
+def _with_types(encoded: bytes, kind: str, value: Any) -> WatchData:
+    data = WatchData(encoded)
+    match kind:
+        case "key" | "keyprefix":
+            pairs = ((key.decode(errors="surrogateescape"), entry) for key, entry in value)
+            data.entries = [public_entry(*pair) for pair in pairs]
+        case "services":
+            data.services = dict(value)
+        case "nodes":
+            data.nodes = list(value)
+        case "service":
+            data.instances = list(value)
+        case "checks":
+            data.checks = list(value)
+        case "event":
+            data.events = [
+                UserEvent(
+                    id=each["ID"], name=each["Name"], payload=b64decode(each["Payload"] or "")
+                )
+                for each in value
+            ]
+        case "agent_service":
+            data.service = catalog_service(value[0])
+    return data
 
 
 def filter_error(watch: WatchDefinition) -> str | None:
@@ -78,15 +110,20 @@ def _invalid(watch: WatchDefinition, error: InvalidFilter) -> str:
     return f"invalid filter {quote(watch.filter)}: {error}"
 
 
-async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> Any:
-    """Return the API's objects for the items that match the watch's filter."""
+async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> tuple[Any, Any]:
+    """Return the items that match the watch's filter, and their objects in the API."""
     try:
         fits = await compile_soon(watch.filter, _FILTERED[watch.type])
     except InvalidFilter as error:
         raise Rejected(_invalid(watch, error)) from None
     if watch.type == "services":
-        return await tags_by_name(items, fits)
+        tags = await tags_by_name(items, fits)
+        return tags, tags
     show = _ITEM_OBJECTS[watch.type]
-    return await in_background(
-        lambda throttle: apply_filter(fits, map(show, throttle.through(items)))
-    )
+
+    def select(throttle: Throttle) -> tuple[Any, Any]:
+        pairs = ((item, show(item)) for item in throttle.through(items))
+        kept = [(item, shown) for item, shown in pairs if apply_filter(fits, [shown])]
+        return [item for item, _ in kept], [shown for _, shown in kept]
+
+    return await in_background(select)

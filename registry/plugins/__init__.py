@@ -8,7 +8,7 @@ first one gets it (`collection`).
 
 **Isolation.** Built-in features run where they are called. The code of every other plugin runs in
 threads of that plugin (`threads`): asynchronous functions on the plugin's event loop, other
-functions in a few worker threads. So a plugin that raises, hangs, blocks or returns nonsense only
+functions in pools of `workers`. So a plugin that raises, hangs, blocks or returns nonsense only
 loses its own contribution: the call ends at its time limit, and the failure is logged with its
 traceback, kept for the report and counted (`record`). A hook that keeps failing is paused for a
 while. Functions that a plugin provides for later calls (the runner of its check type, its HTTP

@@ -15,7 +15,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
-import msgspec
 from msgspec.structs import asdict, replace
 
 from registry.errors import ConfigError, PluginError, RegistryError
@@ -25,6 +24,7 @@ from registry.hooks import (
     ChangeSink,
     CheckResult,
     CheckRunner,
+    CheckTarget,
     CheckType,
     CliCommand,
     CursorLost,
@@ -53,6 +53,7 @@ from registry.plugins.applications import isolate_route
 from registry.plugins.calls import isolate_call_handler
 from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import isolate_front_end
+from registry.plugins.instances import Factory, Instance, StillHangs
 from registry.plugins.join_providers import isolate_provider
 from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
@@ -62,14 +63,11 @@ from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
-from registry.plugins.settings import convert_settings
 from registry.values.definitions import CheckDefinition, WatchDefinition
+from registry.values.text.durations import format_duration
 
 #: Time limit for reading one configuration file.
 READ_LIMIT_S = 10.0
-
-#: Time limit for creating one check or watch handler. The first call may import libraries.
-CREATE_LIMIT_S = 10.0
 
 #: Time limit for one run of a watch handler.
 HANDLER_LIMIT_S = 60.0
@@ -144,65 +142,6 @@ def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) ->
     return replace(source, load=load)
 
 
-class _Factory(msgspec.Struct, frozen=True):
-    """Wraps a plugin's `create` function, whose result must be an object that has `method`.
-
-    Each call waits for the object. It raises `ValueError` with one sentence if the plugin refuses
-    the definition, fails, or takes longer than `CREATE_LIMIT_S`.
-    """
-
-    kind: CheckType | WatchHandler
-    method: str
-    record: PluginRecord
-    hook: str
-
-    def now(self, given: object, definition: Any) -> Any:
-        """Call `create` and block until it returns. For threads without an event loop."""
-        try:
-            made = self.record.call_now(
-                self.hook, self._try, given, definition, limit_s=CREATE_LIMIT_S
-            )
-        except PluginError as error:
-            raise ValueError(str(error)) from error
-        return self._checked(made)
-
-    async def soon(self, given: object, definition: Any) -> Any:
-        """Call `create` without blocking the agent's event loop."""
-        try:
-            made = await self.record.call_isolated(
-                self.hook, self._try, given, definition, limit_s=CREATE_LIMIT_S
-            )
-        except PluginError as error:
-            raise ValueError(str(error)) from error
-        return self._checked(made)
-
-    def _try(self, given: object, definition: Any) -> Any:
-        """Convert the settings and call `create`. Returns an error instead of raising it.
-
-        Otherwise one client's invalid definitions would count as failures, and pause the hook.
-        """
-        try:
-            settings = convert_settings(given, self.kind.settings, self.kind.key)
-        except ConfigError as error:
-            return ValueError(str(error))
-        except Exception as error:  # from the plugin's `__post_init__`
-            return error
-        try:
-            made = self.kind.create(settings, definition)
-        except Exception as error:
-            return error
-        if not callable(getattr(made, self.method, None)):
-            return TypeError(f"returned {type(made).__name__}, which has no method {self.method}")
-        return made
-
-    def _checked(self, made: Any) -> Any:
-        if isinstance(made, ValueError):
-            raise made
-        if isinstance(made, Exception):
-            raise ValueError(str(self.record.failed(self.hook, made))) from made
-        return made
-
-
 class IsolatedCheckType(CheckType[Any], frozen=True, kw_only=True):
     """A plugin's check type. `create` blocks, so the agent's event loop awaits `create_soon`.
 
@@ -213,17 +152,18 @@ class IsolatedCheckType(CheckType[Any], frozen=True, kw_only=True):
 
 
 def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> IsolatedCheckType:
-    factory = _Factory(kind, "run", record, hook)
+    factory = Factory(kind, "run", record, hook)
 
-    def isolated(runner: Any) -> CheckRunner:
-        wrapper = FollowingRunner if hasattr(runner, "follow") else IsolatedRunner
-        return wrapper(runner, record, hook)
+    def isolated(instance: Instance, runner: Any) -> CheckRunner:
+        return (FollowingRunner if hasattr(runner, "follow") else IsolatedRunner)(instance)
 
     def create(given: object, definition: CheckDefinition) -> CheckRunner:
-        return isolated(factory.now(given, definition))
+        instance = Instance(factory, given, definition)
+        return isolated(instance, instance.validate_now())
 
     async def create_soon(given: object, definition: CheckDefinition) -> CheckRunner:
-        return isolated(await factory.soon(given, definition))
+        instance = Instance(factory, given, definition)
+        return isolated(instance, await instance.validate())
 
     return IsolatedCheckType(
         key=kind.key,
@@ -241,26 +181,49 @@ class IsolatedRunner:
     libraries raise or hang whenever their target is down, each with its own types of errors.
     """
 
-    def __init__(self, runner: Any, record: PluginRecord, hook: str) -> None:
-        self._runner = runner
-        self._record = record
-        self._hook = hook
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._record = instance.record
+        self._hook = instance.hook
         self._context: Any = None
+        self._still_hangs = False
+        #: The agent sets this before the first run.
+        self.target = CheckTarget()
 
     def bind(self, context: Any) -> None:
         # Remove `backend`, which works only on the agent's event loop, not in a plugin's thread.
         self._context = replace(context, backend=None)
 
+    def close(self) -> None:
+        """Have the plugin's runner closed. A later run creates a new runner."""
+        self._instance = self._instance.renewed()
+
     async def run(self) -> CheckResult:
-        """Run the check once. The caller sets the time limit."""
-        runner = await self._bound()
+        """Run the check once. The caller sets the time limit.
+
+        Raises `TimeoutError` at once while an earlier run still hangs.
+        """
+        self._still_hangs = False
+        try:
+            runner = await self._bound()
+        except StillHangs:
+            self._still_hangs = True
+            raise TimeoutError from None
         return self._checked(await self._call(runner.run))
+
+    def timed_out(self, timeout_ns: int) -> CheckResult:
+        text = f"Timed out ({format_duration(timeout_ns)}) running check"
+        if self._still_hangs or self._instance.pool.busy:
+            text += ". Its run still hangs, and the check runs again once that run has ended"
+        return CheckResult("critical", text)
 
     async def _call(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """Call the runner. Errors become a `RegistryError`, whose text is the check's output."""
         try:
-            return await self._record.call(
-                self._hook, method, *arguments, limit_s=None, allowed_errors=(Exception,)
+            if "target" in inspect.signature(method).parameters:
+                method = partial(method, target=self.target)
+            return await self._instance.call(
+                method, *arguments, limit_s=None, allowed_errors=(Exception,)
             )
         except RegistryError:
             raise
@@ -270,9 +233,9 @@ class IsolatedRunner:
 
     async def _bound(self) -> Any:
         """Return the runner, calling its `bind` first if that has not succeeded yet."""
-        runner = self._runner
+        runner = await self._instance.get()
         if self._context is not None and hasattr(runner, "bind"):
-            await self._record.call(self._hook, runner.bind, self._context, limit_s=HANDLER_LIMIT_S)
+            await self._instance.call(runner.bind, self._context, limit_s=HANDLER_LIMIT_S)
         self._context = None
         return runner
 
@@ -296,19 +259,39 @@ class FollowingRunner(IsolatedRunner):
         await self._call(runner.follow, hand_over)
 
 
+class IsolatedHandler:
+    """Runs a plugin's watch handler in the plugin's threads. A call may raise `StillHangs`."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._is_calling = False
+        self._is_closed = False
+
+    async def __call__(self, index: int, data: bytes) -> None:
+        self._is_calling = True
+        try:
+            function = await self._instance.get()
+            await self._instance.call(function, index, data, limit_s=HANDLER_LIMIT_S)
+        finally:
+            self._is_calling = False
+            if self._is_closed:
+                self.close()
+
+    def close(self) -> None:
+        """Have the plugin's handler closed, after the call that is running."""
+        self._is_closed = True
+        if not self._is_calling:
+            self._instance = self._instance.renewed()
+
+
 def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
     """Wrap a watch handler. The wrapped `create` blocks until the plugin has answered."""
-    factory = _Factory(handler, "__call__", record, hook)
+    factory = Factory(handler, "__call__", record, hook)
 
-    def create(
-        given: object, definition: WatchDefinition
-    ) -> Callable[[int, bytes], Awaitable[None]]:
-        function = factory.now(given, definition)
-
-        async def handle(index: int, data: bytes) -> None:
-            await record.call(hook, function, index, data, limit_s=HANDLER_LIMIT_S)
-
-        return handle
+    def create(given: object, definition: WatchDefinition) -> IsolatedHandler:
+        instance = Instance(factory, given, definition)
+        instance.validate_now()
+        return IsolatedHandler(instance)
 
     return replace(handler, create=create)
 

@@ -20,6 +20,7 @@ from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.errors import Overloaded, PluginError, RegistryError, Unavailable
 from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
+from registry.plugins.workers import WorkerPool
 from registry.redaction import redact_urls
 from registry.runtime.backoff import Backoff
 from registry.runtime.shares import Budget, current_caller
@@ -251,7 +252,7 @@ class PluginRecord:
         with self._recorded(hook):
             if self.source == BUILTIN:
                 return function(*arguments)
-            future = self.threads.submit(function, *arguments)
+            future = self.threads.submit(function, *arguments, pool=self.threads.pool_of(hook))
             if wait((future,), limit_s).done:
                 return future.result()
             future.cancel()
@@ -265,6 +266,7 @@ class PluginRecord:
         limit_s: float | None,
         allowed_errors: _ErrorTypes = (),
         waits: bool = False,
+        pool: WorkerPool | None = None,
     ) -> Any:
         """Run a function of the plugin and await its result on the agent's event loop.
 
@@ -273,11 +275,13 @@ class PluginRecord:
         the plugin's event loop, with a time limit of its own.
 
         With `limit_s` None, the caller sets the time limit by cancelling. An async function that
-        `waits` counts towards `WAITING_MAX` instead of `OUTSTANDING_MAX`.
+        `waits` counts towards `WAITING_MAX` instead of `OUTSTANDING_MAX`. Without `pool`, the call
+        shares the worker threads of its hook.
         """
         with self._recorded(hook, allowed_errors):
-            on_loop = partial(self.threads.submit_async, waits=waits)
-            submit = on_loop if _is_async(function) else self.threads.submit
+            pool = pool or self.threads.pool_of(hook)
+            on_loop = partial(self.threads.submit_async, waits=waits, pool=pool)
+            submit = on_loop if _is_async(function) else partial(self.threads.submit, pool=pool)
             result = await _result_within(submit(function, *arguments), limit_s)
             if inspect.iscoroutine(result):
                 return await _result_within(on_loop(lambda: result), limit_s)

@@ -1,9 +1,8 @@
-"""The threads of one plugin: one with an event loop, and a few worker threads.
+"""The threads of one plugin: one with an event loop, and pools of worker threads.
 
 Python cannot stop code that blocks its thread. So a plugin never runs in the agent's thread: if it
 hangs, it blocks only its own event loop or one of its workers, and the caller stops waiting at its
-time limit. The threads are daemons, because a hanging plugin must not keep the process from ending.
-`concurrent.futures.ThreadPoolExecutor` joins its threads at exit, so it cannot be used here.
+time limit.
 
 Threads are started when they are needed, and idle workers end: an unused plugin has no thread.
 """
@@ -12,21 +11,19 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import queue
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
 from registry.errors import Overloaded
+from registry.plugins.workers import WorkerPool
 
-#: Worker threads per plugin. Several, so that one hanging call does not delay the others.
-WORKERS_MAX = 4
-
-#: A worker ends after this time without a call.
-IDLE_S = 1.0
+#: Most worker threads per plugin, in all of its pools.
+THREADS_MAX = 1024
 
 #: Most running or queued calls per plugin, so that calls cannot pile up behind a hanging plugin.
 OUTSTANDING_MAX = 1024
@@ -36,6 +33,20 @@ WAITING_MAX = 8192
 
 #: How long `close` waits for the plugin's event loop to end.
 CLOSE_LIMIT_S = 2.0
+
+#: The pool of the call that a task on a plugin's event loop belongs to.
+_current_pool: ContextVar[WorkerPool] = ContextVar("current_pool")
+
+
+class _PoolOfCall(ThreadPoolExecutor):
+    """The executor of `asyncio.to_thread` in a plugin. asyncio insists on this base class."""
+
+    def __init__(self, fallback: WorkerPool) -> None:
+        super().__init__()
+        self._fallback = fallback
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        return (_current_pool.get(None) or self._fallback).submit(partial(fn, *args, **kwargs))
 
 
 class PluginThreads:
@@ -48,45 +59,63 @@ class PluginThreads:
         self.outstanding = 0
         #: The number of open long polls and similar calls. They do not count as `outstanding`.
         self.waiting = 0
-        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._workers = 0
-        #: Idle workers minus queued calls. It is negative if calls wait for a worker.
-        self._idle = 0
+        self._slots = threading.Semaphore(THREADS_MAX)
+        self._pools: dict[str, WorkerPool] = {}
+        self._cleanups: set[Future[Any]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._loop_thread: threading.Thread | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def submit(self, function: Callable[..., Any], *arguments: Any) -> Future[Any]:
+    def new_pool(self) -> WorkerPool:
+        return WorkerPool(self.name, self._slots)
+
+    def pool_of(self, hook: str = "") -> WorkerPool:
+        """The pool that the calls of one hook share."""
+        return self._pools.get(hook) or self._pools.setdefault(hook, self.new_pool())
+
+    def submit(
+        self, function: Callable[..., Any], *arguments: Any, pool: WorkerPool | None = None
+    ) -> Future[Any]:
         """Run a function in a worker thread. Raises `Overloaded` if too many calls are open."""
         self._admit()
-        future: Future[Any] = Future()
-        with self._lock:
-            if self._idle > 0 or self._workers == WORKERS_MAX:
-                self._idle -= 1
-            else:
-                self._workers += 1
-                name = f"plugin-{self.name}-{self._workers}"
-                threading.Thread(target=self._work, name=name, daemon=True).start()
-        self._jobs.put(partial(_run, future, function, arguments))
-        return future
+        try:
+            call = (pool or self.pool_of()).submit(lambda: function(*arguments))
+        except Overloaded:
+            self._ended()
+            raise
+        call.ended.add_done_callback(lambda _: self._ended())
+        return call
+
+    def submit_cleanup(self, function: Callable[[], Any]) -> None:
+        """Like `submit_async`, for a call that gets a moment to finish when the threads end."""
+        future = self.submit_async(function, waits=True, pool=self.new_pool())
+        self._cleanups.add(future)
+        future.add_done_callback(self._cleanups.discard)
 
     def submit_async(
-        self, function: Callable[..., Any], *arguments: Any, waits: bool = False
+        self,
+        function: Callable[..., Any],
+        *arguments: Any,
+        waits: bool = False,
+        pool: WorkerPool | None = None,
     ) -> Future[Any]:
         """Call a function on the plugin's event loop, and await its result if it is awaitable.
 
         Cancelling the future cancels the call. Raises `Overloaded` like `submit`. With `waits`, the
-        limit is `WAITING_MAX`.
+        limit is `WAITING_MAX`. `pool` runs what the function passes to `asyncio.to_thread`.
         """
         loop = self.loop()
         self._admit(waits)
-        future: Future[Any] = Future()
+        workers = pool or self.pool_of()
+        future = workers.new_call()
 
         def start() -> None:
+            _current_pool.set(workers)
             task = loop.create_task(_awaited(function, arguments))
             self._tasks.add(task)  # the event loop keeps only weak references to tasks
             task.add_done_callback(self._tasks.discard)
             task.add_done_callback(lambda _: self._ended(waits))
+            task.add_done_callback(lambda _: future.ended.set_result(None))
             task.add_done_callback(lambda task: self._hand_over(task, future))
             future.add_done_callback(lambda _: pass_on_cancellation(task))
 
@@ -120,9 +149,8 @@ class PluginThreads:
         """Tell the threads to end. Returns the thread of the event loop, which can be joined."""
         with self._lock:
             loop, thread, self._loop = self._loop, self._loop_thread, None
-            workers, self._workers, self._idle = self._workers, 0, 0
-        for _ in range(workers):
-            self._jobs.put(None)
+        for pool in list(self._pools.values()):
+            pool.end_idle_workers()
         if loop is None:
             return None
         loop.call_soon_threadsafe(loop.stop)
@@ -155,40 +183,14 @@ class PluginThreads:
         else:
             future.set_result(task.result())
 
-    def _work(self) -> None:
-        while (job := self._next_job()) is not None:
-            job()
-            self._ended()
-            with self._lock:
-                self._idle += 1
-
-    def _next_job(self) -> Callable[[], None] | None:
-        """Wait for the next call. Returns None if this worker should exit."""
-        while True:
-            with suppress(queue.Empty):
-                return self._jobs.get(timeout=IDLE_S)
-            with self._lock:
-                if self._idle > 0:  # if not, `submit` has just queued a call for this worker
-                    self._idle -= 1
-                    self._workers -= 1
-                    return None
-
     def _serve(self, started: Future[asyncio.AbstractEventLoop]) -> None:
         with asyncio.Runner() as runner:
             loop = runner.get_loop()
+            loop.set_default_executor(_PoolOfCall(self.pool_of()))
             loop.call_soon(started.set_result, loop)
             loop.run_forever()
-
-
-def _run(future: Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
-    if not future.set_running_or_notify_cancel():
-        return
-    try:
-        result = function(*arguments)
-    except BaseException as error:
-        future.set_exception(error)
-    else:
-        future.set_result(result)
+            if cleanups := [asyncio.wrap_future(each, loop=loop) for each in list(self._cleanups)]:
+                runner.run(asyncio.wait(cleanups, timeout=CLOSE_LIMIT_S / 2))
 
 
 async def _awaited(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:

@@ -40,7 +40,7 @@ def plugin_threads() -> set[threading.Thread]:
 async def test_unused_plugins_have_no_thread_and_see_no_request(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(threads, "IDLE_S", 0.01)
+    monkeypatch.setattr("registry.plugins.workers.IDLE_S", 0.01)
     before = plugin_threads()
     async with agent_in_process() as agent:
         plugins = agent.plugins

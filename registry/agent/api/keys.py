@@ -28,7 +28,7 @@ class AgentKeys(msgspec.Struct, frozen=True):
         return self._actor.read(
             kv.KvGet(key=name_bytes(key)),
             partial(self._require, key, "read"),
-            lambda found: None if found is None else self._entry(key, found),
+            lambda found: None if found is None else public_entry(key, found),
         )
 
     def list(self, prefix: str) -> Read[Sequence[Entry]]:
@@ -141,15 +141,16 @@ class AgentKeys(msgspec.Struct, frozen=True):
 
     def _entries(self, pairs: Iterable[kv.KvPair]) -> Sequence[Entry]:
         allows = self._actor.declared().allows
-        return [self._entry(_text(key), each) for key, each in pairs if allows("key", key, "read")]
+        return [public_entry(_text(key), each) for key, each in pairs if allows("key", key, "read")]
 
-    def _entry(self, key: str, stored: kv.KvEntry) -> Entry:
-        return Entry(
-            key=key,
-            value=stored.value,
-            flags=stored.flags,
-            session=stored.session,
-            lock_index=stored.lock_index,
-            create_index=stored.create_index,
-            modify_index=stored.modify_index,
-        )
+
+def public_entry(key: str, stored: kv.KvEntry) -> Entry:
+    return Entry(
+        key=key,
+        value=stored.value,
+        flags=stored.flags,
+        session=stored.session,
+        lock_index=stored.lock_index,
+        create_index=stored.create_index,
+        modify_index=stored.modify_index,
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -181,10 +181,11 @@ def prepare_check(
     if kind is None:
         raise DefinitionRefused(f'check {definition.id}: there is no check type "{key}"')
     try:
-        runner = runner or kind.create(unpack_settings(key, definition.plugin_settings), definition)
+        made = runner or kind.create(unpack_settings(key, definition.plugin_settings), definition)
     except ValueError as error:
         raise _invalid(error) from error
-    return LocalCheck(definition, kind.type_name, source, runner)
+    # A plugin's `TargetRunner` is wrapped in a `CheckRunner`.
+    return LocalCheck(definition, kind.type_name, source, cast("CheckRunner", made))
 
 
 def _validate_check(definition: CheckDefinition, source: str, config: AgentConfig) -> None:

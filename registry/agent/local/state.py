@@ -14,7 +14,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from registry.agent.acl.tokens import AgentTokens
-from registry.agent.checks.base import CheckContext
+from registry.agent.checks.base import CheckContext, timeout_of
 from registry.agent.checks.probes import Probes
 from registry.agent.checks.scheduler import CheckScheduler, StartQueue, failure_result, run_check
 from registry.agent.checks.ttl import TtlRunner
@@ -61,7 +61,8 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, Rejected
-from registry.hooks import CheckResult, CheckRunner
+from registry.hooks import CheckResult, CheckRunner, CheckTarget
+from registry.plugins.isolation import IsolatedRunner
 from registry.redaction import redact_urls
 from registry.runtime.supervisor import supervise
 from registry.state.base import WriteOrigin
@@ -306,6 +307,8 @@ class LocalState:
                 erase = partial(self._persistence.erase_old_values, self.clock)
                 group.create_task(supervise(erase))
         finally:
+            for check in self.checks.values():
+                _close_runner(check)
             self.dialer.close()
             self._anonymous_dialer.close()
             self.scripts.close()
@@ -672,7 +675,19 @@ class LocalState:
                 check.service_name = definition.name
                 check.service_tags = definition.tags
                 self.mark_unsynced(check)
+            runner = check.runner
+            if isinstance(runner, IsolatedRunner) and runner.target != self._target_of(check):
+                runner.close()  # it may be connected to the old address
+                self._start_check(check)
         self._changed("service", definition.id)
+
+    def _target_of(self, check: LocalCheck) -> CheckTarget:
+        service = self.services.get(check.service_id)
+        return CheckTarget(
+            address=(service and service.definition.address) or self.config.advertise_addr,
+            port=service.definition.port if service else 0,
+            timeout_s=timeout_of(check.definition) / SECOND,
+        )
 
     def override_tags(self, service: LocalService, tags: tuple[str, ...]) -> None:
         """Use the tags of the catalog, for a service with EnableTagOverride."""
@@ -699,6 +714,7 @@ class LocalState:
                 return self.mark_unsynced(before)  # unchanged, so let it keep running
             check.continue_from(before)
             self._unlist(before)
+            _close_runner(before)
         elif stored := self._stored_states.get(check_id):
             self._states.restore(check, stored)
         check.set_state(check.status, check.output, self.clock.monotonic())
@@ -717,6 +733,8 @@ class LocalState:
         if runner is None:
             self._scheduler.stop(check.check_id)
             return
+        if isinstance(runner, IsolatedRunner):
+            runner.target = self._target_of(check)
         if hasattr(runner, "bind"):  # `NeedsContext`; `isinstance` is slow with protocols
             runner.bind(
                 CheckContext(
@@ -792,6 +810,7 @@ class LocalState:
         self.check_ids.remove(check_id)
         self._unlist(check)
         self._scheduler.stop(check_id)
+        _close_runner(check)
         self._states.note(check_id)
         self.unsynced_checks.pop(check_id, None)
         self.removal_tokens["check", check_id] = token or self.token_of(check)
@@ -936,3 +955,8 @@ def _capped(output: str, limit: int) -> str:
         return redacted
     beginning = redacted.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore")
     return f"{beginning} ... (captured {limit} of {size} bytes)"
+
+
+def _close_runner(check: LocalCheck) -> None:
+    if isinstance(check.runner, IsolatedRunner):
+        check.runner.close()

@@ -12,6 +12,8 @@ from registry.agent.watches.calls import HandlerCalls
 from registry.agent.watches.failures import FailureStreak
 from registry.agent.watches.status import HandlerFailed, WatchStatus
 from registry.errors import RegistryError
+from registry.plugins.instances import StillHangs
+from registry.plugins.isolation import IsolatedHandler
 from registry.runtime.backoff import Backoff
 from registry.runtime.wall_clock import now_ms
 from registry.values.definitions import WatchDefinition
@@ -59,6 +61,11 @@ class Delivery:
             self.wants_data.clear()
             await self.wants_data.wait()
 
+    def close_handler(self) -> None:
+        """Let a plugin close what it has created for this watch."""
+        if isinstance(self.handle, IsolatedHandler):
+            self.handle.close()
+
     def rerun_if_failed(self) -> None:
         """Have the handler called with the latest state if its last run failed. Not for events."""
         if self.status.result in ("failed", "retrying") and self._definition.type != "event":
@@ -98,9 +105,12 @@ class Delivery:
         watch = self._definition
         if isinstance(error, HandlerFailed):
             failure = error
+        elif isinstance(error, StillHangs):
+            failure = HandlerFailed(str(error))
         else:  # the text of a plugin's error might quote a secret
             failure = HandlerFailed("error in the plugin", f"cause={str(error)!r}")
         will_retry = watch.always_retry or (failure.is_transient and watch.type != "event")
+        will_retry |= isinstance(error, StillHangs)  # the handler has not seen this data
         needs_reload = not will_retry and watch.type != "event"
         if is_new or str(failure) != self.status.error:
             logger.log(

@@ -84,6 +84,7 @@ class Watches:
         watches: dict[str, Watch] = {}
         equals: Counter[bytes] = Counter()
         old_events = self._old_events()
+        self._close_handlers()
         for new in prepared:
             encoded = msgspec.json.encode(new.definition, order="deterministic")
             equals[encoded] += 1
@@ -93,6 +94,10 @@ class Watches:
             watches[name].delivery.handle = new.delivery.handle  # its plugin may have new settings
         self._has_begun = True
         self._start(watches)
+
+    def _close_handlers(self) -> None:
+        for watch in self._watches.values():
+            watch.delivery.close_handler()
 
     def rerun_failed(self) -> None:
         """Give the latest state again to each handler whose last run failed."""
@@ -155,7 +160,10 @@ class Watches:
         async with task_group() as group:
             self._calls = HandlerCalls(group)
             group.create_task(self._list_failing())
-            await self._tasks.run()
+            try:
+                await self._tasks.run()
+            finally:
+                self._close_handlers()
 
     async def _list_failing(self) -> None:
         """Keep `failing` up to date, until cancelled."""

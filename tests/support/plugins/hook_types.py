@@ -13,10 +13,12 @@ import msgspec
 from registry.hooks import (
     CheckResult,
     CheckRunner,
+    CheckTarget,
     CheckType,
     LeaderTask,
     PluginContext,
     RouteState,
+    WatchData,
     WatchHandler,
     hookimpl,
 )
@@ -63,6 +65,19 @@ def registry_watch_handlers() -> list[WatchHandler[Disk]]:
         ),
         WatchHandler(key="a", settings=Disk, create=handler),  # type: ignore[arg-type]
     ]
+
+
+class Pinging:
+    async def run(self, target: CheckTarget) -> CheckResult:
+        return CheckResult("passing", target.host)  # type: ignore[attr-defined]
+
+
+def targets_and_data_have_types() -> tuple[CheckType[str], WatchHandler[str]]:
+    def handle(index: int, data: WatchData) -> None:
+        print(data.instances[0].service.prot)  # type: ignore[attr-defined]
+
+    check = CheckType(key="a", type_name="a", settings=str, create=lambda *_: Pinging())
+    return check, WatchHandler(key="a", settings=str, create=lambda *_: handle)
 
 
 def a_union_is_no_mistake() -> WatchHandler[str | Disk]:

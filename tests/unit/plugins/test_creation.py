@@ -14,7 +14,6 @@ import pytest
 
 from registry.errors import ConfigError
 from registry.hooks import CheckResult
-from registry.plugins import isolation
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.plugins.kinds import Kinds
 
@@ -122,7 +121,7 @@ async def test_other_registrations_do_not_wait_for_the_plugin() -> None:
 
 
 async def test_a_creation_that_hangs_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(isolation, "CREATE_LIMIT_S", 0.01)
+    monkeypatch.setattr("registry.plugins.instances.CREATE_LIMIT_S", 0.01)
     go_on = threading.Event()
     async with agent_in_process({"mine": Kinds(lambda definition: go_on.wait())}) as agent:
         response = await try_register(agent, "check", CHECK)

@@ -11,7 +11,8 @@ import pytest
 
 from registry.errors import Overloaded
 from registry.plugins import threads as module
-from registry.plugins.threads import WORKERS_MAX, PluginThreads
+from registry.plugins.threads import PluginThreads
+from registry.plugins.workers import WORKERS_MAX
 from registry.testing.process import wait_until
 
 
@@ -52,7 +53,7 @@ def test_a_hanging_call_does_not_delay_the_next(threads: PluginThreads) -> None:
 def test_idle_workers_end_and_no_call_is_lost(
     threads: PluginThreads, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "IDLE_S", 0.0)  # workers end while further calls arrive
+    monkeypatch.setattr("registry.plugins.workers.IDLE_S", 0.0)  # workers end as calls arrive
     workers = set()
     for count in [1, 2, 2 * WORKERS_MAX] * 20:
         calls = [threads.submit(threading.current_thread) for _ in range(count)]

@@ -114,6 +114,7 @@ def test_every_field_is_validated(hook: str) -> None:
         ("registry_kv_validators", {"on_failure": "never"}, "KvValidator.on_failure: Invalid enum"),
         ("registry_change_sinks", {"where": "here"}, "ChangeSink.where: Invalid enum value 'here'"),
         ("registry_change_sinks", {"kinds": {"keys"}}, "ChangeSink.kinds: Invalid enum value"),
+        ("registry_definition_sources", {"suffix": ".json.tmpl"}, "DefinitionSource.suffix"),
         ("registry_definition_sources", {"suffix": "x"}, "DefinitionSource.suffix: Expected `str`"),
         ("registry_http_routes", {"route": "/v1/x"}, "TypeError: HttpRoute.route: returned str"),
         ("registry_log_engines", {"name": "raft"}, "LogEngine.name: Expected `str` matching"),
