@@ -49,7 +49,7 @@ def choose_target(voters: Mapping[str, Progress], wanted: str | None) -> str:
     """The `wanted` voter, or the best one if None. Raises `ChangeRejected` if it cannot lead."""
     chosen = wanted if wanted is not None else best_target(voters)
     if chosen is None:
-        raise ChangeRejected("there is no other voter to hand leadership to")
+        raise ChangeRejected("cannot find peer: there is no other voter to hand leadership to")
     if chosen not in voters:
         raise ChangeRejected(f"{chosen} cannot lead: it is not another voter of this cluster")
     return chosen

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from registry.acl.denials import explained
 from registry.acl.permissions import Permissions
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
 from registry.state import kv, locks
@@ -166,9 +167,10 @@ def _authorize_each(self: Txn | TxnRead, permissions: Permissions, reader: Reade
             elif op.verb != "get":
                 _validate_catalog_write(permissions, reader, op, self.operations[:position])
         except PermissionDenied as denial:
-            denials[position] = denial.decision
+            denials[position] = denial
     if denials:
-        raise OperationsDenied(list(denials), denials[min(denials)])
+        texts = {position: explained(each) for position, each in denials.items()}
+        raise OperationsDenied(texts, denials[min(denials)].decision)
 
 
 def _validate_catalog_write(

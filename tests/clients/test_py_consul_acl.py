@@ -63,7 +63,7 @@ def test_roles(client: consul.Consul) -> None:
     assert "Policies" not in roles.update(role["ID"], "ops")
     assert roles.delete(role["ID"])
     node = roles.create("node", templated_policies=[{"builtin/node": {"Name": "a"}}])
-    assert node["TemplatedPolicies"][0]["TemplateVariables"] == {"Name": "a"}
+    assert node["TemplatedPolicies"][0]["TemplateVariables"] == {"Name": "a", "name": "a"}
 
 
 def test_login(client: consul.Consul) -> None:

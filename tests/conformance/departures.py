@@ -18,6 +18,14 @@ def read_yaml(path: Path) -> Any:
 
 
 DEPARTURES: list[dict[str, Any]] = read_yaml(Path(__file__).with_name("departures.yaml"))
+_APPENDED = [re.compile(each["appends"].encode()) for each in DEPARTURES if "appends" in each]
+
+
+def as_recorded(output: bytes) -> bytes:
+    """Remove from a body, or from a command's output, the texts that a departure `appends`."""
+    for pattern in _APPENDED:
+        output = pattern.sub(rb"\g<to>", output)
+    return output
 
 
 def recorded_areas(folder: Path) -> list[dict[str, Any]]:
@@ -47,7 +55,8 @@ def extended_objects(areas: list[dict[str, Any]], addition: dict[str, Any]) -> l
         for step in steps:
             if re.match(addition["to"], started.get(step.get("join"), step).get("do", "")):
                 found += _objects_with(addition["beside"], step.get("expect"))
-    return found
+    wanted = addition.get("if_it_is")
+    return [each for each in found if wanted in (None, each[addition["beside"]])]
 
 
 def _objects_with(field: str, value: Any) -> list[Any]:

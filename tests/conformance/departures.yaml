@@ -4,7 +4,9 @@
 # word. `cases` names each case, and in it the steps by the numbers that a failing replay prints.
 # The keys given for a step replace the recorded ones; the other keys and steps still count.
 # `adds` is for a new field in many answers: in the steps whose request matches `to`, each expected
-# object that has the field `beside` also has `fields`.
+# object that has the field `beside` also has `fields`. `if_it_is` asks for one value of `beside`.
+# `appends` is for a longer text in many answers: in each body, and in the output of each command, a
+# match of this regular expression is compared as its group `to`.
 
 - what: A node's metadata has the key `consul-version`
   why: Today's Consul has it
@@ -71,6 +73,95 @@
     to: GET /v1/agent/(service|health/service)
     beside: EnableTagOverride
     fields: {Datacenter: '${dc}'}
+
+- what: An agent lists its checks with their `Interval` and `Timeout`
+  why: Today's Consul has them, and Ansible reads them
+  adds:
+    to: GET /v1/agent/checks
+    beside: Definition
+    fields: {Interval: <duration>, Timeout: <duration>}
+
+- what: After `Permission denied` follow the token's accessor, the permission and the resource
+  why: Today's Consul has them, and clients show only the body
+  appends: |-
+    (?x) (?P<to>Permission\ denied):
+    \ (anonymous\ token | token\ with\ AccessorID\ '[^']*')
+    \ lacks\ permission\ '[a-z_]+:[a-z-]+' (\ on\ \\?"[^"]*")?
+    (\.\ The\ anonymous\ token\ is\ used\ [a-z ]+\.)?
+  cases:
+    en-check:  # these steps have recorded another explanation
+      3: &denied
+        expect: {status: 403, text: Permission denied}
+      4: *denied
+      5: *denied
+      7: *denied
+
+- what: A denied request for the keyring is a 403, like other denials
+  why: Today's Consul answers so
+  cases:
+    eo-keyring: {2: *denied, 3: *denied, 5: *denied, 6: *denied, 7: *denied, 8: *denied}
+    clt-agent:
+      13:
+        expect:
+          exit: 1
+          stdout: [==> Gathering installed encryption keys...]
+          stderr: ['error: Unexpected response code: 403 (Permission denied)']
+
+- what: An agent describes itself with its `PrimaryDatacenter`
+  why: Today's Consul has it
+  adds:
+    to: GET /v1/agent/self
+    beside: Revision
+    fields: {PrimaryDatacenter: '${dc}'}
+
+- what: A session whose id is no UUID is unknown, and no error
+  why: Today's Consul answers so, and Ansible relies on it
+  cases:
+    session-bad-id:
+      1:
+        expect: {status: 200, headers: {X-Consul-Index: <index>}, json: []}
+      3:
+        expect: {status: 200, json: true}
+      5:
+        expect: {status: 404, text: Session id 'abc' not found}
+
+- what: With access control, the removal or maintenance of an unknown service or check is a 404
+  why: Today's Consul answers so; a 500 makes clients try again
+  cases:
+    en-register:
+      10: &unknown_id
+        expect: {status: 404, text: '<re:Unknown (service|check) ID "${p}-none"\. Ensure .*>'}
+    en-check: {20: *unknown_id}
+    en-maintenance: {7: *unknown_id}
+
+- what: The 404 for an unknown path has a text
+  why: Today's Consul has it, and the tests of Terraform's provider read it
+  cases:
+    err-unknown-path:
+      1: &unknown_path
+        expect: {status: 404, text: 'Invalid URL path: not a recognized HTTP API endpoint'}
+      3: *unknown_path
+      4: *unknown_path
+      5: *unknown_path
+    head-errors: {4: *unknown_path}
+    eo-order: {14: *unknown_path}
+
+- what: The configured management token is described as `Initial Management Token`
+  why: Today's Consul calls it so
+  adds:
+    to: GET /v1/acl/token/self
+    beside: Description
+    if_it_is: Master Token
+    fields: {Description: Initial Management Token}
+  cases:
+    cla-token-list:
+      2:
+        keep: ^AccessorID:\s+(\$\{id\}|0000)|\$\{p\}|Anonymous|Initial
+        expect:
+          exit: 0
+          stdout: ['AccessorID:       ${id}', 'Description:      ${p}', 'Description:      Anonymous Token',
+            'Description:      Initial Management Token']
+          stderr: []
 
 - what: A session with a `Namespace` is refused
   why: Consul ignores it, so the session would lock the keys of all clients

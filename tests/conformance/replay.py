@@ -281,9 +281,8 @@ class Response:
 
     @property
     def plain(self):
-        if (self.header("Content-Encoding") or "") == "gzip":
-            return gzip.decompress(self.body)
-        return self.body
+        is_compressed = self.header("Content-Encoding") == "gzip"
+        return departures.as_recorded(gzip.decompress(self.body) if is_compressed else self.body)
 
     def is_json(self):
         return "json" in (self.header("Content-Type") or "")

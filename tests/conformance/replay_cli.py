@@ -24,7 +24,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from conformance import forked, replay
+from conformance import departures, forked, replay
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 
@@ -121,6 +121,7 @@ class CliRun:
     # -- making output comparable
 
     def plain(self, text, step, stream="stdout"):
+        text = departures.as_recorded(text.encode()).decode()
         for value, name in sorted(
             (
                 (v, k)

@@ -6,7 +6,7 @@ import hashlib
 import re
 from pathlib import Path
 
-from conformance.departures import DEPARTURES, extended_objects, recorded_areas
+from conformance.departures import DEPARTURES, as_recorded, extended_objects, recorded_areas
 
 HERE = Path(__file__).resolve().parent
 SETS = ("cases", "cases-acl", "cli", "cli-acl")
@@ -29,6 +29,14 @@ def test_each_departure_changes_recorded_steps() -> None:
             for number, changes in changed.items():
                 recorded = steps[name][number - 1]
                 assert recorded | changes != recorded, f"{name}, step {number}"
+
+
+def test_only_a_well_formed_explanation_of_a_denial_is_ignored() -> None:
+    token = b"token with AccessorID '11111111-2222-3333-4444-555555555555'"
+    explained = b"(Permission denied: %s lacks permission 'key:read' on \"a\"); more" % token
+    assert as_recorded(explained) == b"(Permission denied); more"
+    for other in (b"Permission denied: oops", explained.replace(token, b"token root")):
+        assert as_recorded(other) == other
 
 
 def test_users_find_each_departure() -> None:

@@ -41,7 +41,7 @@ def outcome(agent: AgentProcess, token: str, request: str = "PUT /v1/kv/a") -> s
     try:
         client(agent, token).request(method, path)
     except ApiError as error:
-        return error.text
+        return error.text.partition(":")[0] if error.denial else error.text
     return "ok"
 
 

@@ -69,19 +69,17 @@ def test_a_name_that_starts_in_the_own_prefix_reaches_nothing_else(
     agent = search.agents[0]
     site = search.sites[0][0]
     kinds = ("key", "service", "node", "session", "query", "event")
-    token = agent.issue(
-        "\n".join(f'{each}_prefix "own" {{ policy = "write" }}' for each in kinds)
-    ).secret
+    holder = agent.issue("\n".join(f'{each}_prefix "own" {{ policy = "write" }}' for each in kinds))
     before = search.state()
     names = "|".join(SHOWN_BY)
     for row in ALL_ROWS:
         line, found = re.subn(rf"(?<=[/:=])(?=<({names})>)", detour, row.line, count=1)
         # These would create objects in the own prefix.
         if found and not line.startswith(("PUT /v1/kv/", "PUT /v1/event/")):
-            reply = agent.send(fill(line, site), token, fill(row.body, site))
+            reply = agent.send(fill(line, site), holder.secret, fill(row.body, site))
             sent = canaries_in(fill([line, row.body], site))
             assert reply.status != 301 or not row.writes, line
-            assert canaries_in(reply.text) <= sent, line
+            assert canaries_in(reply.text) <= sent | canaries_in(holder.accessor), line
     assert search.state() == before
 
 

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from registry.acl.denials import explained
 from registry.agent.protocols import Backend
 from registry.errors import PermissionDenied, RegistryError
 from registry.runtime.backoff import Backoff
@@ -49,7 +50,7 @@ class CoordinateSync(msgspec.Struct, frozen=True):
             except PermissionDenied as denied:
                 level = logging.DEBUG if was_denied else logging.WARNING
                 was_denied = True
-                logger.log(level, "Coordinate update blocked by ACLs: error=%s", denied)
+                logger.log(level, "Coordinate update blocked by ACLs: error=%s", explained(denied))
                 # Retry quickly at first: the token may be created soon after the agent's start.
                 await asyncio.sleep(Backoff(RETRY_SECONDS, self.pause_s()).pause_s(denials))
                 denials += 1

@@ -34,6 +34,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import asdict, replace
 
+from registry.acl.denials import explained
 from registry.agent.local.group_lock import GroupLock
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
@@ -400,7 +401,9 @@ class AntiEntropy:
             yield
         except PermissionDenied as denied:
             cause: Cause = "unknown-token" if isinstance(denied, TokenNotFound) else "denied"
-            self._log_blocked(kind, name, "ACLs", f"accessor={denied.accessor} error={denied}")
+            self._log_blocked(
+                kind, name, "ACLs", f"accessor={denied.accessor} error={explained(denied)}"
+            )
             # Leave the error's text out of the report to the leader. It may contain names that the
             # report's readers are not allowed to see.
             self._retry_later(kind, name, cause)

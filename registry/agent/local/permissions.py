@@ -12,7 +12,7 @@ from registry.agent.local.maintenance import maintenance_id
 from registry.agent.local.preparing import service_checks
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck
-from registry.errors import Decision, PermissionDenied, Rejected
+from registry.errors import Decision, NotFound, PermissionDenied
 from registry.values.acl import HIDDEN
 from registry.values.catalog import SERF_CHECK_ID, aliases_of, is_maintenance_id
 from registry.values.definitions import CheckDefinition, ServiceDefinition
@@ -30,18 +30,18 @@ class LocalPermissions:
         return self._permissions.allows(*self._need(check.service_id, "read"))
 
     def validate_service(self, service_id: str, access: str) -> None:
-        """Require `access` to a service. With access control on, an unknown id is `Rejected`."""
+        """Require `access` to a service. With access control on, an unknown id is `NotFound`."""
         if self._local.service(service_id):
             self._validate_owner(service_id, access)
         elif self._permissions is not ALL_PERMISSIONS:
-            raise Rejected(f"Unknown service {{{quote(service_id)} {{}}}}")
+            raise _unknown("service", service_id)
 
     def validate_check_change(self, check_id: str) -> None:
-        """Require write access to a check. With access control on, an unknown id is `Rejected`."""
+        """Require write access to a check. With access control on, an unknown id is `NotFound`."""
         if check := self._local.check(check_id):
             self._validate_owner(check.service_id, "write")
         elif self._permissions is not ALL_PERMISSIONS:
-            raise Rejected(f"Unknown check {quote(check_id)}")
+            raise _unknown("check", check_id)
 
     def validate_new_service(self, service: ServiceDefinition) -> None:
         if self._permissions is ALL_PERMISSIONS:
@@ -67,12 +67,7 @@ class LocalPermissions:
 
     def _validate_new_check(self, check: CheckDefinition) -> None:
         self._local.validate_owner(check.service_id)
-        try:
-            self._validate_owner(check.service_id, "write")
-        except PermissionDenied as denied:
-            name = check.service_id if denied.name == HIDDEN else denied.name
-            text = f"{denied}: Missing {denied.resource}:write on {name}"
-            raise PermissionDenied(text, denied.decision) from None
+        self._validate_owner(check.service_id, "write")
         self._validate_check_id(check)
 
     def _enforced(self) -> LocalPermissions:
@@ -107,3 +102,8 @@ class LocalPermissions:
             hidden = Decision(need._replace(name=HIDDEN), False, permissions.accessor, "", "")
             raise PermissionDenied(decision=hidden)
         raise PermissionDenied(decision=permissions.explain(need))
+
+
+def _unknown(kind: str, given_id: str) -> NotFound:
+    advice = f"Ensure that the {kind} ID is passed, not the {kind} name."
+    return NotFound(f"Unknown {kind} ID {quote(given_id)}. {advice}")

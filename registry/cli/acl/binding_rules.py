@@ -91,7 +91,7 @@ def _changed(call: Invocation, rule: Fields) -> Fields:
 def _lines(rule: Fields, meta: Mapping[str, object]) -> list[str]:
     names = ("ID", "AuthMethod", "Description", "BindType", "BindName", "Selector")
     values = {name: rule[name] for name in names}
-    variables = [f"- {name}: {value}" for name, value in rule.get("BindVars", {}).items()]
+    variables = [f"- Name: {name}" for name in set(rule.get("BindVars", {}).values())]
     return [*labelled({**values, **meta}), *section("BindVars", variables)]
 
 

@@ -37,9 +37,7 @@ def _request(
             return call.client.request(method, path, parameters)
         except ApiError as error:
             text = error.text.strip()
-            if error.status == 404 and not text:
-                text = "this agent has the feature kv in plugins.disable"
-            elif error.status not in (400, 404, 409):
+            if error.status not in (400, 404, 409):
                 raise
             text = text.replace("`partial`", "-partial")
             raise CommandError(f"{failure}: {text}") from error

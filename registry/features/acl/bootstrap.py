@@ -13,7 +13,7 @@ from registry.features.acl.state.bootstrap import BootstrapAcl
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
 from registry.server.host import ReplicatedState
-from registry.state.acl.setup import SetUpAcl
+from registry.state.acl.setup import SetUpAcl, propose_setup
 from registry.state.base import ReadOptions, Refused
 from registry.values.acl import Token
 
@@ -37,7 +37,7 @@ class AclBootstrap:
         reader = self._state.machine.reader
         if self._setup.is_needed(reader):
             # If the configuration has a master token, store it first.
-            await self._state.propose(self._setup)
+            await propose_setup(self._state.propose, self._setup)
         reset_index = await asyncio.to_thread(self._reset_index)
         command = BootstrapAcl(reset_index=reset_index, secret=call.bootstrap_secret)
         # Any client can ask, so check before proposing: a refusal must not grow the log.

@@ -6,7 +6,7 @@ import time
 
 from registry.features.acl.state.tokens import ReapTokens
 from registry.runtime.tasks import is_set_within
-from registry.server.acl.stored_grants import propose_or_pause
+from registry.server.acl.stored_grants import pause_if_refused
 from registry.state.acl.tables import PERMISSIONS_TOPIC, first_to_expire
 from registry.state.base import WriteCommand
 from registry.state.machine import StateMachine
@@ -22,4 +22,4 @@ async def reap_tokens(machine: StateMachine, propose: WriteCommand) -> None:
             elif (left_s := token.expires_ms / 1000 - time.time()) > 0:
                 await is_set_within(changed.event, left_s)
             else:
-                await propose_or_pause(propose, ReapTokens())
+                await pause_if_refused(await propose(ReapTokens()))

@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
+from registry.acl.denials import explained
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.events import AgentEvent
 from registry.agent.outbound.processes import CannotStart, run_process
@@ -125,7 +126,9 @@ class RemoteExec:
             async with self._free:
                 await self._execute(note.session, base)
         except PermissionDenied as denied:
-            logger.warning("remote exec blocked by ACLs: event=%s error=%s", event.id, denied)
+            logger.warning(
+                "remote exec blocked by ACLs: event=%s error=%s", event.id, explained(denied)
+            )
         except Exception:
             logger.warning("remote exec failed: event=%s", event.id, exc_info=True)
 

@@ -26,6 +26,7 @@ from urllib.parse import unquote
 import msgspec
 from starlette.types import Receive
 
+from registry.acl.denials import explained
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
 from registry.errors import PermissionDenied, TooLarge, WaitedTooLong
@@ -302,7 +303,7 @@ class RequestPipeline:
         if names := ", ".join(self.agent.plugins.disabled_features()):
             text = f"Unknown path. This agent's plugins.disable turns off these features: {names}"
             return text_response(text, 404)
-        return ApiResponse(404)  # empty, like Consul's
+        return text_response("Invalid URL path: not a recognized HTTP API endpoint", 404)
 
     @contextmanager
     def sending(self, response: ApiResponse) -> Iterator[None]:
@@ -454,7 +455,7 @@ class RequestPipeline:
         if isinstance(error := error_for_caller(error), WaitedTooLong):
             return self.waited_too_long  # not logged: under overload there are too many
         if self._log_limiter.admits():
-            text = _quoted(limits.shortened(str(error)))
+            text = _quoted(limits.shortened(explained(error)))
             logger.error("Request error: %s error=%s", _described(request), text)
         response = to_response(error)
         is_denied_read = isinstance(error, PermissionDenied) and request.method == "GET"

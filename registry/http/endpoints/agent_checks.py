@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from functools import partial
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from registry.acl.filtering import FilteringPermissions
 from registry.agent.local.permissions import LocalPermissions
+from registry.agent.records import LocalCheck
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
+from registry.errors import NotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.endpoints.agent_services import (
     NO_SCRIPTS,
@@ -38,6 +40,7 @@ from registry.http.requests.params import FILTER
 from registry.http.schemas.catalog_objects import CheckObject
 from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
+from registry.values.text.durations import format_duration
 
 routes = Routes(is_namespaced=True)
 
@@ -56,10 +59,26 @@ _REPORT_SCHEMA = {
 }
 
 
+class AgentCheckObject(CheckObject, frozen=True):
+    """A check of this agent. A duration that is not set is "0s", which Ansible sends back."""
+
+    interval: str
+    timeout: str
+
+
+def _with_times(check: LocalCheck, node: str) -> AgentCheckObject:
+    given = check.definition
+    return AgentCheckObject(
+        **asdict(agent_check_object(check, node)),
+        interval=format_duration(given.interval_ns),
+        timeout=format_duration(given.timeout_ns),
+    )
+
+
 @routes.get(
     "/v1/agent/checks",
     FILTER,
-    SuccessResponse(dict[str, CheckObject], headers=ACL_HEADERS),
+    SuccessResponse(dict[str, AgentCheckObject], headers=ACL_HEADERS),
     READ_EACH,
 )
 async def checks(request: ApiRequest) -> ApiResponse:
@@ -68,8 +87,8 @@ async def checks(request: ApiRequest) -> ApiResponse:
     permissions = FilteringPermissions(await request.agent.permissions())
     found = (local.checks[key] for key in sorted(local.checks))
     readable = filter(LocalPermissions(local, permissions).shows, found)
-    objects = [agent_check_object(check, local.node_name) for check in readable]
-    fits = await filter_of(request, CheckObject)
+    objects = [_with_times(check, local.node_name) for check in readable]
+    fits = await filter_of(request, AgentCheckObject)
     response = json_response({shown.check_id: shown for shown in apply_filter(fits, objects)})
     response.headers += filter_headers(request, permissions, "node", "service")
     return response
@@ -98,7 +117,7 @@ async def register(request: ApiRequest) -> None:
     _CHECK,
     ELSEWHERE,
     ErrorResponse(500, "CheckID missing"),
-    _UNKNOWN,
+    ErrorResponse(404, "Unknown check ID …"),
     WRITE_EACH,
 )
 async def deregister(request: ApiRequest) -> None:
@@ -165,6 +184,11 @@ def _read_update(body: object) -> tuple[str, str]:
 
 async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
-    (await local_permissions(request)).validate_check_change(_CHECK.of(request))
+    permissions = await local_permissions(request)
+    try:
+        permissions.validate_check_change(_CHECK.of(request))
+    except NotFound:
+        # Today's Consul answers 404, but older Spring clients register again only after a 500.
+        raise _UNKNOWN.error(request.argument) from None
     local.update_ttl(request.argument, status, output)
     await request.agent.sync_local(local.checks[local.check_ids.of(request.argument)].definition)

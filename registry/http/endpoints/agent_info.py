@@ -144,6 +144,7 @@ async def self_(request: ApiRequest) -> SelfObject:
     return {
         "Config": {
             "Datacenter": agent.datacenter,
+            "PrimaryDatacenter": agent.config.primary_datacenter,
             "NodeName": agent.node_name,
             "NodeID": agent.node_id,
             "Revision": REVISION,

@@ -90,7 +90,7 @@ _REPLACE = QueryFlag(
 READ_EACH = Requires("service", EACH, "read")
 WRITE_EACH = Requires("service", EACH, "write")
 
-UNKNOWN_SERVICE = ErrorResponse(500, "Unknown service …")
+UNKNOWN_SERVICE = ErrorResponse(404, "Unknown service ID …")
 NO_SCRIPTS = ErrorResponse(500, "Scripts are disabled on this agent…")
 _UNKNOWN = ErrorResponse(404, "unknown service ID: …")
 _NO_ID = ErrorResponse(500, "Bad request: Missing serviceID")

@@ -46,10 +46,8 @@ _NO_KEYS = ErrorResponse(
 )
 _FAILURES = rejections("… error occurred:…", "… errors occurred:…")
 
-_READ = Requires("keyring", "", "read", ErrorResponse(500, "Reading keyring denied by ACLs"))
-_WRITE = Requires(
-    "keyring", "", "write", ErrorResponse(500, "Modifying keyring denied due to ACLs")
-)
+_READ = Requires("keyring", "", "read")
+_WRITE = Requires("keyring", "", "write")
 
 _KEYRING: Parts = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
 _KEY = json_body({"type": "object", "properties": {"Key": TEXT}, "required": ["Key"]})

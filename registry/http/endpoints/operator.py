@@ -23,6 +23,7 @@ from registry.http.responses.errors import accepted
 from registry.http.schemas.log_status import log_object
 from registry.state.catalog.queries import CountUsage, Usage
 from registry.state.freeze import CHANGED, Freeze, GetFreeze, SetFreeze, Stage
+from registry.values.text.durations import MILLISECOND
 
 routes = Routes()
 
@@ -101,7 +102,7 @@ async def remove_peer(request: ApiRequest) -> None:
     "/v1/operator/raft/transfer-leader",
     DATACENTER,
     _NEW_LEADER,
-    ErrorResponse(500, "there is no other voter to hand leadership to"),
+    ErrorResponse(500, "cannot find peer: there is no other voter to hand leadership to"),
     ErrorResponse(500, "… cannot lead: it is not another voter of this cluster"),
     ErrorResponse(500, "leadership was not taken over within …"),
 )
@@ -175,13 +176,24 @@ def _freeze(freeze: Freeze) -> FreezeObject:
     return {"Stage": freeze.stage, "ModifyIndex": freeze.modify_index}
 
 
+class UsageResponseObject(UsageObject):
+    """As in Consul, the body repeats headers of the read. `LastContact` is in nanoseconds."""
+
+    LastContact: int
+    KnownLeader: bool
+
+
 @routes.get("/v1/operator/usage", *READ, _GLOBAL)
-async def usage(request: ApiRequest) -> ReadResponse[UsageObject]:
+async def usage(request: ApiRequest) -> ReadResponse[UsageResponseObject]:
     """Count the nodes, services and instances."""
     query = CountUsage(is_whole=True)
     meta = await ask(request, query)
-    name = request.agent.datacenter
-    return read_response(query, meta, {"Usage": {name: _usage(meta.value)}})
+    body: UsageResponseObject = {
+        "Usage": {request.agent.datacenter: _usage(meta.value)},
+        "LastContact": meta.last_contact_ms * MILLISECOND,
+        "KnownLeader": meta.known_leader,
+    }
+    return read_response(query, meta, body)
 
 
 def _usage(found: Usage) -> ServiceUsageObject:

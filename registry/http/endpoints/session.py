@@ -30,6 +30,7 @@ from registry.state.sessions import (
 from registry.values.fields.decoding import ListKind, ObjectKind
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, ServiceCheck, Session
 from registry.values.text.durations import format_duration, parse_duration
+from registry.values.text.uuids import loose_uuid_error
 
 routes = Routes(is_namespaced=True)
 
@@ -41,8 +42,10 @@ _SECONDS_BELOW: Final = 1000
 
 _INT64_HALF: Final = 1 << 63
 
+#: No session has this id, because ids are random UUIDs.
+_NIL_UUID: Final = "00000000-0000-0000-0000-000000000000"
+
 _SESSION: Final = argument("session", "The id of the session.", "Missing session")
-_NO_UUID: Final = ErrorResponse(500, "failed session lookup: index error: …")
 _NOT_FOUND: Final = ErrorResponse(404, "Session id '…' not found")
 _NO_NODE: Final = ErrorResponse(500, "Must provide Node")
 _BAD_BEHAVIOR: Final = ErrorResponse(500, "Invalid Behavior setting '…'")
@@ -195,27 +198,35 @@ def _with_ttl(request: ApiRequest, command: SessionCreate) -> SessionCreate:
     return msgspec.structs.replace(command, ttl_ns=ttl_ns)
 
 
-@routes.put("/v1/session/destroy/", _SESSION, DATACENTER, REASON, _NO_UUID)
+def _session_id(request: ApiRequest) -> str:
+    """Return the id to look up. A text that is no UUID stands for an unknown session.
+
+    The request still goes to the servers, which check its token and supply the index.
+    """
+    given = _SESSION.of(request)
+    return _NIL_UUID if loose_uuid_error(given) else given
+
+
+@routes.put("/v1/session/destroy/", _SESSION, DATACENTER, REASON)
 async def destroy(request: ApiRequest) -> bool:
     """Destroy a session; its locked keys are released or deleted."""
-    await write(request, with_origin(request, SessionDestroy(id=_SESSION.of(request))))
+    await write(request, with_origin(request, SessionDestroy(id=_session_id(request))))
     return True
 
 
-@routes.put("/v1/session/renew/", _SESSION, *READ, _NO_UUID, _NOT_FOUND)
+@routes.put("/v1/session/renew/", _SESSION, *READ, _NOT_FOUND)
 async def renew(request: ApiRequest) -> list[SessionObject]:
     """Renew a session, which restarts its TTL."""
-    session_id = _SESSION.of(request)
-    session = await write(request, SessionRenew(id=session_id))
+    session = await write(request, SessionRenew(id=_session_id(request)))
     if session is None:
-        raise _NOT_FOUND.error(session_id)
+        raise _NOT_FOUND.error(_SESSION.of(request))
     return [session_object(session)]
 
 
-@routes.get("/v1/session/info/", _SESSION, *READ, _NO_UUID)
+@routes.get("/v1/session/info/", _SESSION, *READ)
 async def info(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """Return a session in a list, which is empty if it does not exist."""
-    return await respond(request, SessionInfo(id=_SESSION.of(request)), JsonList(session_object))
+    return await respond(request, SessionInfo(id=_session_id(request)), JsonList(session_object))
 
 
 @routes.get("/v1/session/node/", NODE_NAME, *READ)

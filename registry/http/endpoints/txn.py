@@ -172,7 +172,7 @@ async def _answer(request: ApiRequest, body: bytes) -> ApiResponse:
     try:
         return await _run(request, operations)
     except OperationsDenied as denial:
-        errors = tuple(TxnError(int(at), str(denial)) for at in denial.positions.split())
+        errors = tuple(TxnError(position, text) for position, text in denial.texts.items())
         outcome = TxnOutcome(errors=errors)
         if any(map(is_write, operations)):
             response = await _response(outcome)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from registry import errors
+from registry.acl.denials import explained
 from registry.api_objects.acl import DenialObject
 from registry.config.definition_rules import DefinitionRefused
 from registry.http.api import ApiResponse, HttpError, text_response
@@ -44,7 +45,7 @@ ERROR_STATUS: tuple[tuple[type[errors.RegistryError], int], ...] = (
 
 NO_LEADER = "No cluster leader"
 
-#: The header that explains a denial. The body must stay as in Consul, because clients compare it.
+#: The header that explains a denial. Unlike the body, it also names the rule and its policy.
 DENIED_HEADER = "X-Registry-Denied"
 #: Proxies reject a response whose headers exceed a few kilobytes.
 _DENIED_TEXT_BYTES_MAX = 400
@@ -127,7 +128,7 @@ def _unexplained_response(error: Exception) -> ApiResponse:
     if isinstance(error, errors.RegistryError):
         status = next((code for kind, code in ERROR_STATUS if isinstance(error, kind)), 500)
         headers = (("Retry-After", "1"),) if isinstance(error, errors.Overloaded) else ()
-        return to_response(HttpError(status, str(error), headers))
+        return to_response(HttpError(status, explained(error), headers))
     logger.error("Request handler failed: error=%s", type(error).__name__, exc_info=error)
     return text_response(
         f"internal error: {type(error).__name__}; the agent's log has details", 500

@@ -21,6 +21,7 @@ from registry.http.api import ApiRequest
 from registry.http.operations import ErrorResponse
 from registry.http.requests.bodies import UNDECODABLE, read_json
 from registry.state.base import Command
+from registry.values.acl import TemplateVariables
 from registry.values.fields.absent_features import absence_reason, is_absent
 from registry.values.fields.annotations import struct_fields
 from registry.values.fields.bounds import Unsigned
@@ -228,7 +229,18 @@ def _hints(kind: type[msgspec.Struct]) -> dict[str, Any]:
     return {each.name: each.type for each in struct_fields(kind) if each.name not in of_leader}
 
 
+@leaf(**object_schema(fields(name=text)))
+def _template_variables(value: Any, path: str) -> TemplateVariables:
+    """Responses have `Name` and `name`. If a client edits only one, the edit must not be lost."""
+    variables = TemplateVariables(**read_fields(value, fields(name=text), path))
+    if {value.get("Name"), value.get("name")} - {None, variables.name}:
+        raise BodyError(f"{path} has different values for Name and name: send only one of them")
+    return variables
+
+
 def _kind_of(hint: Any) -> Kind:
+    if hint is TemplateVariables:
+        return _template_variables
     if hint in _PLAIN:
         return _PLAIN[hint][0]
     first, *rest = get_args(hint) or (hint,)

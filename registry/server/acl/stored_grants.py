@@ -10,8 +10,8 @@ from typing import Final
 from registry.server.acl.settings import AclSettings
 from registry.server.consensus import Consensus
 from registry.state.acl.grants import Grant, grant_of
-from registry.state.acl.setup import SetUpAcl, bootstrap_index
-from registry.state.base import Command, Refused, WriteCommand
+from registry.state.acl.setup import SetUpAcl, bootstrap_index, propose_setup
+from registry.state.base import Refused, WriteCommand
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 
@@ -57,7 +57,7 @@ class StoredGrants:
         # Skip this while writes are frozen: the proposal would fail, and so the request to unfreeze
         # would fail too.
         elif self._consensus.is_leader and not self._machine.freeze.is_on:
-            await self._propose(self._setup)
+            await propose_setup(self._propose, self._setup)
         return False
 
     async def keep_set_up(self) -> None:
@@ -65,7 +65,7 @@ class StoredGrants:
         while True:
             with self._machine.topics.waiting((ALL,)) as restored:
                 while self._setup.is_needed(self._machine.reader):
-                    await propose_or_pause(self._propose, self._setup)
+                    await pause_if_refused(await propose_setup(self._propose, self._setup))
                 self.needs_preparation = False
                 if not bootstrap_index(self._machine.reader):
                     logger.warning(
@@ -75,9 +75,8 @@ class StoredGrants:
                 await restored.event.wait()
 
 
-async def propose_or_pause(propose: WriteCommand, command: Command) -> None:
-    """Propose a command. A refusal is logged, and delays the next attempt."""
-    result = await propose(command)
+async def pause_if_refused(result: object) -> None:
+    """Log the refusal of a command, and delay the next attempt."""
     if isinstance(result, Refused):
         logger.warning("cannot update access control: error=%s", result.reason)
         await asyncio.sleep(_RETRY_S)

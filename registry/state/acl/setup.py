@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
+
+from msgspec.structs import replace
 
 from registry.acl.rules import NAMED, OPERATOR_PARTS, UNNAMED, AclRule
+from registry.errors import ServerTooOld
 from registry.state.acl.tables import (
     POLICIES,
     InternalAclCommand,
@@ -13,7 +16,7 @@ from registry.state.acl.tables import (
     save_token,
     token_with_secret,
 )
-from registry.state.base import Transaction, max_index
+from registry.state.base import Refused, Transaction, WriteCommand, max_index
 from registry.state.indexes import last_indexes
 from registry.storage.store import Reader
 from registry.values.acl import (
@@ -27,12 +30,15 @@ from registry.values.acl import (
     Policy,
     Token,
 )
+from registry.values.fields.levels import Since
 
 MANAGEMENT_LINKS: Final = (AclLink(MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME),)
 
 BOOTSTRAP_INDEX: Final = "acl-bootstrap"
 #: The description of the token from `acl.tokens.initial_management`.
-CONFIGURED: Final = "Master Token"
+CONFIGURED: Final = "Initial Management Token"
+#: Its description if it was created below feature level 3, or by Consul before 1.11.
+FORMERLY_CONFIGURED: Final = "Master Token"
 
 _MANAGEMENT: Final = Policy(
     id=MANAGEMENT_POLICY_ID,
@@ -92,6 +98,7 @@ class SetUpAcl(
     """
 
     master_secret: str = ""
+    master_description: Annotated[str, Since(3)] = ""  # "": `FORMERLY_CONFIGURED`
 
     def is_needed(self, reader: Reader) -> bool:
         if POLICIES.get(reader, READ_ONLY_POLICY_ID) is None:
@@ -109,6 +116,15 @@ class SetUpAcl(
             save_token(tx, self.completed(_ANONYMOUS))
         if secret := self.master_secret:
             if token_with_secret(tx, secret) is None:
-                master = Token(secret_id=secret, description=CONFIGURED, policies=MANAGEMENT_LINKS)
+                text = self.master_description or FORMERLY_CONFIGURED
+                master = Token(secret_id=secret, description=text, policies=MANAGEMENT_LINKS)
                 save_token(tx, self.completed(master))
             close_bootstrap(tx)
+
+
+async def propose_setup(propose: WriteCommand, setup: SetUpAcl) -> Refused | None:
+    """Propose `setup`, with today's description of the token unless a server is too old for it."""
+    try:
+        return await propose(replace(setup, master_description=CONFIGURED))
+    except ServerTooOld:
+        return await propose(setup)

@@ -51,7 +51,7 @@ def test_a_policy_a_role_and_a_token_are_created(
     assert created["TemplatedPolicies"] == [
         {
             "TemplateName": "builtin/node",
-            "TemplateVariables": {"Name": "app"},
+            "TemplateVariables": {"Name": "app", "name": "app"},
             "Datacenters": ["dc1"],
         },
         {"TemplateName": "builtin/dns"},

@@ -117,7 +117,7 @@ def _parameter_shapes(url: str, parameter: Schema) -> Iterator[Shape]:
 
 
 def _json_shapes(document: Schema, schema: Schema) -> Iterator[tuple[str, bytes, tuple[int, ...]]]:
-    # Some operations deny before they read the body; the keyring does so with 500.
+    # Some operations deny before they read the body.
     too_large = (403, 413, 500)
     too_deep = (400, 403, 500)
     depth = limits.NESTING.maximum

@@ -71,7 +71,7 @@ def test_templated_policies(acl: Acl, tmp_path: Path, kind: str, id_field: str) 
         'TemplatedPolicy "builtin/dns" {} TemplatedPolicy "builtin/node" { Name = "a" }'
     )
     made = acl(f"{kind} create -name templated -templated-policy builtin/service -var name:web")
-    assert made["TemplatedPolicies"][0]["TemplateVariables"] == {"Name": "web"}
+    assert made["TemplatedPolicies"][0]["TemplateVariables"] == {"Name": "web", "name": "web"}
     assert names("-description other") == ["service"]
     assert names(f"-append-templated-policy-file {path}") == ["service", "dns", "node"]
     assert names("-replace-templated-policy builtin/node -var name:b") == ["node"]
@@ -118,7 +118,7 @@ def test_bind_vars(acl: Acl) -> None:
     acl(f"auth-method create -name v -type jwt -config '{json.dumps(Issuer().config)}'")
     flags = "-bind-type templated-policy -bind-name builtin/node -bind-vars name=a"
     update = f"binding-rule update -id {acl(f'binding-rule create -method v {flags}')['ID']}"
-    assert acl(f"{update} -description d")["BindVars"] == {"Name": "a"}
+    assert acl(f"{update} -description d")["BindVars"] == {"Name": "a", "name": "a"}
     assert "BindVars" not in acl(f"{update} -bind-type node -bind-name a")
 
 

@@ -54,10 +54,10 @@ async def test_methods(
 
 
 @pytest.mark.parametrize("path", ["/v1/nothing", "/v2/kv/x", "/v1/", "/v1/agent/nothing"])
-async def test_an_unknown_path_is_404_without_a_body(client: httpx.AsyncClient, path: str) -> None:
+async def test_an_unknown_path_is_404(client: httpx.AsyncClient, path: str) -> None:
     answer = await client.get(path)
-    assert (answer.status_code, answer.content) == (404, b"")
-    assert "Content-Type" not in answer.headers
+    assert answer.status_code == 404
+    assert answer.text == "Invalid URL path: not a recognized HTTP API endpoint"
     assert "Vary" not in answer.headers
 
 

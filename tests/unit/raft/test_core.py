@@ -496,7 +496,7 @@ def test_a_transfer_to_a_server_that_cannot_lead_is_refused(target: str) -> None
 
 def test_a_single_server_cannot_transfer_leadership() -> None:
     _, leader = led("a")
-    with pytest.raises(ChangeRejected, match="no other voter"):
+    with pytest.raises(ChangeRejected, match="cannot find peer: there is no other voter"):
         leader.transfer(None)
 
 

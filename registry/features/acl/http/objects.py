@@ -43,9 +43,11 @@ class NodeIdentityObject(ApiObject, frozen=True):
     pass
 
 
-@derived_from(TemplateVariables)
 class TemplateVariablesObject(ApiObject, frozen=True):
-    pass
+    """The variable in two spellings: Consul has `name`, and version 0.9 has promised `Name`."""
+
+    name: str
+    lower_case_name: str | UnsetType = field(name="name", default=UNSET)
 
 
 @derived_from(TemplatedPolicy)
@@ -176,7 +178,7 @@ def expanded_token_object(found: ExpandedToken, down_policy: str, node: str) -> 
 
 
 def variables_object(variables: TemplateVariables | None) -> TemplateVariablesObject | UnsetType:
-    return UNSET if variables is None else TemplateVariablesObject.of(variables)
+    return UNSET if variables is None else TemplateVariablesObject(variables.name, variables.name)
 
 
 def _holder_fields(holder: Token | AclRole) -> dict[str, Any]:

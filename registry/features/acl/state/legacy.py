@@ -11,7 +11,7 @@ from registry.acl.rules import rules_error
 from registry.features.acl.state.bootstrap import BOOTSTRAPPED
 from registry.features.acl.state.tokens import ordered_by_secret
 from registry.features.acl.state.validation import size_refusal
-from registry.state.acl.setup import CONFIGURED, MANAGEMENT_LINKS
+from registry.state.acl.setup import CONFIGURED, FORMERLY_CONFIGURED, MANAGEMENT_LINKS
 from registry.state.acl.tables import (
     TOKENS,
     TOKENS_TOPIC,
@@ -34,7 +34,7 @@ def legacy_type_of(token: Token) -> str:
 
     As in Consul, the bootstrap token and the configured master token count as legacy tokens.
     """
-    is_first = token.description in (CONFIGURED, BOOTSTRAPPED)
+    is_first = token.description in (CONFIGURED, FORMERLY_CONFIGURED, BOOTSTRAPPED)
     is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
     # A local or expiring token must not be shown as a legacy management token: the old endpoints
     # would clone it as global and permanent.

@@ -27,7 +27,7 @@ DENIALS: list[tuple[Any, ...]] = [
     ("DELETE /v1/kv/tmp/?recurse", None, 403, "key", "tmp/", "write-tree", HIDDEN_RULE),
     ("PUT /v1/agent/service/deregister/id", None, 403, "service", "<hidden>", "write", ""),
     ("GET /v1/acl/tokens", None, 403, "acl", "", "read", ""),
-    ("GET /v1/operator/keyring", None, 500, "keyring", "", "read", ""),
+    ("GET /v1/operator/keyring", None, 403, "keyring", "", "read", ""),
 ]
 
 
@@ -45,6 +45,33 @@ async def test_a_denial_names_resource_access_token_and_rule() -> None:
                 "Rule": rule,
                 "Policy": rule and holder.policy_name,
             }
+
+
+async def test_body_and_log_say_what_a_token_lacks(caplog: pytest.LogCaptureFixture) -> None:
+    async with guarded_agent(service={"id": "id", "name": "unseen"}) as agent:
+        holder = await agent.issue(RULES)
+        lacks = f"Permission denied: token with AccessorID '{holder.accessor}' lacks permission"
+        check = {"Name": "c", "TTL": "1m", "ServiceID": "id"}
+        for request, body, permission, name in (
+            ("PUT kv/app/é", None, "key:write", ' on "app/é"'),
+            ("GET kv/a%ff%0a", None, "key:read", r' on "a\xff\n"'),
+            ("DELETE kv/tmp/?recurse", None, "key:write-tree", ' on "tmp/"'),
+            ("PUT agent/check/register", check, "service:write", ' on "<hidden>"'),
+            ("GET acl/tokens", None, "acl:read", ""),
+        ):
+            answer = await agent.send(request, holder.secret, body)
+            assert answer.text == f"{lacks} '{permission}'{name}"
+            assert f"{lacks} '{permission}'" in caplog.text
+        assert holder.secret not in caplog.text
+
+        writes = [{"KV": {"Verb": "set", "Key": key}} for key in ("app/a", "tmp/a", "b")]
+        assert (await agent.send("PUT txn", holder.secret, writes)).json()["Errors"] == [
+            {"OpIndex": 0, "What": f"{lacks} 'key:write' on \"app/a\""},
+            {"OpIndex": 2, "What": f"{lacks} 'key:write' on \"b\""},
+        ]
+        anonymous = "Permission denied: anonymous token lacks permission 'acl:read'. The anonymous"
+        assert (await agent.send("GET acl/tokens", "")).text.startswith(anonymous)
+        assert (await agent.send("GET acl/tokens", "unknown")).text == "ACL not found"
 
 
 async def test_explain_decides_for_a_token_and_for_rules_to_try(agent: Guarded) -> None:
@@ -78,7 +105,7 @@ async def test_the_command_line_explains(
         holder = await agent.issue(RULES)
         why = f'policy "{holder.policy_name}" has {READ}\n'
         assert await agent.run_command(holder.secret, "kv put", "app/a") == 1
-        assert capsys.readouterr().err.endswith("403 (Permission denied)\n")
+        assert capsys.readouterr().err.endswith("lacks permission 'key:write' on \"app/a\")\n")
         monkeypatch.setenv("REGISTRY_EXPLAIN", "1")
         assert await agent.run_command(holder.secret, "kv put", "app/a") == 1
         assert f'{holder.accessor} lacks key:write on "app/a": {why}' in capsys.readouterr().err

@@ -180,11 +180,14 @@ async def test_policies_and_templates_are_bound(shared_agent: Guarded) -> None:
         "cannot be set" in (await bind(BindType="node", BindName="a", BindVars={"Name": "a"})).text
     )
     variables = {"Name": "${value.team}"}
-    assert (await bind(**template, BindVars=variables)).json()["BindVars"] == variables
+    shown = (await bind(**template, BindVars=variables)).json()["BindVars"]
+    assert shown == variables | {"name": variables["Name"]}
+    for edit in ({"Name": "other"}, {"name": "other"}):
+        assert "send only one" in (await bind(**template, BindVars=shown | edit)).text
     token = (await login("Blue")).json()
     assert (token["Name"], token["Policies"][0]["Name"]) == ("bound-Blue", "teams/blue")
     assert token["TemplatedPolicies"] == [
-        {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "blue"}}
+        {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "blue", "name": "blue"}}
     ]
     assert "is invalid" in (await login('a" {} acl = "write')).text
     assert (

@@ -35,7 +35,8 @@ async def permissions(agent: Guarded, token: Any, name: str) -> set[str]:
 
 
 def templated(template: str, name: str = "web", **more: Any) -> dict[str, Any]:
-    return {"TemplateName": f"builtin/{template}", "TemplateVariables": {"Name": name}, **more}
+    variables = {"Name": name, "name": name}
+    return {"TemplateName": f"builtin/{template}", "TemplateVariables": variables, **more}
 
 
 @pytest.mark.parametrize(

@@ -53,6 +53,18 @@ async def put(api: httpx.AsyncClient, path: str, body: Any = None) -> tuple[int,
 OK = (200, "")
 
 
+async def test_checks_show_their_interval_and_timeout(api: httpx.AsyncClient) -> None:
+    probe = {"Name": "a", "TCP": "127.0.0.1:1", "Interval": "60s", "Timeout": "1500ms"}
+    for body in (probe, {"Name": "b", "TTL": "1m"}):
+        assert await put(api, "/agent/check/register", body) == OK
+    found = (await api.get("/agent/checks")).json().values()
+    times = [(each["Interval"], each["Timeout"]) for each in found]
+    assert times == [("1m0s", "1.5s"), ("0s", "0s")]
+    assert await put(api, "/agent/check/register", probe | {"Timeout": "0s"}) == OK
+    chosen = await api.get("/agent/checks", params={"filter": 'Interval == "1m0s"'})
+    assert list(chosen.json()) == ["a"]
+
+
 async def test_a_registered_service_is_in_the_catalog(api: httpx.AsyncClient) -> None:
     body = {"Name": "web", "ID": "web-1", "Port": 80, "Check": {"TTL": "60s", "Status": "passing"}}
     assert await put(api, "/agent/service/register", body) == OK

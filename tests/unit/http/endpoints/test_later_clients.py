@@ -150,7 +150,9 @@ async def test_usage_counts_instances_by_kind(client: httpx.AsyncClient) -> None
     ):
         answer = await client.put(REGISTER, json={**NODE, "Service": service})
         assert answer.text == "true"
-    [(name, usage)] = (await client.get("/v1/operator/usage")).json()["Usage"].items()
+    body = (await client.get("/v1/operator/usage")).json()
+    assert body["KnownLeader"] is True
+    [(name, usage)] = body["Usage"].items()
     assert (name, usage["Nodes"], usage["Services"], usage["ServiceInstances"]) == ("dc1", 1, 3, 4)
     assert usage["BillableServiceInstances"] == 2
     assert usage["ConnectServiceInstances"]["connect-proxy"] == 1

@@ -1,0 +1,14 @@
+"""The token from `acl.tokens.initial_management` is created at every feature level."""
+
+from __future__ import annotations
+
+import pytest
+
+from support.access.guarded import guarded_agent
+
+
+@pytest.mark.parametrize(("level", "text"), [(2, "Master Token"), (3, "Initial Management Token")])
+async def test_the_description_is_one_that_all_servers_can_store(level: int, text: str) -> None:
+    async with guarded_agent(feature_level_max=level) as agent:
+        assert (await agent.ok("GET acl/token/self"))["Description"] == text
+        assert [each["Name"] for each in await agent.ok("GET acl/list")] == [text]
