@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from typing import Any, TypedDict
 
 import msgspec
-from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from registry.agent.autopilot import configured_autopilot
@@ -66,7 +65,7 @@ AutopilotObject: Any = TypedDict(  # type: ignore[misc]  # the fields are comput
 _TIMES = {"last_contact_ms": "LastContact", "stable_since_ms": "StableSince"}
 
 
-@derived_from(ServerHealth, **_TIMES, condition="LogEngine")
+@derived_from(ServerHealth, "is_briefly_late", **_TIMES, condition="LogEngine")
 class ServerHealthObject(ApiObject, frozen=True):
     last_contact_ms: str
     stable_since_ms: str
@@ -86,7 +85,7 @@ class AutopilotServerObject(ApiObject, frozen=True):
     status: str
     meta: dict[str, str] | None
     node_type: str
-    briefly_late: bool | UnsetType
+    briefly_late: bool | msgspec.UnsetType
 
 
 class AutopilotStateObject(WithLogStatus):
@@ -225,5 +224,5 @@ def _server_state(server: ServerHealth) -> AutopilotServerObject:
         status="leader" if server.leader else "voter" if server.voter else "non-voter",
         meta=None,
         node_type="voter",
-        briefly_late=server.is_briefly_late or UNSET,
+        briefly_late=server.is_briefly_late or msgspec.UNSET,
     )
