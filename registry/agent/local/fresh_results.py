@@ -19,7 +19,9 @@ def demand_passes(local: LocalState, service_id: str, since: float) -> bool:
     If not, this makes the checks run early. Their results wake `LocalState.waiting_for_any`.
     """
     checks = list(_with_aliased(local, service_id))
-    witnesses = [each for each in checks if each.has_runs] or checks
+    running = [each for each in checks if each.has_runs]
+    # A program may send heartbeats while its requests fail, so a probe must pass if there is one.
+    witnesses = [each for each in running if not each.definition.ttl_ns] or running or checks
     is_serving = all(each.status != CRITICAL for each in checks)
     if is_serving and any(each.has_passed_since(since) for each in witnesses):
         return True

@@ -293,7 +293,7 @@ def _confirm(
     has_more = _unwatched(rollout, trials, fleet) or any(each.eligible for each in groups)
     if has_more and not rollout.is_last_step:
         return Advance(rollout.step + 1, STARTING)
-    reasons = filter(None, (_observations(trials, terms), judgement.reason))
+    reasons = filter(None, (_observations(trials, fleet, terms), judgement.reason))
     return Verdict(State.PROMOTED, "; ".join(reasons))
 
 
@@ -421,12 +421,15 @@ def _delay(trials: Sequence[Trial]) -> str:
     return next(found, "the instances did not serve for a whole bake in time")
 
 
-def _observations(trials: Sequence[Trial], terms: Terms) -> str:
+def _observations(trials: Sequence[Trial], fleet: Sequence[Candidate], terms: Terms) -> str:
     healthy = [each for each in trials if each.runs_release]
     applied = sum(each.has_applied for each in healthy)
     fetched = sum(each.has_release for each in healthy) - applied
+    untested = {each.instance.place for each in fleet if each.has_only_heartbeat}
+    accepted = sum(each.has_applied and each.instance.place in untested for each in healthy)
     counts = {
-        "applied it and stayed healthy": applied,
+        "applied it and stayed healthy": applied - accepted,
+        "accepted the values, but had only a heartbeat": accepted,
         "fetched it and stayed healthy": fetched,
         "stayed healthy, but did not report it": len(healthy) - applied - fetched,
         "had no check that could show a failure": sum(not it.instance.has_checks for it in healthy),
@@ -434,6 +437,8 @@ def _observations(trials: Sequence[Trial], terms: Terms) -> str:
     }
     found = (f"{_some(count, len(trials))} {text}" for text, count in counts.items() if count)
     text = f"{'; '.join(found)} (watched for {duration_text(terms.bake_ms)} per step)"
+    if accepted:
+        text += '; to test more, register with health="/path" or check=function'
     return f"{text}; {NEXT_START}" if applied < len(healthy) else text
 
 

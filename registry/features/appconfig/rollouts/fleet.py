@@ -26,6 +26,9 @@ from registry.values.health.traffic import locality_of
 from registry.values.leases import lease_node
 from registry.values.members import Member
 
+#: The type and name of the Python client's check, if it runs no function of the application.
+_BARE_HEARTBEAT = ("ttl", "Heartbeat")
+
 
 class Candidate(NamedTuple):
     """An instance that a rollout may give the release to, with its current health."""
@@ -35,6 +38,7 @@ class Candidate(NamedTuple):
     # The step names that select this instance, such as "zone:a".
     labels: frozenset[str] = frozenset()
     create_index: int = 0  # the index at which the instance registered
+    has_only_heartbeat: bool = False  # its check shows only that the process runs
 
     @property
     def is_serving(self) -> bool:
@@ -105,7 +109,8 @@ def _candidate(
     rollout: Rollout, found: InstanceHealth, report: Report | None, has_agent: bool
 ) -> Candidate:
     service = found.service
-    has_checks = any(it.service_id and not is_maintenance_id(it.check_id) for it in found.checks)
+    checks = [it for it in found.checks if it.service_id and not it.is_maintenance]
+    has_checks = bool(checks)
     instance = Instance(
         app=rollout.app,
         node=service.node,
@@ -118,7 +123,8 @@ def _candidate(
         is_new=service.create_index > rollout.began_index,
     )
     labels = frozenset(_labels(found))
-    return Candidate(instance, own_health(found.checks), labels, service.create_index)
+    is_bare = [(each.type, each.name) for each in checks] == [_BARE_HEARTBEAT]
+    return Candidate(instance, own_health(found.checks), labels, service.create_index, is_bare)
 
 
 def _labels(found: InstanceHealth) -> Iterator[str]:

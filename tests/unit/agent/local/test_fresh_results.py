@@ -71,6 +71,16 @@ async def test_a_warning_counts_as_a_pass(program: Program) -> None:
     assert (program.runs, has_passed()) == (2, True)
 
 
+async def test_a_heartbeat_does_not_stand_in_for_a_probe(program: Program) -> None:
+    has_passed = await program.asked()
+    await program.local.add_service(service("web", ttl("beat")))
+    await program.clock.advance(1)
+    program.local.update_ttl("beat", "passing", "")
+    assert not has_passed()
+    await program.clock.advance(EARLY_RUN_S)
+    assert has_passed()
+
+
 async def test_a_threshold_does_not_hide_a_failed_run(program: Program) -> None:
     has_passed = await program.asked(failures_before_critical=3)
     program.status = "critical"

@@ -160,6 +160,20 @@ def test_the_result_says_what_was_observed(report: dict[str, bool], words: str) 
     assert reason.endswith("may use a value only at its next start") == bool(report)
 
 
+@pytest.mark.parametrize("check_id", ["alive", "second"], ids=["alone", "beside another check"])
+def test_a_heartbeat_alone_shows_only_that_the_values_were_accepted(check_id: str) -> None:
+    site = WebFleet(2)
+    check = Check(check_id=check_id, name="Heartbeat", type="ttl", service_id="i0", status=PASSING)
+    site.replica.apply(Register(node="i0", address="10.0.0.1", checks=(check,)))
+    site.release()
+    site.run(600)
+    reason = site.rollout.reason
+    is_alone = check_id == "alive"
+    assert reason.startswith(f"{2 - is_alone} of 2 instances applied it and stayed healthy")
+    assert ("1 of 2 instances accepted the values" in reason) == is_alone
+    assert ('health="/path"' in reason) == is_alone
+
+
 @pytest.mark.parametrize(("count", "state"), [(1, State.PROMOTED), (2, State.RUNNING)])
 def test_a_step_that_adds_no_instance_is_skipped(count: int, state: State) -> None:
     rollout = trying(count, 120).rollout
