@@ -13,13 +13,15 @@ from typing import Any, Self, TypedDict, TypeVar, Unpack, overload
 from .config import Config, Follower, Source, Wanted, last_good_of, start_following
 from .connection import Connection
 from .discovery import Catalog, Discovery, Query
+from .environment import VALUES_FILE
 from .errors import crash_name
 from .keys import Keys
 from .locks import DEFAULT_TTL, Contender, Lock, cancelled_when_lost
 from .portal import BlockFailed
 from .services import Registration, Service, ServiceOptions
-from .tasks import Tasks, Turns
+from .tasks import Tasks, Turns, logger
 from .timing import Duration, seconds
+from .values_file import config_from_file
 
 T = TypeVar("T")
 
@@ -49,6 +51,9 @@ class Registry:
     `address` and `token` default to the environment variables. A call retries for `timeout` while
     the agent is unreachable or has no leader. The last good configurations are saved in
     `cache_dir`.
+
+    If `REGISTRY_VALUES_FILE` is set, the client uses no agent: `config` reads that file, `service`
+    registers nothing, and all other calls raise `Unavailable` at once.
     """
 
     def __init__(
@@ -69,7 +74,10 @@ class Registry:
         self._followers: dict[tuple[Wanted, type[Any], bool], Follower[Any]] = {}
         self._checked: set[Registration] = set()  # registrations with a `check` function
         self._follows = True  # False for a client that closes right after one read
+        self._from_file: dict[type[Any], Config[Any]] = {}
         self.kv = Keys(self._connection)
+        if path := self._connection.values_file:
+            logger.warning("using no agent, and registering nothing: %s=%s", VALUES_FILE, path)
 
     async def __aenter__(self) -> Self:
         return self
@@ -89,6 +97,8 @@ class Registry:
             part.after_fork()
         self._turns = Turns()
         self._checked = set()
+        for config in self._from_file.values():
+            config._value.after_fork()
         # The parent reports the releases of the configurations that it follows for its instances.
         # A configuration that only the child reads is reported by the child.
         if reads := [each.after_fork(self._instances) for each in self._followers.values()]:
@@ -114,6 +124,9 @@ class Registry:
     @asynccontextmanager
     async def _kept(self, registration: Registration) -> AsyncIterator[Service]:
         service = registration.service
+        if self._connection.values_file:
+            yield service
+            return
         self._instances[service.app] = service.id
         async with registration.kept():
             if service.check:
@@ -182,6 +195,9 @@ class Registry:
         service with the name `app`. Raises `Refused`; and `Unavailable` or `ConfigRejected` if
         no earlier configuration is on disk. The same arguments return the same object.
         """
+        if self._connection.values_file:
+            config = self._from_file.get(into) or await config_from_file(self._connection, into)
+            return self._from_file.setdefault(into, config)
         profiles = (profile,) if isinstance(profile, str) else tuple(profile)
         wanted = Wanted(app, profiles, instance or self._instances.get(app, ""))
         key = wanted, into, on_disk

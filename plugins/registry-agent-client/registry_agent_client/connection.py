@@ -46,15 +46,22 @@ class Connection:
     """The pool of connections to one agent. `timeout_s` is how long `request` retries."""
 
     def __init__(self, address: str, token: str, timeout_s: float) -> None:
+        #: The file that replaces the agent, or "". With a file, every request fails at once.
+        self.values_file = os.environ.get(environment.VALUES_FILE, "")
+        if self.values_file:
+            # An image's build may have the variables for the agent, but not the files they name.
+            address = f"http://{environment.DEFAULT_ADDRESS}"
+            timeout_s = 0
         self.address = address or environment.variable("HTTP_ADDR") or environment.DEFAULT_ADDRESS
         self.timeout_s = timeout_s
         self._url, self._unix_socket = environment.parse_address(self.address)
-        self.credentials = environment.Credentials(token)
+        self.credentials = environment.Credentials(token, reads_file=not self.values_file)
         self._scope = environment.scope()
         self._extensions = {"sni_hostname": environment.variable("TLS_SERVER_NAME") or None}
         self._tls = environment.tls_context(self._url)
         self._pid = 0  # the process that uses the pool; 0 before the first use
         self.is_closed = False
+        self._outage = Outage("complete a request")
         self._create_pool()
 
     def _create_pool(self) -> None:
@@ -112,6 +119,8 @@ class Connection:
         """
         if self.is_closed:
             raise Closed
+        if self.values_file:
+            raise NotApplied(f"this call needs an agent, but {environment.VALUES_FILE} is set")
         self.validate_process()
         self._pid = os.getpid()
         given = {name: value for name, value in (parameters or {}).items() if value is not None}
@@ -138,7 +147,7 @@ class Connection:
         except httpx.ConnectError as error:
             raise NotApplied(
                 f"cannot connect to the agent at {self.address} ({error}); "
-                "start it, or set REGISTRY_HTTP_ADDR"
+                f"start it, or set REGISTRY_HTTP_ADDR (or {environment.VALUES_FILE}, to need none)"
             ) from error
         except (httpx.RequestError, OSError) as error:
             reason = str(error) or type(error).__name__
@@ -181,11 +190,15 @@ class Connection:
         while True:
             try:
                 async with self._requests:
-                    return await self.send(method, path, parameters, body, accept=accept)
+                    response = await self.send(method, path, parameters, body, accept=accept)
             except retried as error:
                 if now() >= deadline:
-                    raise Unavailable(str(error)) from error.__cause__
+                    raise Unavailable(str(error)) from None  # the text names the cause
+                self._outage.begin(error)
                 asked_s = _asked_pause_s(error)
+            else:
+                self._outage.end()
+                return response
             await pause(next(failures), deadline - now(), asked_s)
 
 

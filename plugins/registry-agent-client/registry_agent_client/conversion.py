@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import PurePath
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -30,7 +31,7 @@ def validate_type(into: type[Any]) -> None:
 
 
 def convert(body: bytes, into: type[T]) -> T:
-    """Convert JSON to the type `into`, parsing strings where it expects numbers or booleans.
+    """Convert JSON to `into`, parsing strings where it expects numbers, booleans or paths.
 
     Raises `ConfigRejected`, whose text names the field but not its value.
     """
@@ -38,12 +39,18 @@ def convert(body: bytes, into: type[T]) -> T:
         document = msgspec.json.decode(body)
         if hasattr(into, "model_validate"):
             return cast("T", cast("Any", into).model_validate(document))
-        return msgspec.convert(document, into, strict=False)
+        return msgspec.convert(document, into, strict=False, dec_hook=_as_path)
     except Exception as error:  # the application's validators may raise anything
         reason = _QUOTED.sub("'…'", _describe(error))[:REASON_CHARACTERS_MAX]
         kind, setting = _classify(error)
     # Raised outside the handler: the original error may show a secret in a traceback.
     raise ConfigRejected(f"does not fit {name_of(into)}: {reason}", kind, setting)
+
+
+def _as_path(wanted: type[Any], value: object) -> object:
+    """Convert a string where a path is wanted. msgspec rejects other values of the wrong type."""
+    is_path = isinstance(wanted, type) and issubclass(wanted, PurePath)
+    return wanted(value) if is_path and isinstance(value, str) else value
 
 
 def name_of(into: type[Any]) -> str:

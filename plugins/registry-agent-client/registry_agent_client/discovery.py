@@ -13,6 +13,7 @@ import httpx
 import msgspec
 
 from .connection import Connection, Freshness, Watch, decode, path_of
+from .environment import url_host
 from .errors import NoInstance, RegistryError, Unavailable
 from .tasks import Latest, Tasks
 from .timing import Duration, seconds
@@ -42,8 +43,7 @@ class Instance(msgspec.Struct, frozen=True):
 
     def url(self, path: str = "", *, scheme: str = "http") -> str:
         """Return a URL such as `http://10.0.0.7:8000/path`."""
-        host = f"[{self.address}]" if ":" in self.address else self.address
-        base = f"{scheme}://{host}:{self.port}"
+        base = f"{scheme}://{url_host(self.address)}:{self.port}"
         return f"{base}/{path.removeprefix('/')}" if path else base
 
 

@@ -13,6 +13,9 @@ import httpx
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
 
+#: The variable that names a JSON file of values. If it is set, the client uses no agent.
+VALUES_FILE = "REGISTRY_VALUES_FILE"
+
 #: Prefixes of environment variables; the first one found wins.
 PREFIXES = ("REGISTRY_", "CONSUL_")
 
@@ -27,6 +30,11 @@ KEEPALIVE_OPTIONS = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
 def variable(name: str) -> str:
     """Return `REGISTRY_<name>`, otherwise `CONSUL_<name>`, otherwise ""."""
     return next(filter(None, (os.environ.get(prefix + name) for prefix in PREFIXES)), "")
+
+
+def url_host(address: str) -> str:
+    """Return a host as it is written in a URL, where an IPv6 address needs brackets."""
+    return f"[{address}]" if ":" in address else address
 
 
 def parse_address(address: str) -> tuple[str, str | None]:
@@ -51,8 +59,8 @@ def parse_address(address: str) -> tuple[str, str | None]:
 class Credentials:
     """The ACL token and basic authentication of requests. `token` overrides the environment."""
 
-    def __init__(self, token: str) -> None:
-        self._file = "" if token else variable("HTTP_TOKEN_FILE")
+    def __init__(self, token: str, *, reads_file: bool = True) -> None:
+        self._file = variable("HTTP_TOKEN_FILE") if reads_file and not token else ""
         self._token = _valid(token or self._read_file() or variable("HTTP_TOKEN"))
         self._user_and_password = variable("HTTP_AUTH")
 

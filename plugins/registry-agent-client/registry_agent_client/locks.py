@@ -168,7 +168,7 @@ class Contender:
                 outage.end()
                 failures = 0
             except Unavailable as error:
-                if now() >= deadline:
+                if now() >= deadline or self._connection.values_file:
                     raise
                 outage.begin(error)
                 failures += 1

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import itertools
 import os
+import re
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
@@ -17,7 +18,8 @@ import msgspec
 
 from . import gunicorn_server, ports, threads
 from .connection import ANSWER_S, CLEANUP_S, Connection, Outage, decode, path_of
-from .errors import RegistryError, Unavailable
+from .environment import url_host
+from .errors import Refused, RegistryError, Unavailable
 from .signals import Leaver, leaving_first
 from .tasks import Tasks, logger
 from .timing import PAUSE_MAX_S, Duration, api_duration, pause, seconds
@@ -36,7 +38,11 @@ HEARTBEAT_S_MAX = 30.0
 #: before the TTL has expired.
 WRITE_S_MIN = 1.0
 
+#: How often the agent requests `Service.health`.
+HEALTH_INTERVAL_S = 5.0
+
 _NOTES_PREFIX = "Registration "
+_PATH_OR_URL = re.compile(r"(/|https?://[^/\s])\S*")
 
 
 class ServiceOptions(TypedDict, total=False):
@@ -53,6 +59,7 @@ class ServiceOptions(TypedDict, total=False):
     drain: Duration | None
     wait_for_port: bool
     app: str
+    health: str
 
 
 @dataclass
@@ -81,6 +88,9 @@ class Service:
     wait_for_port: bool = False
     #: The application whose configuration this instance runs; by default the name of the service.
     app: str = ""
+    #: A path such as "/health", which the agent requests at the instance's advertised address and
+    #: port, or a full URL. The instance is critical until it answers with a status of 2xx.
+    health: str = ""
 
     def __post_init__(self) -> None:
         if not self.name:
@@ -90,12 +100,22 @@ class Service:
         seconds(self.drain or 0)
         if isinstance(self.tags, str):
             raise ValueError(f"tags must be a list: write tags=[{self.tags!r}]")
+        if self.health and not _PATH_OR_URL.fullmatch(str(self.health)):
+            raise ValueError('health must be a path such as "/health", or an http(s):// URL')
+        if self.health and self.health.startswith("/") and not self.port:
+            raise ValueError("a path in health needs a port: pass port=, or a full URL")
         self.app = self.app or self.name
         self.id = self.id or f"{self.name}-{socket.gethostname()}-{self.port}"
 
 
 class _Check(msgspec.Struct, rename="pascal"):
     notes: str = ""
+    node: str = ""
+
+
+class _Member(msgspec.Struct, rename="pascal"):
+    name: str
+    addr: str
 
 
 class Registration:
@@ -143,7 +163,7 @@ class Registration:
 
         Enter it in the application's thread, before entering `kept()`.
         """
-        if self.service.drain is None:
+        if self.service.drain is None or self._connection.values_file:
             return nullcontext()
         return leaving_first(Leaver(self._start_draining, CLEANUP_S + seconds(self.service.drain)))
 
@@ -217,7 +237,8 @@ class Registration:
         self._is_registered = False
         self._registered_with = token
         await self._register(update["Status"])
-        if self._starts_critical:  # registering does not change an existing check's status
+        # Registering does not change an existing check's status.
+        if self._starts_critical or self.service.health:
             await self._update(update)
         self._is_registered = self._has_registered = True
         self._on_registered(self.service)
@@ -259,6 +280,46 @@ class Registration:
         return {"Status": "critical" if output else "passing", "Output": output}
 
     async def _register(self, status: str) -> None:
+        await self._send_definition(
+            status, [await self._http_check()] if self.service.health else []
+        )
+
+    async def _http_check(self) -> dict[str, str]:
+        """Return the check for `health`. It never deregisters: a rollback may cure the instance."""
+        url = self.service.health
+        if url.startswith("/"):
+            address = self.service.address or await self._node_address()
+            url = f"http://{url_host(address)}:{self.service.port}{url}"
+        return {
+            "CheckID": f"{self._check_id}:http",
+            "Name": "HTTP check",
+            "Status": "critical",
+            "HTTP": url,
+            "Interval": api_duration(HEALTH_INTERVAL_S),
+        }
+
+    async def _node_address(self) -> str:
+        """Return the advertised address of the agent's node. This works without servers.
+
+        An application's token can rarely read `/v1/agent/self`. So the node's name comes from our
+        own heartbeat, which is registered as critical for that purpose.
+        """
+        if (check := await self._registered_check(self._check_id)) is None:
+            await self._send_definition("critical", [])
+            if (check := await self._registered_check(self._check_id)) is None:
+                raise Unavailable("the instance was deregistered while it registered")
+        wanted = _filter("Name", check.node)
+        response = await self._connection.send("GET", "/v1/agent/members", wanted)
+        for member in decode(response, list[_Member]):
+            if member.name == check.node:
+                return member.addr
+        raise Refused(
+            f"health= needs the address of the node {check.node}: "
+            "let the token read that node, or pass address=",
+            403,
+        )
+
+    async def _send_definition(self, status: str, more_checks: list[dict[str, str]]) -> None:
         service = self.service
         definition = {
             "ID": service.id,
@@ -269,12 +330,14 @@ class Registration:
             "Meta": dict(service.meta),
             "Check": {
                 "CheckID": self._check_id,
-                "Name": "Heartbeat",
+                # A rollout knows by the name "Heartbeat" that the check tests nothing.
+                "Name": "Heartbeat with check" if service.check else "Heartbeat",
                 "Notes": self._notes,
                 "Status": status,
                 "TTL": api_duration(seconds(service.ttl)),
                 "DeregisterCriticalServiceAfter": api_duration(seconds(service.deregister_after)),
             },
+            "Checks": more_checks,
         }
         try:
             await self._connection.send(
@@ -283,6 +346,10 @@ class Registration:
         except Unavailable as error:
             if not await self._is_only_late(error):
                 raise
+            # The heartbeat may be from an earlier request, and must not pass without these checks.
+            for check in more_checks:
+                if await self._registered_check(check["CheckID"]) is None:
+                    raise
 
     @property
     def _notes(self) -> str:
@@ -291,12 +358,13 @@ class Registration:
 
     async def _registered_notes(self) -> str | None:
         """Return the notes of the check at the agent, or None if it has no such check."""
-        # Filter by id only if it can be quoted for every agent version. Otherwise read all checks.
-        is_plain = self._check_id.isprintable() and "`" not in self._check_id
-        wanted = {"filter": f"CheckID == `{self._check_id}`" if is_plain else None}
-        response = await self._connection.send("GET", "/v1/agent/checks", wanted)
-        check = decode(response, dict[str, _Check]).get(self._check_id)
+        check = await self._registered_check(self._check_id)
         return check.notes if check else None
+
+    async def _registered_check(self, check_id: str) -> _Check | None:
+        wanted = _filter("CheckID", check_id)
+        response = await self._connection.send("GET", "/v1/agent/checks", wanted)
+        return decode(response, dict[str, _Check]).get(check_id)
 
     async def _leave(self, *, retries: bool) -> None:
         if self.has_left:
@@ -329,6 +397,11 @@ class Registration:
                 if not retries:
                     raise
             await pause(attempt, 0.5)
+
+
+def _filter(name: str, value: str) -> dict[str, str]:
+    """Return the parameter that filters a list, or none if some agents cannot parse the value."""
+    return {"filter": f"{name} == `{value}`"} if value.isprintable() and "`" not in value else {}
 
 
 async def _call(check: HealthCheck) -> bool:

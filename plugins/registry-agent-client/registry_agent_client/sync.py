@@ -192,7 +192,7 @@ class SyncRegistry:
             registration = self._registry._registration(service)
             self._keep(registration)
             self._registered[key] = registration
-        if service.port:
+        if service.port and not self._registry._connection.values_file:
             self._new_block().enter_context(signals.noting_stops())
         return self._registered[key].service
 

@@ -19,6 +19,7 @@ import socket
 import subprocess
 import sysconfig
 import tempfile
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -28,7 +29,7 @@ import pytest
 from . import threads
 from .config import followers
 from .connection import path_of
-from .environment import PREFIXES
+from .environment import PREFIXES, VALUES_FILE
 from .errors import Refused, Unavailable
 from .sync import SyncRegistry, open_clients
 from .timing import now, pause
@@ -189,6 +190,7 @@ def _prepare(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv(f"{prefix}HTTP_ADDR", f"http://127.0.0.1:{http}")
         for name in _CONNECTION_VARIABLES:
             monkeypatch.delenv(prefix + name, raising=False)
+    monkeypatch.delenv(VALUES_FILE, raising=False)
     monkeypatch.setenv("REGISTRY_CACHE_DIR", str(directory / "cache"))
 
 
@@ -211,11 +213,12 @@ def _agent(directory: Path) -> Iterator[None]:
 
 def _becomes_ready(process: subprocess.Popen[bytes]) -> bool:
     deadline = now() + START_LIMIT_S
-    with SyncRegistry(timeout="200ms") as registry:
+    with SyncRegistry(timeout=0) as registry:  # the client would log its own retries
         while process.poll() is None and now() < deadline:
             with suppress(Unavailable):
                 registry.kv.list()
                 return True
+            time.sleep(0.05)
     return False
 
 

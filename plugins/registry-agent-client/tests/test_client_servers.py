@@ -30,7 +30,11 @@ pytestmark = pytest.mark.slow
 PAGE = (DOCS / "python.md").read_text()
 FILES = dict(re.findall(r"(?ms)^```\w+\n# (\S+)\n(.*?)^```", PAGE))
 (EARLY_PATCH,) = re.findall(r"(?ms)^(from gevent .*?)^```", PAGE)
-(VIEW_CHECK,) = re.findall(r"(?ms)^(import httpx.*?)^```", PAGE)
+(UVICORN,) = re.findall(r"`(uvicorn .*?)`", PAGE)
+(WITHOUT_AGENT,) = re.findall(r"(?ms)^```sh\n(echo .*?)^```", PAGE)
+
+#: The agent's advertised address. The servers listen on it in place of all interfaces.
+HOST = "127.0.0.2" if sys.platform == "linux" else "127.0.0.1"
 
 #: The programs of this folder run the application. Set it to try another Python's environment.
 PROGRAMS = os.environ.get("REGISTRY_TEST_APPLICATION_BIN") or str(Path(sys.executable).parent)
@@ -55,7 +59,7 @@ def noted(greeting):
 
 @pytest.fixture
 def agent() -> Iterator[Client]:
-    with agent_thread() as agent:
+    with agent_thread(config={"advertise_addr": HOST}) as agent:
         yield agent.client
 
 
@@ -87,10 +91,13 @@ def _project(
     for folder in ("config/web", "seen", "queue"):
         Path(folder).mkdir(parents=True)
     for name, text in (FILES | {"celeryconfig.py": CELERY_CONFIG}).items():
-        text = text.replace(":8000", "127.0.0.1:8000").replace("8000", str(port))
+        text = text.replace(":8000", f"{HOST}:8000").replace("8000", str(port))
         text, views = re.subn(r"(?m)^( +return .*?)([\w.]+\.greeting)", r"\1noted(\2)", text)
         with Path(name).open("a") as file:
             file.write(WITNESS + text if views else text)
+    if not IS_CAMPAIGN:
+        with Path("registry_setup.py").open("a") as file:
+            file.write("from registry_agent_client import services\nservices.HEALTH_INTERVAL_S = 1")
     Path("patched.py").write_text(EARLY_PATCH + Path("gunicorn.conf.py").read_text())
     release(agent, FILES["config/web/default.yaml"])
 
@@ -101,9 +108,10 @@ def run(command: str, *, fails: bool = False) -> str:
     return done.stdout + done.stderr
 
 
-def release(agent: Client, text: str, bake: str = "1h") -> None:
+def release(agent: Client, text: str, bake: str = "1h", **terms: str) -> None:
     files = {"web/default.yaml": text, "registry.yaml": FILES["config/registry.yaml"]}
-    agent.put("/v1/release/apply", json_body={"Files": files, "Rollout": {"Bake": bake}})
+    terms = {"Bake": bake, **terms}
+    agent.put("/v1/release/apply", json_body={"Files": files, "Rollout": terms})
 
 
 @contextmanager
@@ -119,8 +127,11 @@ def serving(command: str) -> Iterator[subprocess.Popen[bytes]]:
 def send_requests(port: int) -> None:
     def get(_: int) -> None:
         with suppress(httpx.TransportError):
-            url = f"http://127.0.0.1:{port}"
-            httpx.get(url, timeout=60, trust_env=False, verify=False).raise_for_status()
+            url = f"http://{HOST}:{port}"
+            headers = {"Host": "www.example.com"}
+            httpx.get(
+                url, headers=headers, timeout=60, trust_env=False, verify=False
+            ).raise_for_status()
 
     with ThreadPoolExecutor() as threads:
         list(threads.map(get, range(4)))
@@ -162,7 +173,7 @@ COMMANDS = [
     "gunicorn flask_app -k gevent --preload",
     "uwsgi uwsgi.ini",
     "uwsgi uwsgi.ini --threads 2",
-    "uvicorn fastapi_app:app --port 8000 --workers 2 --timeout-worker-healthcheck 90",
+    UVICORN.replace("0.0.0.0", HOST) + " --timeout-worker-healthcheck 90",
     "celery -A tasks worker --concurrency 2",
 ]
 #: These run in CI too.
@@ -183,6 +194,12 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
     def state_of(number: int) -> str:
         return agent.get(f"/v1/release/state/{number}").json()["Applications"][0]["State"]
 
+    def reason() -> str:
+        return agent.get("/v1/release/rollout/web").json()["Reason"]
+
+    def check_indexes() -> list[int]:
+        return [each["ModifyIndex"] for each in agent.get(f"/v1/health/checks/{service}").json()]
+
     is_celery = command.startswith("celery")
     service = "web-worker" if is_celery else "web"
     send = partial(send_tasks if is_celery else send_requests, port)
@@ -192,11 +209,13 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
         wait_until(lambda: has_reported() and registrations(), "the instance", seconds=90)
         workers_with("hello", send)
         registered = registrations()
+        checked = check_indexes()
 
         release(agent, "greeting: hi")  # it stays a canary, which only the instance's workers get
         workers_with("hi", send)
         release(agent, "greeting: hey", bake="1s")
         wait_until(lambda: state_of(3) == "promoted", "the end of the rollout", seconds=90)
+        assert reason().startswith("1 instance applied it and stayed healthy")
 
         release(agent, "greting: misspelt")
         wait_until(lambda: state_of(4) == "failed", "the release to be taken back", seconds=90)
@@ -206,6 +225,16 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
         wait_until(lambda: not psutil.pid_exists(recycled), "the worker's end", seconds=90)
         workers_with("hey", send)
         assert registrations() == registered
+        if IS_CAMPAIGN:  # on a shared machine, a heartbeat may be late
+            assert check_indexes() == checked, "a check has changed its status"
+
+        if IS_CAMPAIGN or command == ONCE_BROKEN[1]:
+            release(
+                agent, "greeting: hey\nper_page: 0", bake="1s" if IS_CAMPAIGN else "1h", Grace="1s"
+            )
+            wait_until(lambda: state_of(5) != "running", "the verdict", seconds=90)
+            assert reason().startswith("in step 1, 1 instance failed a check")
+            wait_until(lambda: registrations() == registered, "the recovery", seconds=90)
 
         server.terminate()
         server.wait(90)
@@ -221,8 +250,7 @@ assert GREETING_AT_START != "fatal"
 """
 
 
-@pytest.mark.parametrize("has_check", [False, True])
-def test_gunicorn_depends_on_a_worker_that_boots(agent: Client, port: int, has_check: bool) -> None:
+def test_gunicorn_depends_on_a_worker_that_boots(agent: Client, port: int) -> None:
     def statuses() -> list[str]:
         return [each["Status"] for each in agent.get("/v1/agent/checks").json().values()]
 
@@ -234,15 +262,12 @@ def test_gunicorn_depends_on_a_worker_that_boots(agent: Client, port: int, has_c
     def has_failed() -> bool:
         return agent.get("/v1/release/state/2").json()["Applications"][0]["State"] == "failed"
 
-    if has_check:
-        run("python manage.py migrate")
-        hooks = Path("gunicorn.conf.py").read_text().replace("port=", "check=view_answers, port=")
-        Path("gunicorn.conf.py").write_text(VIEW_CHECK.replace("8000", str(port)) + hooks)
+    run("python manage.py migrate")
     with Path("mysite/settings.py").open("a") as file:
         file.write(SLOW_AND_FRAGILE)
     with serving("gunicorn mysite.wsgi -w1") as server:
         wait_until(Path("loading").exists, "the worker", seconds=90)
-        assert statuses() == ["critical"]
+        assert statuses() == ["critical", "critical"]
         Path("may-load").touch()
         wait_until(lambda: runs(1), "the instance", seconds=90)
 
@@ -259,6 +284,42 @@ def test_uwsgi_without_lazy_apps_names_the_remedy(agent: Client, port: int, proc
     options = f"--enable-threads --need-app --http-socket 127.0.0.1:{port} --module uwsgi_app"
     assert "start uWSGI with --lazy-apps" in run(f"uwsgi {processes} {options}", fails=True)
     assert agent.get("/v1/agent/services").json() == {}
+
+
+DJANGO_TEST = """
+from django.test import TestCase
+
+class Pages(TestCase):
+    def test_only_the_health_check_may_use_any_host(self):
+        assert self.client.get("/").json()["greeting"] == "hello"
+        assert self.client.get("/", headers={"Host": "10.0.0.7"}).status_code == 400
+        assert self.client.get("/health", headers={"Host": "10.0.0.7"}).status_code == 200
+"""
+
+
+def test_django_builds_and_tests_without_an_agent(
+    port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("REGISTRY_HTTP_ADDR", f"127.0.0.1:{port}")
+    for file in Path().glob("test_*.py"):
+        file.unlink()
+    Path("tests.py").write_text(DJANGO_TEST)
+    Path("build.sh").write_text(WITHOUT_AGENT)
+    output = run("sh -e build.sh")
+    assert "static files copied" in output
+    assert "Ran 1 test" in output
+    assert output.count("using no agent") == 2
+    assert "cannot connect" not in output
+
+
+def test_a_call_is_retried_on_a_second_instance(agent: Client, port: int) -> None:
+    open_port = int(agent.settings.address.rpartition(":")[2])
+    for each, weight in ((port, 1000), (open_port, 1)):
+        service = {"ID": str(each), "Service": "api", "Port": each, "Weights": {"Passing": weight}}
+        node = {"Node": "other", "Address": "127.0.0.1", "Service": service}
+        agent.put("/v1/catalog/register", json_body=node)
+    Path("call.py").write_text("import calls; print(calls.get('api', '/v1/status/leader'))")
+    assert "200 OK" in run("python call.py")
 
 
 MORE_TESTS = """
