@@ -16,7 +16,8 @@ def parse_json(text: str, prefix: str) -> Any:
         return json.loads(text)
     except json.JSONDecodeError as raised:
         error = explained(raised)
-        reason = f"invalid JSON at line {error.lineno}, column {error.colno}: {error.msg}"
+        what = "invalid character" if text[error.pos :].strip() else "invalid JSON"
+        reason = f"{what} at line {error.lineno}, column {error.colno}: {error.msg}"
         if os.path.isfile(text):
             reason = f"{text} is a file's name, not JSON; to read the file, write @{text}"
     except RecursionError:

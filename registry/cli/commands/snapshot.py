@@ -192,13 +192,13 @@ def verify(path: Path) -> dict[str, Any]:
 def verify_file(file: BinaryIO) -> dict[str, Any]:
     head = file.read(_GZIP_HEAD_BYTES)
     if len(head) < _GZIP_HEAD_BYTES or not head.startswith(b"\x1f\x8b"):
-        raise Corrupt(f"failed to decompress snapshot: {NO_ARCHIVE}")
+        raise Corrupt(f"failed to decompress snapshot: gzip: {NO_ARCHIVE}")
     file.seek(0)
     try:
         with open_tar(file) as archive:
             texts, sums = _read(archive)
     except TAR_ERRORS as error:
-        raise Corrupt(f"failed to decompress snapshot: {tar_reason(error)}") from error
+        raise Corrupt(f"failed to decompress snapshot: gzip: {tar_reason(error)}") from error
     for name in _HASHED:
         listed = f"{sums.get(name)}  {name}"
         if name not in sums or listed not in texts.get("SHA256SUMS", "").splitlines():

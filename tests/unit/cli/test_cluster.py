@@ -449,7 +449,7 @@ def test_a_concurrent_change_of_autopilot_is_not_overwritten(cli: RunCommand, st
     done = cli("operator", "autopilot", "set-config", "-server-stabilization-time=soon")
     assert "for flag -server-stabilization-time: use a number with a unit" in done.err
     done = cli("operator", "autopilot", "set-config", "-min-quorum=-1")
-    assert 'for flag -min-quorum: strconv.ParseUint: parsing "-1": invalid' in done.err
+    assert "for flag -min-quorum: use a whole number without a sign" in done.err
 
 
 USAGE = """Billable Service Instances Total: 3

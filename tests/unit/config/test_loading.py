@@ -755,6 +755,9 @@ def test_a_raised_interval_is_used() -> None:
 class FakePlugins:
     """The contributions of a plugin to loading; the lists include built-in types."""
 
+    def load_errors(self) -> dict[str, ConfigError]:
+        return {}
+
     def validated_settings(self, given: Any) -> dict[str, msgspec.Struct]:
         return {}
 
