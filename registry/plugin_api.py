@@ -377,7 +377,6 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
     commit_author: str = ""  # only for display; the plugin is the author of the release
     prune: bool = False  # remove the applications that the directory no longer has
     take_over: bool = False  # take applications from other repositories
-    retry: bool = False  # offer changes again that were rolled back
 
 
 #: What has become of a release for one application. See `ReleasedApplication`.
@@ -404,12 +403,17 @@ class ReleasedApplication(msgspec.Struct, frozen=True):
     state: ReleaseState
     reason: str
 
+    @property
+    def is_held(self) -> bool:
+        """Whether these are files that wait for a harmed instance. Other changes pass them."""
+        return self.state == "running" and "`registry release resume " in self.reason
+
 
 class StoppedApplication(msgspec.Struct, frozen=True):
     """An application that does not get the new release. The other applications still do."""
 
     name: str
-    kind: Literal["broken", "invalid", "withdrawn", "empty"]
+    kind: Literal["broken", "invalid", "withdrawn", "empty"]  # "withdrawn" waits for `resume`
     reason: str  # for "broken", it has the path of the file and the line
 
 
@@ -451,6 +455,7 @@ class ReleaseDetails(msgspec.Struct, frozen=True, kw_only=True):
     failing: Sequence[tuple[str, str]] = ()
     #: The release and name of each override or secret that is set or dropped in the same rollout.
     overrides: Sequence[tuple[int, str]] = ()
+    source: str = ""  # the plugin and its message, if a plugin made the release without a commit
 
 
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -465,8 +470,9 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
       `application` is then empty.
 
     An entry of the kind "commit" says that the head of a followed branch is not served: it was
-    refused, stopped, or overtaken by files that were applied by hand. `name` has the commit and its
-    author, and `application` is set if it concerns only one.
+    refused, stopped, held until `resume`, overridden in part, or overtaken by files that were
+    applied by hand. `name` has the commit and its author, and `application` may name the only
+    application that it concerns.
     """
 
     id: str

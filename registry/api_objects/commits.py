@@ -16,7 +16,7 @@ COMMIT_PATTERN: Final = "[0-9a-fA-F]{4,64}"
 class CommitState(enum.StrEnum):
     UNSEEN = "unseen"  # another folder of the same branch has the commit, but this one not yet
     WAITING = "waiting"  # for approval
-    QUEUED = "queued"  # behind the rollout of a secret
+    QUEUED = "queued"  # behind the rollout of a secret, or until harmed instances recover
     RUNNING = "running"
     PAUSED = "paused"
     WATCHED = "watched"  # served untried, and a failing check can still take it back

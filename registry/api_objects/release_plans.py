@@ -3,13 +3,14 @@
 Servers send some of these to other agents, so a change may need a feature level.
 """
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET
 
 from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import RolloutGapObject, State
+from registry.values.fields.levels import Since
 
 FileAction = Literal["", "added", "changed", "removed"]
 
@@ -34,12 +35,13 @@ class StoppedObject(ApiObject, frozen=True):
     """An application that stays on its present release.
 
     `Kind` gives the cause: one of its files is `broken`, its configuration would be `invalid` or
-    `empty`, or the same changes were rolled back before (`withdrawn`).
+    `empty`, or its files wait for `Resume` (`withdrawn`), since they are `Paused` or went back.
     """
 
     application: str
     kind: StopKind
     reason: str
+    paused: Annotated[bool, Since(3)] = False
 
 
 class ReleaseStepObject(ApiObject, frozen=True):

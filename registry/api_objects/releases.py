@@ -3,12 +3,13 @@
 Servers send some of these to other agents, so a change may need a feature level.
 """
 
-from typing import Any
+from typing import Annotated, Any
 
 from msgspec import UNSET
 
 from registry.api_objects.base import ApiObject, AuthorObject
 from registry.api_objects.rollouts import State
+from registry.values.fields.levels import Since
 
 
 class ReleaseStandingObject(ApiObject, frozen=True):
@@ -93,7 +94,8 @@ class ApplicationObject(ApiObject, frozen=True):
 
     `Time` and `Message` describe that `Release`. Without `HasDefault`, a reader must name one of
     the `Profiles`. `Behind` means that the repository has newer files, and `Unclaimed` that it no
-    longer has the application. `Overrides` does not count secrets.
+    longer has the application. `Overrides` does not count secrets. `PausedBy` says what has paused
+    its files, if they are paused.
     """
 
     name: str
@@ -108,6 +110,7 @@ class ApplicationObject(ApiObject, frozen=True):
     unclaimed: bool
     overrides: int
     rollout: UnfinishedObject | None
+    paused_by: Annotated[str, Since(3)] = ""
 
 
 class RepositoryObject(ApiObject, frozen=True):

@@ -219,7 +219,7 @@ class Invocation:
     @property
     def wants_json(self) -> bool:
         """Whether -format=json was given. The command must then print only with `print_json`."""
-        return bool(self["format"] == "json")
+        return bool(self.flags.values.get("format") == "json")
 
     @cached_property
     def client(self) -> Client:

@@ -117,7 +117,7 @@ COMMANDS = {
     "release promote": ("release.rollouts", "End a rollout by releasing to all instances now"),
     "release purge": ("release.reading", "Erase the files of stored releases"),
     "release remove": ("release.making", "Stop serving a repository"),
-    "release resume": ("release.rollouts", "Continue a paused rollout"),
+    "release resume": ("release.making", "Continue a paused rollout, or release waiting files"),
     "release rollback": ("release.making", "Take the last release of an application back"),
     "release set": ("release.making", "Release an override or a secret"),
     "release show": ("release.reading", "Show a release"),

@@ -197,6 +197,9 @@ def test_a_release_is_not_called_good_above_failing_instances(
     main.get_by_role("link", name="Releases").click()
     expect(row(main, "Shrink the pool")).to_contain_text("rolled back later")
     inspect("behind")
+    expect(main).to_contain_text("Its files are paused")
+    press(main, "Try the newest files")
+    expect(row(dialog, "db.pool")).to_contain_text("10 → 1")
 
 
 @pytest.mark.parametrize(

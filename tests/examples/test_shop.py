@@ -241,7 +241,7 @@ def test_a_bad_release_rolls_itself_back(shop: Shop, cluster: AgentCluster, kill
     current = shop.status()["Release"]
     edit, apply, timeline = shop.steps("A bad release")
     shop.reader.run(*edit)
-    start_rollout(shop, f"{apply.command} -retry -grace=1s", cluster, kills)
+    start_rollout(shop, f"{apply.command} -grace=1s", cluster, kills)
     shop.reader.expect(apply.shown, status=3)
     shop.settle()
     assert shop.status()["Release"] == current

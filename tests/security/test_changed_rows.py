@@ -135,7 +135,7 @@ def random_proposal(rng: Random, team: str) -> dict[str, Any]:
         "Files": rng.choice((folders, folders, spring, spring, spring, guarded)),
         "Repository": repository,
         "Only": rng.choice(([], [], [], [min(apps)])),
-        **{flag: rng.random() < 0.4 for flag in ("Prune", "TakeOver", "Now", "Retry")},
+        **{flag: rng.random() < 0.4 for flag in ("Prune", "TakeOver", "Now")},
     }
     others = setting("c", text(), application()), rollback(application()), {"Remove": repository}
     return files if rng.random() < 0.7 else rng.choice(others)

@@ -251,6 +251,7 @@ async def test_a_canary_is_saved_only_after_its_promotion(
         apply(agent, Rollback={"Application": name})
         await until(lambda: settings.value == Settings(1))
 
+        release(1)  # the revert ends the pause
         good = release(3, Rollout=canary)
         await until(lambda: settings.release == good)
         assert agent.put(f"/v1/release/purge/{good}", accept=(409,)).status == 409
@@ -261,13 +262,11 @@ async def test_a_canary_is_saved_only_after_its_promotion(
 async def test_rollouts_try_a_registered_reader(
     registry: Registry, agent: Client, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def outcome(port: str, page: str) -> Any:
+    async def outcome(port: str, page: str, *, is_resumed: bool = False) -> Any:
         files = {f"{name}/default.yaml": f"port: {port}", f"{name}/page.html": page}
         number = apply(
             agent,
-            Repository=name,
-            Files=files,
-            Retry=True,
+            **({"Resume": name} if is_resumed else {"Repository": name, "Files": files}),
             Rollout={"Bake": "1ms", "Timeout": "1h"},
         )
         path = f"/v1/release/rollout/{name}?release={number}"
@@ -280,8 +279,8 @@ async def test_rollouts_try_a_registered_reader(
     async with registry.service(name, port=80, ttl="1h"):
         await registry.config(name, into=Settings)
         await until(lambda: reported_releases(agent, name) == [first])
-        for _ in range(2):
-            assert await outcome("none", "") == ("failed", ["rejected"])
+        for is_resumed in (False, True):
+            assert await outcome("none", "", is_resumed=is_resumed) == ("failed", ["rejected"])
         assert await outcome("1", "a file that it does not read") == ("promoted", ["applied"])
 
 

@@ -2,7 +2,7 @@
 
 The last applied commit is recorded in the plugin's store, so a new leader does not apply it again.
 If a leader dies before recording it, the next leader applies the same files again. That is
-harmless: the config server makes no release without a change, and repeats no rolled-back change.
+harmless: the config server makes no release without a change, and tries no failed files again.
 
 What is wrong with a commit is recorded with that commit, for its author. A finding is only for what
 an operator must repair, such as an unreachable git host.

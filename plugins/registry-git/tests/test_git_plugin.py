@@ -223,19 +223,33 @@ async def test_during_an_upgrade_a_commit_is_fetched_once_and_a_bad_one_is_a_fin
         assert await waited(agent, commit, "-timeout=0") == 6
 
 
-async def test_a_rolled_back_change_can_be_retried_by_hand(host: GitHost) -> None:
-    async with agent_with_release(host) as agent:
-        await released(agent, host.push({WEB: "pool: 2"}))
-        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
-        host.push({"jobs/default.yaml": "workers: 1"})
-        text = await news(agent, "is taken-back for web: the files repeat changes that were rolled")
-        assert text.endswith("revert the revert")
-        assert await agent.ok("GET appconfig/web") == {"pool": 1}
-        assert await agent.ok("GET appconfig/jobs") == {"workers": 1}
-        assert (
-            await agent.run_command(ROOT, "release apply", str(host.clone), "-retry", "-m=x") == 0
+async def test_one_command_frees_a_commit_that_waits_after_a_rollback(
+    host: GitHost, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with agent_with_release(host, name="shop") as agent:
+        for text in ("pool: 1", "pool: 2\nbanner: a"):
+            await released(agent, host.push({WEB: text, "jobs/default.yaml": text}))
+        for app in ("jobs", "web"):
+            await agent.ok(release_api.APPLY, body=release_api.rollback(app))
+        head = host.push({WEB: "pool: 2\nbanner: b", "jobs/default.yaml": "pool: 3"})
+        await news(agent, "is paused for web: its files are paused by the rollback of")
+        assert await waited(agent, head, "-timeout=0") == 6
+        (entry,) = (await agent.ok("GET timeline?kind=commit"))["Entries"]
+        for text in (capsys.readouterr().out, entry["Reason"]):
+            assert "`registry release resume jobs web`" in text
+        assert "git-releases" not in str(await agent.ok("GET operator/findings"))
+        await release_api.apply(
+            agent, {WEB: "pool: 9", "jobs/default.yaml": "a: 9"}, Repository="shop"
         )
-        await news(agent, "")
+        assert await agent.ok("GET appconfig/web") == {"pool": 1}
+        assert await agent.run_command(ROOT, "release resume", "jobs", "web") == 0
+        assert f"commit {head[:8]} by Ada" in capsys.readouterr().err
+        assert await waited(agent, head) == 0
+
+        await agent.ok(release_api.APPLY, body=release_api.setting("pool", "5"))
+        assert await waited(agent, host.push({WEB: "pool: 4"})) == 0
+        assert "an override hides the new value of pool in web" in capsys.readouterr().err
+        assert (await agent.ok("GET timeline?kind=commit"))["Entries"][-1]["Action"] == "overridden"
 
 
 async def test_a_commit_that_an_override_makes_valid_is_shown_until_it_is_served(

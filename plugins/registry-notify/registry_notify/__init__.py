@@ -24,7 +24,12 @@ def registry_settings() -> type[Settings]:
 
 @hookimpl
 def registry_permissions() -> list[Rule]:
-    return [Rule("service", "read"), Rule("node", "read"), Rule("key", "read", prefix="config/")]
+    return [
+        Rule("service", "read"),
+        Rule("node", "read"),
+        Rule("key", "read", prefix="config/"),
+        Rule("acl", "read"),  # for the author of a change
+    ]
 
 
 @hookimpl

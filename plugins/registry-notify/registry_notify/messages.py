@@ -24,7 +24,7 @@ STATE_KEY, SENT_KEY = "state", "sent"
 NAMES_SHOWN_MAX = 10
 TEXT_MAX = 1000
 
-Event = Literal["down", "back", "closed", "rolled-back", "waiting", "stopped", "by-hand"]
+Event = Literal["down", "back", "closed", "rolled-back", "waiting", "stopped", "by-hand", "changed"]
 
 #: A release's action in the timeline -> the event to send, and its wording.
 RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
@@ -34,6 +34,7 @@ RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
     "aborted": ("rolled-back", "was rolled back"),
     "applied": ("rolled-back", "was rolled back"),  # only if the release undoes another
 }
+HELD: tuple[Event, str] = ("stopped", "was held")
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
@@ -90,34 +91,62 @@ def recovery(context: PluginContext, ended: Message, missing: Sequence[str]) -> 
 
 async def about_release(context: PluginContext, entry: TimelineEntry) -> Message | None:
     """Return the message for a timeline entry, or None unless a release needs attention."""
-    if entry.kind != "release" or entry.action not in RELEASE_EVENTS:
+    # The servers advise this command only for files that no instance has got.
+    is_held = entry.action in ("running", "aborted") and "`registry release resume" in entry.reason
+    if entry.kind != "release" or not (is_held or entry.action in RELEASE_EVENTS):
         return None
-    details = ReleaseDetails()
-    with suppress(ServerTooOld, PermissionDenied):  # a message without details is better than none
-        details = await context.api.releases.details(entry.application, entry.release)
+    details = await _details(context, entry)
     number = details.undoes if entry.action == "applied" else entry.release
     if not number:
         return None
-    event, words = RELEASE_EVENTS[entry.action]
+    event, words = HELD if is_held else RELEASE_EVENTS[entry.action]
     text = f"release {number} of {entry.application}"
     if details.commit and (entry.action == "applied" or not details.undoes):
-        author = details.commit_author and f" by {details.commit_author}"
-        text += f" (commit {details.commit[:8]}{author})"
+        text += _commit_text(details)
     text += f" {words}" if entry.reason in ("", f"it {words}") else f" {words}: {entry.reason}"
+    if details.source:
+        text += f". It came from {details.source}"
     if names := [f"{name} (release {release})" for release, name in details.overrides]:
         noun = "override" if len(names) == 1 else "overrides"
         text += f". The {noun} {_names_are(names)} part of it"
     if details.failing and entry.action in ("failed", "unconfirmed"):
         instances = [f"{instance} on {node}" for node, instance in details.failing]
         text += f". {_names_are(instances)} affected"
-    message = _message(context, event, text)
+    return _of_release(_message(context, event, text), entry, number)
+
+
+async def about_change(context: PluginContext, entry: TimelineEntry) -> Message:
+    """Return the message for a new release. It names overrides and secrets, but no values."""
+    details = await _details(context, entry)
+    text = f"release {entry.release} of {entry.application}".removesuffix(" of ")
+    names = [name for release, name in details.overrides if release == entry.release]
+    if details.commit and not (details.undoes or names):
+        text += _commit_text(details)
+    text += f" was made by {entry.author or 'an unknown author'}: {entry.reason}".removesuffix(": ")
+    if names:
+        text += f". {_names_are(names)} changed"
+    return _of_release(_message(context, "changed", text), entry, entry.release)
+
+
+def _of_release(message: Message, entry: TimelineEntry, number: int) -> Message:
     return msgspec.structs.replace(
         message, time_ms=entry.time_ms, application=entry.application, release=number
     )
 
 
+async def _details(context: PluginContext, entry: TimelineEntry) -> ReleaseDetails:
+    with suppress(ServerTooOld, PermissionDenied):  # a message without details is better than none
+        return await context.api.releases.details(entry.application, entry.release)
+    return ReleaseDetails()
+
+
+def _commit_text(details: ReleaseDetails) -> str:
+    author = details.commit_author and f" by {details.commit_author}"
+    return f" (commit {details.commit[:8]}{author})"
+
+
 def about_commit(context: PluginContext, entry: TimelineEntry) -> Message:
-    event: Event = "by-hand" if entry.action == "overtaken" else "stopped"
+    event: Event = "by-hand" if entry.action in ("overtaken", "overridden") else "stopped"
     where = entry.application and f" for {entry.application}"
     message = _message(context, event, f"{entry.name} was {entry.action}{where}: {entry.reason}")
     return msgspec.structs.replace(message, time_ms=entry.time_ms, application=entry.application)

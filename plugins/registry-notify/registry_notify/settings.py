@@ -25,6 +25,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     wait_s: Seconds = 30.0
     #: The wait before the alarm while a new instance has not passed its checks yet.
     start_s: Seconds = 300.0
+    #: Whether each new release is a message too, with its author.
+    changes: bool = False
 
     def __post_init__(self) -> None:
         if self.secret:

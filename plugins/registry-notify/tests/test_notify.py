@@ -25,7 +25,7 @@ from registry.plugins import supervisor
 from registry.testing import free_ports
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
-from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.inputs import release_api
 from support.platforms.git_host import git_host
 from support.timing.waiting import until
@@ -198,6 +198,20 @@ async def test_releases_that_wait_or_are_rolled_back(chat: Chat, agent: Guarded)
     assert rolled_back.startswith("release 2 of web was rolled back")
 
 
+async def test_each_change_can_be_told_with_its_author(chat: Chat) -> None:
+    async with notifying(chat.section(changes=True)) as agent:
+        await put(agent, "db", "n1", "passing", "critical")
+        await chat.texts(1)  # so the plugin follows the timeline by now
+        ann = (await agent.issue(rules(key="config/:write"), Description="Ann")).secret
+        files = {"web/default.yaml": "a: 1", "job/default.yaml": "a: 1"}
+        await release_api.apply(agent, files, ann, Commit="abcd", CommitAuthor="Ada")
+        await agent.ok(release_api.APPLY, ann, release_api.setting("a", "2") | {"Message": "Night"})
+        assert (await chat.texts(3))[1:] == [
+            "release 1 (commit abcd by Ada) was made by Ann",
+            "release 2 of web was made by Ann: Night. a is changed",
+        ]
+
+
 @pytest.mark.slow
 async def test_the_author_reads_why_a_commit_is_not_served(chat: Chat, tmp_path: Path) -> None:
     web = "web/default.yaml"
@@ -215,6 +229,8 @@ async def test_the_author_reads_why_a_commit_is_not_served(chat: Chat, tmp_path:
             regretted = host.push({web: "a: 2"})
             await agent.until("appconfig/web", lambda it: it == {"a": 2})
             await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+            revert = host.push({web: "a: 1"})
+            await agent.until("release/commits", lambda it: it[0]["Commit"] == revert)
 
             await put(agent, "web", "n1", "passing")
             fatal = host.push({web: "a: 3"})
@@ -227,8 +243,8 @@ async def test_the_author_reads_why_a_commit_is_not_served(chat: Chat, tmp_path:
     expected = [
         f"commit {broken[:8]} of shop by Ada .* stopped for web: {web}: .*line 2",
         f"release 3 of web .commit {regretted[:8]} by Ada .* was rolled back",
-        f"release 5 of web .commit {fatal[:8]} by Ada .* failed .* web on n1 is affected",
-        f"commit {fatal[:8]} .* release 6 has files that were applied by hand",
+        f"release 6 of web .commit {fatal[:8]} by Ada .* failed .* web on n1 is affected",
+        f"commit {fatal[:8]} .* release 7 has files that were applied by hand",
     ]
     for pattern, text in zip(expected, texts, strict=True):
         assert re.match(pattern, text)

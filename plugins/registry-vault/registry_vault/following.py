@@ -119,9 +119,9 @@ class Follower:
         return msgspec.structs.replace(record, state=states.get(record.release, record.state))
 
     async def _states(self, path: FollowedPath) -> dict[int, str]:
-        """Return the state of each stored release of the path's application."""
+        """Return the state of each stored release of the application, except for held files."""
         history = self._context.api.releases.as_client(path.token).history(path.application)
-        return {each.release: each.state for each in await history}
+        return {each.release: each.state for each in await history if not each.is_held}
 
     async def _release(
         self, path: FollowedPath, metadata: Metadata, fields: Mapping[str, object]

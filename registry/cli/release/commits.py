@@ -29,7 +29,7 @@ from registry.cli.release.outcomes import (
     read_through_outage,
     validate_states,
 )
-from registry.cli.release.plans import GROUPS_MAX, names_text, warn
+from registry.cli.release.plans import GROUPS_MAX, names_text, resume_text, warn
 from registry.cli.responses import decode
 from registry.client import ApiError
 from registry.values.text.durations import SECOND
@@ -161,6 +161,12 @@ def _lines(result: CommitObject) -> Iterator[tuple[int, str]]:
                 by_reason[reason].append(each.application or "all applications")
         for reason, apps in list(by_reason.items())[:GROUPS_MAX]:
             yield status, f"{commit} {words.format(names_text(apps))}: {reason}".removesuffix(": ")
+    # Only files that wait for `resume` have these states without a release.
+    states = CommitState.PAUSED, CommitState.TAKEN_BACK
+    if waiting := [
+        it.application for it in result.applications if it.state in states and not it.release
+    ]:
+        yield NO_RESULT, resume_text(waiting)
 
 
 def _print_results(call: Invocation, results: list[CommitObject], *, is_success: bool) -> None:

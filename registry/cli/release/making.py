@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections import defaultdict
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -25,9 +26,16 @@ from registry.cli.command import (
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
 from registry.cli.release.directory import MANIFEST, Directory
-from registry.cli.release.outcomes import REFUSED, TAKEN_BACK, Follower, statuses_of
+from registry.cli.release.outcomes import REFUSED, TAKEN_BACK, UNFINISHED, Follower, statuses_of
 from registry.cli.release.plans import names_text, print_forecast, print_plan, print_stopped, warn
-from registry.cli.release.rollouts import REASON, application_argument, put, release_number
+from registry.cli.release.rollouts import (
+    REASON,
+    application_argument,
+    put,
+    read_application,
+    release_number,
+    steer,
+)
 from registry.cli.responses import Decoded, decode
 from registry.values.text.durations import format_duration
 from registry.values.text.goflags import Flag, switch
@@ -60,7 +68,6 @@ _OF_DIRECTORY = (
         metavar="name",
     ),
     Flag("app", "Release to this application only.", repeat=True, metavar="name"),
-    switch("retry", "Allow changes that were rolled back before."),
     switch("prune", "Remove applications that the files no longer have, and allow empty results."),
     switch("take-over", "Move applications here that belong to another repository."),
     *_TERMS,
@@ -131,7 +138,8 @@ def plan(call: Invocation) -> int:
         elif not found.stopped:
             print("Nothing would be released." if found.behind else "No changes.")
     print_stopped(found)
-    return REFUSED if found.stopped else HAS_CHANGES if found.changed else 0
+    is_refused = not all(each.paused for each in found.stopped)
+    return REFUSED if is_refused else HAS_CHANGES if found.changed else 0
 
 
 @command(
@@ -178,7 +186,8 @@ def apply(call: Invocation) -> int:
 def rollback(call: Invocation) -> int:
     """Ends the rollout of an application, or else returns it to what it was served before.
 
-    Its secrets stay as they are, and so do all other applications.
+    Its secrets stay as they are, and so do all other applications. If files go back, new files
+    wait until you revert the change or run `release resume`.
 
     $ registry release rollback web
     $ registry release rollback web -to=41
@@ -199,6 +208,43 @@ def rollback(call: Invocation) -> int:
         )
     # Send no `Base`, because a concurrent release must not stop a rollback.
     return _report(call, _apply(call, body), waits=False)
+
+
+@command("release resume [options] APP...", REASON, _DETACH, flags_anywhere=True)
+def resume(call: Invocation) -> int:
+    """Continues a paused rollout, or else releases the newest files of each application.
+
+    Use it after a rollback has paused the files, or to try failed files again. It shows their
+    commit and changes, and rolls them out with the steps and the approval of the manifest. The exit
+    status is that of `release apply`.
+
+    $ registry release resume web billing
+    """
+    if not call.arguments:
+        raise CommandError("Missing APP argument")
+    outcomes = []
+    statuses = set[int]()
+    for app in dict.fromkeys(call.arguments):
+        try:
+            outcomes.append(_resume(call, app))
+        except CommandError as error:  # the other applications go on
+            print(error, file=sys.stderr)
+            statuses.add(REFUSED)
+    statuses.update(_report(call, each, waits=not call["detach"]) for each in outcomes if each)
+    return min(statuses - {0}, default=0)
+
+
+def _resume(call: Invocation, app: str) -> Decoded[ReleaseOutcomeObject] | None:
+    known = read_application(call, app)
+    if known and known.rollout and known.rollout.paused:
+        steer(call, app, "resume", "The rollout of {app} continues.")
+        if known.paused_by:
+            warn(f"the files of {app} are still paused: to release them too, repeat this command")
+        return None
+    body = {"Resume": app, "Message": call["m"] or screen.excerpt(f"Resume {app}")}
+    found = decode(_send(call, "plan", body), ReleasePlanObject)
+    _review(call, found)
+    return _apply(call, {**body, "Base": found.base})
 
 
 @command(
@@ -323,7 +369,6 @@ def _plan_directory(
         "Repository": call["repository"] or directory.repository(),
         "Commit": directory.commit(),
         "Only": call["app"],
-        "Retry": call["retry"],
         "Prune": call["prune"],
         "TakeOver": call["take-over"],
     }
@@ -345,7 +390,10 @@ def _report(call: Invocation, answer: Decoded[ReleaseOutcomeObject], *, waits: b
     Return the exit status.
     """
     outcome = answer.value
-    statuses = {TAKEN_BACK if it.kind == "withdrawn" else REFUSED for it in outcome.stopped}
+    statuses = {
+        UNFINISHED if it.paused else TAKEN_BACK if it.kind == "withdrawn" else REFUSED
+        for it in outcome.stopped
+    }
     # Group the applications by release number. If the same files were applied before, some are
     # still in the rollout of that earlier release.
     by_release: dict[int, dict[str, Any]] = defaultdict(dict)
@@ -385,5 +433,5 @@ def _print_without_rollouts(outcome: ReleaseOutcomeObject, *, is_success: bool) 
             else "is served. It changes no known application, so it has no rollout."
         )
         screen.say(f"{success}Release {outcome.number} of {outcome.repository} {result}")
-    if not (outcome.changed or apps or outcome.stopped):
-        print("No changes.")
+    if not (outcome.number or apps or outcome.stopped):
+        print("The files are no longer paused." if outcome.changed else "No changes.")

@@ -51,9 +51,11 @@ _NEXT_STEPS: Final = {
     "paused": "Continue it with `registry release resume {app}`.",
     "untried": "A mistake may show only later. If the program reads only at its start, run it "
     "under `registry appconfig exec` to have its releases tried.",
-    "failed": "Revert the change. If the cause lay elsewhere, fix that and apply with -retry.",
+    "failed": "Correct or revert the change. To try the same files again, run "
+    "`registry release resume {app}`.",
     "unconfirmed": "`registry release status {app}` shows what the instances report. If they only "
-    "need more time, apply with -retry and a longer -timeout.",
+    "need more time, raise `timeout` in the manifest. `registry release resume {app}` tries the "
+    "same files again.",
     "replaced": "`registry release list -app={app}` shows the later release.",
 }
 _PHASES: Final = {

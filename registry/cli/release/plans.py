@@ -120,8 +120,16 @@ def print_stopped(outcome: ReleaseOutcomeObject) -> None:
             f"behind the repository, until its files are reverted or applied: {names_text(behind)}"
         )
     sys.stdout.flush()
-    for line in _grouped(stopped.items()):
-        print(f"Error! Stopped for {screen.plain(line)}", file=sys.stderr)
+    for is_paused, label in ((False, "Error! Stopped"), (True, "Waiting")):
+        own = (each for each in outcome.stopped if each.paused == is_paused)
+        for line in _grouped((each.application, each.reason) for each in own):
+            print(f"{label} for {screen.plain(line)}", file=sys.stderr)
+    if waiting := [each.application for each in outcome.stopped if each.kind == "withdrawn"]:
+        print(screen.plain(resume_text(waiting)), file=sys.stderr)
+
+
+def resume_text(apps: list[str]) -> str:
+    return f"To release the newest files, run `registry release resume {' '.join(apps)}`."
 
 
 def _grouped(remarks: Iterable[tuple[str, str]]) -> list[str]:

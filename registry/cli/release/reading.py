@@ -25,8 +25,8 @@ from registry.cli.output import print_json
 from registry.cli.release.commits import print_heads
 from registry.cli.release.directory import write_directory
 from registry.cli.release.outcomes import progress_text, summary_text
-from registry.cli.release.plans import names_text, print_difference, value_text, warn
-from registry.cli.release.rollouts import put, release_number
+from registry.cli.release.plans import names_text, print_difference, resume_text, value_text, warn
+from registry.cli.release.rollouts import put, read_application, release_number
 from registry.cli.responses import Decoded, decode
 from registry.client import ApiError, key_path
 from registry.values.findings import Finding
@@ -251,8 +251,10 @@ def _remarks(app: ApplicationObject) -> list[str]:
     if rollout := app.rollout:
         state = "waiting for approval" if rollout.state == "waiting" else state_text(rollout)
         remarks.append(f"release {rollout.release} is {state}")
-    elif app.behind:
+    elif app.behind and not app.paused_by:
         remarks.append("behind its repository")
+    if app.paused_by:
+        remarks.append(f"files paused by {app.paused_by}")
     if app.unclaimed:
         remarks.append("no longer in its repository")
     if app.overrides:
@@ -281,6 +283,10 @@ def _print_application(call: Invocation, app: str) -> None:
         text = f"It is behind its repository: `registry release plan` shows what {app} lacks."
         screen.say(text, screen.YELLOW)
         _print_findings(call)
+    if (known := read_application(call, app)) and known.paused_by:
+        screen.say(
+            f"Its files are paused by {known.paused_by}. {resume_text([app])}", screen.YELLOW
+        )
     print_heads(call, app, found.repository)
     if found.instances:
         heading = (

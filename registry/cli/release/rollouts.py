@@ -39,13 +39,16 @@ def application_argument(call: Invocation, advice: str) -> str:
     name.
     """
     app = call.only_argument("APP")
-    if app.isdigit():
-        with fails_as("Error reading the applications"):
-            found = call.client.get("/v1/release/applications", {"app": app}).json()
-        if not any(each.known for each in decode(found, list[ApplicationObject])):
-            advice = advice.format(number=app)
-            raise CommandError(f"Name an application, not the release {app}: {advice}")
+    if app.isdigit() and not ((found := read_application(call, app)) and found.known):
+        advice = advice.format(number=app)
+        raise CommandError(f"Name an application, not the release {app}: {advice}")
     return app
+
+
+def read_application(call: Invocation, app: str) -> ApplicationObject | None:
+    with fails_as("Error reading the applications"):
+        found = call.client.get("/v1/release/applications", {"app": app}).json()
+    return next(iter(decode(found, list[ApplicationObject])), None)
 
 
 def put(call: Invocation, failure: str, path: str, *parameters: Any, **options: Any) -> Response:
@@ -143,14 +146,12 @@ def pause(call: Invocation) -> None:
     _steer(call, "pause", "The rollout of {app} is paused until `registry release resume {app}`.")
 
 
-@command("release resume [options] APP", REASON, flags_anywhere=True)
-def resume(call: Invocation) -> None:
-    """Continues a paused rollout."""
-    _steer(call, "resume", "The rollout of {app} continues.")
-
-
 def _steer(call: Invocation, action: str, result: str) -> None:
     app = application_argument(call, "`registry release status` lists the unfinished rollouts")
+    steer(call, app, action, result)
+
+
+def steer(call: Invocation, app: str, action: str, result: str) -> None:
     path = key_path(f"/v1/release/{action}", app)
     put(call, f"{action} the rollout", path, {"reason": call["m"] or None})
     screen.say(result.format(app=app))

@@ -119,7 +119,10 @@ class AgentSite(Site):
         terms = {name: f"{time_s / self.speed}s" for name, time_s in times.items()}
         how: dict[str, Any] = {"Rollout": {"Steps": steps, **terms}} if steps else {"Now": True}
         agent = self._cluster.victim()
-        return await self._put(agent, "release/apply", Repository=APP, Files=files, **how)
+        reply = await self._put(agent, "release/apply", Repository=APP, Files=files, **how)
+        if not steps and reply.status == 200 and reply.json()["Stopped"]:  # they are paused
+            return await self._put(agent, "release/apply", Resume=APP, **how)
+        return reply
 
     async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
         reply = await self._apply(tags, steps)
@@ -130,7 +133,6 @@ class AgentSite(Site):
         return number
 
     async def amend(self, tags: Tags, steps: tuple[str, ...]) -> None:
-        """The servers refuse it if the changes have been rolled back."""
         if (await self._last()).get("State") == "running":
             await self._apply(tags, steps, edition=round(self.now_s))
 

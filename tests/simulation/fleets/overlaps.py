@@ -53,12 +53,14 @@ class _Week:
         self._cluster = cluster
         self._rng = cluster.scheduler.rng("overlaps")
         self._tags = itertools.count(1)
-        self._files = {"file": 0, "staging": 0}
+        self._files = {"file": 0, "staging": 0, "banner": 0}
         self._fatal: set[int] = set()
         self._changes: list[_Change] = []  # of this day
         self._lost: set[int] = set()  # the secrets from which a program has gone back today
         self._taken_back: set[int] = set()  # the tags of files that no program may get again
         self._accepted = 0  # the tag of the last files that were not stopped
+        self._harmed: set[str] | None = None  # the programs that got a value that nobody reverts
+        self._stays_down = False  # whether these programs never recover
         size = self._rng.choice((1, 2, 2, 3, 5))
         self._got: dict[str, dict[str, int]] = {f"p{number}": {} for number in range(size)}
 
@@ -82,6 +84,8 @@ class _Week:
             self._lost.clear()
             self._taken_back.clear()
             await self._revert()
+        await self._push_without_approval()
+        await self._push_on_a_fatal_value()
 
     # Programs
 
@@ -110,13 +114,17 @@ class _Week:
             index = int(reply.headers[b"x-consul-index"])
             self._note_answer(name, {key: int(tag) for key, tag in reply.json().items()})
             verb = "pass" if self._fatal.isdisjoint(self._got[name].values()) else "fail"
+            if self._harmed is not None and verb == "fail":
+                self._harmed.add(name)
+            if self._stays_down and name in (self._harmed or ()):
+                verb = "fail"
             await self._put(f"agent/check/{verb}/service:{name}")
 
     def _note_answer(self, name: str, new: dict[str, int]) -> None:
         old = self._got[name]
         self._got[name] = new
         self._lost.update(old[each] for each in _SECRETS if new.get(each, 0) < old.get(each, 0))
-        if new["file"] in self._taken_back:
+        if new["file"] in self._taken_back and self._harmed is None:
             self._fail("files returned", f"tag {new['file']} had been taken back")
         if old.get("file") in self._fatal and new["file"] < old["file"]:
             self._taken_back.add(old["file"])
@@ -135,7 +143,7 @@ class _Week:
         self._files[kind] = tag
         files = {
             "registry.yaml": _MANIFEST,
-            f"{_APP}/prod.yaml": f"file: {self._files['file']}",
+            f"{_APP}/prod.yaml": f"file: {self._files['file']}\nbanner: {self._files['banner']}",
             f"{_APP}/staging.yaml": f"file: {self._files['staging']}",
         }
         return {"Files": files}
@@ -160,7 +168,38 @@ class _Week:
     async def _revert(self) -> None:
         """Take what went back out of the team's files."""
         staging = await self._cluster.read(f"/v1/appconfig/{_APP}?profile=staging")
-        self._files = {"file": self._got["p0"]["file"], "staging": staging.json()["file"]}
+        self._files |= {kind: self._got["p0"][kind] for kind in ("file", "banner")}
+        if (await self._push("staging", staging.json()["file"]))["Stopped"]:
+            self._fail("change refused", "a revert waits")
+
+    async def _push(self, kind: str, tag: int) -> Any:
+        return (await self._put("release/apply", **self._body(kind, tag))).json()
+
+    async def _expect_file(self, tag: int) -> None:
+        await self._cluster.within(300, "endless rollout", self._unfinished)
+        if self._got["p0"]["file"] != tag:
+            self._fail("good release lost", f"wanted tag {tag}")
+
+    async def _push_without_approval(self) -> None:
+        """Files that wait for approval change neither a program nor the running rollout."""
+        await self._push("file", tag := next(self._tags))
+        await asyncio.sleep(self._rng.uniform(0, 3 * _BAKE_S))
+        self._taken_back.add(unapproved := next(self._tags))
+        policy = {"registry.yaml": "layout: folders\nrollout: {approval: true}"}
+        await self._put("release/apply", Files=self._body("file", unapproved)["Files"] | policy)
+        await self._expect_file(tag)
+
+    async def _push_on_a_fatal_value(self) -> None:
+        """Ten further changes of the same files harm no further program."""
+        self._harmed = set()
+        self._stays_down = self._rng.random() < 0.5
+        self._fatal.add(tag := next(self._tags))
+        self._files["file"] = tag
+        for _ in range(11):
+            await self._push("banner", next(self._tags))
+            await asyncio.sleep(self._rng.uniform(0, 2 * _BAKE_S))
+        if len(self._harmed) != 1:
+            self._fail("first step", f"tag {tag} has harmed {sorted(self._harmed)}")
 
     async def _unfinished(self) -> str:
         releases = (await self._cluster.read(f"/v1/release/list?app={_APP}")).json()
@@ -202,6 +241,14 @@ class _Week:
             if reply.status != 200 or not reply.json()["Stopped"]:
                 self._fail("files returned", f"tag {tag} was not stopped: {reply}")
         self._cluster.note("files kept back")
+        if not any(each.tag in self._fatal for each in self._changes):  # so a person did it
+            if not (await self._push("banner", next(self._tags)))["Stopped"]:
+                self._fail("files returned", f"tag {tag} came with another value")
+            if self._rng.random() < 0.5:
+                self._taken_back.remove(tag)
+                await self._put("release/apply", Resume=_APP)
+                await self._expect_file(tag)
+                self._cluster.note("files resumed")
 
     def _verify_result(self) -> None:
         """No fatal value stays, and a day without a mistake loses no change."""

@@ -70,7 +70,7 @@ class Releases(Workload):
 
     async def _release(self) -> None:
         tag = next(self.numbers)
-        await self.apply(tag, Files=files(tag), Retry=True)
+        await self.apply(tag, Files=files(tag))
 
     async def _roll_back(self) -> None:
         if self._tags:
@@ -79,11 +79,14 @@ class Releases(Workload):
 
     async def apply(self, tag: int, **fields: object) -> int:
         """Return the number of the new release, or 0."""
-        body = json.dumps({"Message": str(tag), **fields})
+        body = json.dumps({"Commit": str(tag), **fields})
         reply = await self.cluster.http(self.cluster.victim(), "PUT", "/v1/release/apply", body)
         if reply.status == 200 and (release := reply.json())["Number"]:
             self.cluster.note("releases acknowledged")
             self._name(release["Number"], tag, "the answer to a release")
+            if release["Stopped"]:  # a rollback has paused the files
+                resume = json.dumps({"Resume": "shop"})
+                await self.cluster.http(self.cluster.victim(), "PUT", "/v1/release/apply", resume)
             return int(release["Number"])
         return 0
 
@@ -144,10 +147,10 @@ class Releases(Workload):
             return
         stored = await self.stored()
         for release in stored:
-            self._name(release["Number"], int(release["Message"]), "the list of releases")
+            self._name(release["Number"], int(release["Commit"]), "the list of releases")
         if lost := self._tags.keys() - {release["Number"] for release in stored}:
             self.cluster.fail("lost release", f"answers have named {sorted(lost)}")
-        if newest := next((each["Number"] for each in stored), 0):
+        if newest := next((each["Number"] for each in stored if each["Applications"]), 0):
             for agent in self.cluster.agents:
                 await self.cluster.within(90, "old release", partial(self._lag, agent, newest))
 

@@ -23,6 +23,10 @@ def rollback(app: str = "web", to: int = 0) -> dict[str, Any]:
     return {"Rollback": {"Application": app, "To": to}}
 
 
+def resume(app: str = "web") -> dict[str, Any]:
+    return {"Resume": app}
+
+
 async def read(agent: Guarded, app: str, profile: str = "", token: str = ROOT) -> Any:
     return await agent.ok(f"GET appconfig/{app}?profile={profile}", token)
 

@@ -338,7 +338,7 @@ _RELEASES = [
         AccessRow(_APPLY, _OWNER, body)
         for body in (
             {**canaries.RELEASE, "Files": {"<app>/default.yaml": "a: 2"}},
-            {**canaries.RELEASE, "Only": ["<app>"], "Retry": True},
+            {**canaries.RELEASE, "Only": ["<app>"]},
             {"Set": [canaries.OVERRIDE], "Now": True},
             {"Set": [canaries.PASSWORD], "Now": True},
         )

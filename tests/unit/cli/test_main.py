@@ -51,7 +51,7 @@ CLIENT_FLAGS = {
     "tls-server-name",
 }  # fmt: skip
 TERMS = "bake grace now steps timeout"
-OF_DIRECTORY = f"app format prune repository retry take-over {TERMS}"
+OF_DIRECTORY = f"app format prune repository take-over {TERMS}"
 SIDECAR_FLAGS = (
     "address cache cache-dir check command-timeout file flat format health health-interval "
     "instance mode node out port profile register reload settle wait"
@@ -214,7 +214,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release promote": ("m", SERVER_FLAGS),
     "release purge": ("m", SERVER_FLAGS),
     "release remove": ("format m", SERVER_FLAGS),
-    "release resume": ("m", SERVER_FLAGS),
+    "release resume": ("detach m", SERVER_FLAGS),
     "release rollback": ("format m now to", SERVER_FLAGS),
     "release set": (f"format m profile secret json detach {TERMS}", SERVER_FLAGS),
     "release show": ("app format", SERVER_FLAGS),

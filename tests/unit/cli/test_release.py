@@ -308,7 +308,7 @@ def test_a_shared_change_of_many_applications_is_told_once(registry: RunCommand)
         )
     assert "many07" not in registry("release", "status").out
     registry("release", "rollback", "many07")
-    assert re.search(r"many07 .* behind its repository", registry("release", "status").out)
+    assert re.search(r"many07 .* files paused by a rollback", registry("release", "status").out)
     registry("release", "remove", Path.cwd().name)
 
 
@@ -387,7 +387,7 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert (idle.status, "Nothing was rolled back" in idle.err) == (1, True)
     assert registry("release", "rollback", "shop").status == 0
     repeated = registry("release", "apply", "config", "-m=again")
-    assert (repeated.status, "-retry" in repeated.err) == (3, True)
+    assert (repeated.status, "release resume shop`" in repeated.err) == (4, True)
     assert json.loads(registry("appconfig", "render", "shop").out) == {"pool": 5}
     listed = registry("release", "list", "-app=shop").out.splitlines()
     assert listed[1].endswith("Roll back shop")
@@ -475,9 +475,10 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
     )
     assert "taken back" in registry("release", "list", "-app=tried").out.splitlines()[1]
 
+    apply(2)  # the revert ends the pause
     apply(4, "-now")
     assert registry("appconfig", "render", "tried", "-instance=tried", "-report").status == 0
-    assert reported() == first + 3
+    assert reported() == first + 4
 
 
 def test_a_release_that_nobody_tries_is_no_success(registry: RunCommand) -> None:

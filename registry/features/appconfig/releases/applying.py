@@ -36,6 +36,7 @@ from registry.features.appconfig.store.current import (
     current_of,
     delete_current,
     put_current,
+    put_pause,
 )
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import Stored, discard, retain
@@ -93,7 +94,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     freed: tuple[str, ...] = ()
     ended: tuple[str, ...] = ()  # the applications whose unfinished rollout is aborted
     rollouts: tuple[Rollout, ...] = ()
-    # (application, release) of each rolled-back rollout whose changes are no longer refused.
+    # (application, release) of each rollout that loses its `changes`. Only old entries have it.
     repeated: tuple[tuple[str, int], ...] = ()
 
     objects: dict[str, Stored] = {}  # the files, documents and revisions not stored yet, by id
@@ -109,6 +110,8 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     dequeued: Annotated[int, Since(2)] = 0
     #: Whether files are applied by hand over a followed branch, whose commit they then overtake.
     is_by_hand: Annotated[bool, Since(2)] = False
+    #: Application -> its new `Current.paused_by`.
+    pauses: Annotated[dict[str, str], Since(3)] = {}
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -161,6 +164,8 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
             if (withdrawn := get_rollout(tx, app, repeated)) is not None:
                 put_rollout(tx, replace(withdrawn, changes=()))
         _begin_rollouts(tx, prepared, number or prepared.dequeued)
+        for app, paused_by in prepared.pauses.items():
+            put_pause(tx, app, paused_by)
         if number or prepared.continuations:
             make_room(tx)
         return Outcome(number)

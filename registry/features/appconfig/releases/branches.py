@@ -14,9 +14,11 @@ from registry.features.appconfig.store.commits import (
     last_commits,
     put_commit,
 )
+from registry.features.appconfig.store.current import PAUSE_LEVEL
 from registry.features.appconfig.store.releases import Release
 from registry.features.appconfig.store.rights import ROOT, folder_of
 from registry.state.base import Command, Event, Transaction
+from registry.state.level import state_level
 from registry.storage.store import Reader
 
 #: Recording a commit needs write on all keys with this prefix. The keys need not exist.
@@ -29,6 +31,10 @@ _ENTRIES_MAX: Final = 10
 _REASON_MAX: Final = 256
 
 BY_HAND: Final = "files that were applied by hand, and they stay until the next commit"
+#: Ends the reason why files wait. It names no application, so that equal reasons are grouped.
+RESUME: Final = "`registry release resume`"
+#: Begins the warning that a value of a commit has no effect. `apply` depends on both texts.
+HIDDEN_VALUE: Final = "an override hides the new value of"
 
 
 class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True):
@@ -59,8 +65,25 @@ class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True
         forget_commits(tx, new.repository, kept=COMMITS_KEPT)
         if new.refusal:
             _note(tx, new, "refused", new.refusal, ())
-        for stop in new.stops[:_ENTRIES_MAX]:
+        stops = new.stops
+        if state_level(tx) >= PAUSE_LEVEL:
+            _note_waiting(tx, new)
+            stops = tuple(each for each in stops if not each.reason.endswith(RESUME))
+            for warning in (each for each in new.warnings if each.startswith(HIDDEN_VALUE)):
+                _note(tx, new, "overridden", warning, ())
+        for stop in stops[:_ENTRIES_MAX]:
             _note(tx, new, "stopped", stop.reason, stop.applications)
+
+
+def _note_waiting(tx: Transaction, commit: Commit) -> None:
+    """Make one entry, with one command, for all applications whose files wait for `resume`."""
+    causes = [it.reason.rpartition(": ")[0] for it in commit.stops if it.reason.endswith(RESUME)]
+    if causes:
+        remedy = f". To release it, run `registry release resume {' '.join(commit.repeating)}`"
+        if len(remedy) > _REASON_MAX * 3 // 4:
+            remedy = ". `registry release status` shows the command that releases it"
+        reason = shortened("; ".join(causes), _REASON_MAX - len(remedy)) + remedy
+        _note(tx, commit, "held", reason, commit.repeating)
 
 
 def is_by_plugin(release: Release) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from functools import partial
+from typing import Annotated
 
 import msgspec
 
@@ -15,9 +16,10 @@ from registry.acl.permissions import Permissions
 from registry.api_objects.commits import CommitObject, CommitStandingObject, CommitState
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.content import Content
-from registry.features.appconfig.files.tree import ANY, Tree
+from registry.features.appconfig.files.tree import ANY
 from registry.features.appconfig.releases.branches import BY_HAND, is_by_plugin
 from registry.features.appconfig.releases.claims import named_in
+from registry.features.appconfig.releases.newest import directory_of, newest_files
 from registry.features.appconfig.rollouts import storage
 from registry.features.appconfig.rollouts.queries import may_read_instance
 from registry.features.appconfig.rollouts.records import Instance, Rollout
@@ -36,6 +38,7 @@ from registry.features.appconfig.store.rights import (
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
 from registry.storage.store import Reader
+from registry.values.fields.levels import Since
 
 
 class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_only=True):
@@ -133,17 +136,10 @@ def _result(
     return CommitObject(row.repository, commit_id, author, shown, has_more, warnings)
 
 
-def _tree_of(reader: Reader, commit: Commit) -> Tree:
-    """Return the commit's directory, which is empty if it is no longer stored."""
-    repository = get_repository(reader, commit.repository)
-    holder = repository if repository.head == commit.head else get_release(reader, commit.head)
-    return get_tree(reader, holder.tree if holder else "")
-
-
 def _standings(reader: Reader, commit: Commit) -> Iterator[CommitStandingObject]:
     repository = get_repository(reader, commit.repository)
     claims = held_claims(reader, repository)
-    tree = _tree_of(reader, commit)
+    tree = directory_of(reader, commit.repository, commit.head)
     if not (tree.files and claims):
         yield CommitStandingObject("", CommitState.OVERTAKEN, "other files have replaced it")
         return
@@ -158,9 +154,11 @@ def _standings(reader: Reader, commit: Commit) -> Iterator[CommitStandingObject]
         if not is_own or (wanted.approval and not current.has_row and app not in stops):
             continue
         standing = _standing(reader, commit, current, wanted)
-        if standing is None and (app in stops or wanted.errors):
-            state = CommitState.TAKEN_BACK if app in repeating else CommitState.STOPPED
-            standing = CommitStandingObject(app, state, stops.get(app) or wanted.errors[0])
+        if standing is None and app in repeating:
+            standing = _kept_back(reader, commit, current, wanted, stops.get(app, ""))
+        elif standing is None and (app in stops or wanted.errors):
+            reason = stops.get(app) or wanted.errors[0]
+            standing = CommitStandingObject(app, CommitState.STOPPED, reason)
         standing = standing or _why_not_served(reader, commit, current, wanted)
         if current.has_row or standing.state is not CommitState.SERVED:
             yield standing
@@ -198,11 +196,27 @@ def _standing(
         if each.state.is_unfinished and brings_files and _files(reader, each) == wanted:
             if each.is_queued and each.state is State.RUNNING:
                 reason = f"it waits for the rollout of release {pending.number}" if pending else ""
-                return CommitStandingObject(app, CommitState.QUEUED, reason, each.number)
+                return CommitStandingObject(
+                    app, CommitState.QUEUED, each.held or reason, each.number
+                )
             state = CommitState.PAUSED if each.is_paused else CommitState.RUNNING
             state = CommitState.WAITING if each.state is State.WAITING else state
             return CommitStandingObject(app, state, "", each.number)
     return _served(reader, commit, current, wanted) if is_current else None
+
+
+def _kept_back(
+    reader: Reader, commit: Commit, current: Current, wanted: Content, reason: str
+) -> CommitStandingObject | None:
+    """Return the standing of files that had to wait for `resume`; None if they have been tried."""
+    app = current.app
+    later = (each for each in storage.rollouts_of(reader, app) if each.files_number >= commit.head)
+    if any(_files(reader, each) == wanted for each in later):
+        return None
+    if (newest := newest_files(current, reader)).content != wanted:
+        return _overtaken(reader, app, newest.number)
+    state = CommitState.PAUSED if current.paused_by else CommitState.TAKEN_BACK
+    return CommitStandingObject(app, state, reason)
 
 
 def _keeps_older_files(reader: Reader, rollout: Rollout, commit: Commit, wanted: Content) -> bool:
@@ -276,6 +290,7 @@ class ReleaseOrigin(msgspec.Struct, frozen=True):
     undoes: int = 0
     failing: tuple[Instance, ...] = ()
     overrides: tuple[tuple[int, str], ...] = ()
+    source: Annotated[str, Since(3)] = ""
 
 
 class GetReleaseOrigin(
@@ -294,6 +309,9 @@ class GetReleaseOrigin(
         validate_reader(permissions, folder_of(self.app))
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, ReleaseOrigin]:
+        own = get_release(reader, self.number)
+        if own and not self.app and releases.may_see(permissions, own):
+            return 0, ReleaseOrigin(own.commit, own.commit_author)
         if (rollout := storage.get_rollout(reader, self.app, self.number)) is None:
             return 0, ReleaseOrigin()
         former = storage.get_rollout(reader, self.app, rollout.former)
@@ -307,9 +325,17 @@ class GetReleaseOrigin(
         edits = () if rollout.rollback_of else rollout.edits
         overrides = {(each.number, name) for each in edits for _, name in each.targets}
         return 0, ReleaseOrigin(
+            source=_source_of(own) if own else "",
             overrides=tuple(sorted(overrides)),
             commit=release.commit if release and changes_files else "",
             commit_author=release.commit_author if release and changes_files else "",
             undoes=rollout.former if rollout.rollback_of else 0,
             failing=tuple(each for each in failing if may_read_instance(permissions, each)),
         )
+
+
+def _source_of(release: releases.Release) -> str:
+    if release.commit or not (release.author and is_by_plugin(release)):
+        return ""
+    plugin = release.author.description.removeprefix("plugin:").partition(" ")[0]
+    return f"the plugin {plugin} ({release.message})"

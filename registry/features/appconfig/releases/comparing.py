@@ -5,8 +5,6 @@ The functions run in the sandbox, and only there import parsers.
 
 from __future__ import annotations
 
-import hashlib
-import heapq
 import zlib
 from collections.abc import Iterator
 from contextlib import suppress
@@ -35,8 +33,6 @@ ERRORS_MAX: Final = 10
 #: for one application; the configuration of any further set is assumed to have changed.
 REPORTED_MAX: Final = 64
 
-_FINGERPRINTS_MAX: Final = 32
-
 
 class Case(msgspec.Struct, frozen=True):
     """All that is needed to compare two revisions of an application."""
@@ -47,8 +43,7 @@ class Case(msgspec.Struct, frozen=True):
     objects: dict[str, bytes]  # the compressed documents and schemas of both revisions
     secrets: dict[str, str] = {}  # id -> plain value of each new secret, for schema validation
     reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
-    # The number of each rolled-back release -> the hashes of the changes that it made.
-    withdrawn: dict[int, tuple[int, ...]] = {}
+    withdrawn: dict[int, tuple[int, ...]] = {}  # unused, but earlier versions send it
 
 
 class Comparison(msgspec.Struct):
@@ -63,11 +58,6 @@ class Comparison(msgspec.Struct):
     hidden: dict[str, bytes | None] = {}
     changed: list[Profiles] = []
     unchanged: list[Profiles] = []
-    #: Hashes of some of the release's changes, and of the reverse changes. They are stored to
-    #: detect a later release that repeats changes which were rolled back.
-    fingerprints: tuple[int, ...] = ()
-    undone: tuple[int, ...] = ()
-    repeated: list[int] = []  # the rolled-back releases whose changes this release repeats
 
 
 def needed_objects(*revisions: Revision) -> set[str]:
@@ -187,18 +177,12 @@ def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
     return [(name,) if name else () for name in names]
 
 
-def compare(case: Case, room_bytes: int, hashes_files: bool = False) -> Comparison:
-    """Compare the old and new revision for each set of profiles. Return changes and new errors.
-
-    `hashes_files` hashes changed files without the overrides. It needs feature level 2, because an
-    older leader would not recognize these hashes.
-    """
+def compare(case: Case, room_bytes: int) -> Comparison:
+    """Compare the old and new revision for each set of profiles. Return changes and new errors."""
     merger = _Merger(case)
     found = Comparison(room_bytes)
     validated = _configurations(case.new)
     listed = dict.fromkeys((*validated, *_configurations(case.old), *_combinations(case)))
-    done = set[int]()
-    undone = set[int]()
     for profiles in listed | dict.fromkeys([(), *case.reported]):
         old = merger.result(case.old, profiles)
         new = merger.result(case.new, profiles)
@@ -207,8 +191,6 @@ def compare(case: Case, room_bytes: int, hashes_files: bool = False) -> Comparis
         if is_changed and (profiles in listed or len(profiles) > 1):
             _add_changes(found, case.app, profiles, old.configuration, new.configuration)
         if is_changed and profiles in listed:
-            done.update(_fingerprints(profiles, old, new))
-            undone.update(_fingerprints(profiles, new, old))
             before, after = (merger.files_alone(it, profiles) for it in (case.old, case.new))
             if after.is_empty and not before.is_empty:
                 found.emptied.append(f"profile {label_of(*profiles)}")
@@ -218,40 +200,7 @@ def compare(case: Case, room_bytes: int, hashes_files: bool = False) -> Comparis
     found.hidden = dict(_hidden_changes(merger, case))
     for texts in found.errors, found.override_errors, found.warnings:
         del texts[ERRORS_MAX:]
-    in_files = _file_fingerprints(merger, case, case.old, case.new) if hashes_files else {}
-    undone_in_files = _file_fingerprints(merger, case, case.new, case.old) if in_files else {}
-    found.fingerprints = _sample(case, in_files, done)
-    found.undone = _sample(case, undone_in_files, undone)
-    done.update(*in_files.values())
-    found.repeated = [number for number, own in case.withdrawn.items() if done.issuperset(own)]
     return found
-
-
-def _file_fingerprints(
-    merger: _Merger, case: Case, old: Revision, new: Revision
-) -> dict[Profiles, set[int]]:
-    """Hash what changes in the files alone, for each set of profiles in which anything does."""
-    if old.content == new.content:
-        return {}
-    single = (it for each in (old, new) for it in _configurations(Revision(each.content)))
-    found = {}
-    for profiles in {*single, *_combinations(case)}:
-        before = merger.files_alone(old, profiles)
-        after = merger.files_alone(new, profiles)
-        if before.identity != after.identity:
-            found[profiles] = set(_fingerprints(profiles, before, after))
-    return found
-
-
-def _sample(case: Case, in_files: dict[Profiles, set[int]], in_all: set[int]) -> tuple[int, ...]:
-    """Choose the hashes by which later files are recognized as a repetition.
-
-    Later files must have all of them. So overrides, and profiles that no instance uses, count only
-    if nothing else has changed.
-    """
-    used = [it for it in in_files if any(map(set(it).issubset, case.reported))]
-    hashes = {each for profiles in used or in_files for each in in_files[profiles]}
-    return tuple(heapq.nsmallest(_FINGERPRINTS_MAX, hashes or in_all))
 
 
 def _add_changes(
@@ -272,18 +221,6 @@ def _add_changes(
 
 def _shown(setting: Setting | None) -> bytes | None:
     return None if setting is None else b"" if setting.is_secret else setting.json
-
-
-def _fingerprints(profiles: Profiles, old: _Result, new: _Result) -> Iterator[int]:
-    """Yield a short hash of each changed setting's name and new value.
-
-    If no value has changed (only their order, for example), yield one hash of the configuration.
-    """
-    before = old.values()
-    after = new.values()
-    news = [(it, after.get(it)) for it in before | after if before.get(it) != after.get(it)]
-    for each in news or [("", new.configuration.digest)]:
-        yield int.from_bytes(hashlib.sha256(msgspec.msgpack.encode((profiles, each))).digest()[:4])
 
 
 def _add_problems(
@@ -353,18 +290,21 @@ def needs_approval(case: Case) -> bool:
     return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
 
 
-def shares_change(case: Case, other: Case) -> bool:
-    """Whether both cases change some setting to the same value."""
+def differs(case: Case) -> bool:
+    """Whether the files' values or the plain overrides differ for a reported set of profiles.
 
-    def hashes(each: Case) -> Iterator[int]:
-        merger = _Merger(each)
-        for profiles in {*_configurations(each.new), *each.reported}:
-            old = merger.result(each.old, profiles)
-            new = merger.result(each.new, profiles)
-            if old.identity != new.identity:
-                yield from _fingerprints(profiles, old, new)
+    Without reports, any profile counts.
+    """
+    merger = _Merger(case)
 
-    return not set(hashes(case)).isdisjoint(hashes(other))
+    def seen(revision: Revision, profiles: Profiles) -> object:
+        active = revision.content.positions(profiles)
+        plain = (it for it in revision.overrides if not it.secret and it.profile in active)
+        files = merger.files_alone(revision, profiles)
+        return files.identity, {each.target: each.value for each in plain}
+
+    possible = {(), *_configurations(case.old), *_configurations(case.new), *_combinations(case)}
+    return any(seen(case.old, each) != seen(case.new, each) for each in case.reported or possible)
 
 
 def without_contained(case: Case) -> Revision:

@@ -18,17 +18,20 @@ from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft
-from registry.features.appconfig.releases.judging import Judge, Repetition
+from registry.features.appconfig.releases.judging import Judge, KeptBack
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts import storage
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
-from registry.features.appconfig.rollouts.queueing import next_in_queue
+from registry.features.appconfig.rollouts.queueing import next_in_queue, queued_rollouts
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.store import releases
-from registry.features.appconfig.store.current import CURRENT
+from registry.features.appconfig.store.current import CURRENT, member_services
 from registry.features.appconfig.store.objects import get_revision
+from registry.features.appconfig.store.rights import name_of
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
+from registry.state.catalog.records import service_topic
+from registry.state.topics import Topic
 from registry.storage.store import Reader, Snapshot
 
 #: The pause between two searches for queued releases, each of which reads all applications.
@@ -42,21 +45,28 @@ _INVALID: Final = "it was no longer valid when its turn came: make it again to s
 async def run_queues(server: ServerParts) -> None:
     """Begin queued releases until cancelled."""
     machine = server.state.machine
+    topics = list[Topic]()
     while True:
-        with machine.topics.waiting((releases.TOPIC, storage.TOPIC)) as changed:
-            due = await read_on_snapshot(machine.snapshot(), _due_applications)
+        with machine.topics.waiting((releases.TOPIC, storage.TOPIC, *topics)) as changed:
+            due, health = await read_on_snapshot(machine.snapshot(), _due_applications)
             for app in due:
                 with closing(machine.snapshot()) as snapshot:
                     prepared = await _prepare(server, app, snapshot)
                 if prepared is not None:
                     await server.state.propose(ApplyRelease(prepared=prepared))
-            if not due:
+            if not due and health == topics:
                 await changed.event.wait()
+            topics = health
         await asyncio.sleep(_REST_S)
 
 
-def _due_applications(reader: Reader) -> list[str]:
-    return [it.app for it in CURRENT.scan(reader) if it.queue and next_in_queue(reader, it.app)]
+def _due_applications(reader: Reader) -> tuple[list[str], list[Topic]]:
+    """Also return the topics of the services for whose recovery some files wait."""
+    rows = [each for each in CURRENT.scan(reader) if each.queue]
+    held = (it for it in rows if any(each.held for each in queued_rollouts(reader, it.app)))
+    services = sorted({name for each in held for name in member_services(reader, each)})
+    due = [each.app for each in rows if next_in_queue(reader, each.app)]
+    return due, list(map(service_topic, services))
 
 
 async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepared | None:
@@ -71,7 +81,7 @@ async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepare
         prepared = await attempt.read(attempt.draft.prepared)
     except (InvalidInput, OverLimit) as error:
         # Any other text may quote a value, so it is not stored.
-        reason = str(error) if isinstance(error, Repetition) else _INVALID
+        reason = str(error) if isinstance(error, KeptBack) else _INVALID
         ended = replace(queued, state=State.ABORTED, reason=reason, is_queued=False)
         prepared = Prepared(expected={app: draft.current.modify_index}, rollouts=(ended,))
     return replace(prepared, makes_release=False, dequeued=queued.number)
@@ -84,6 +94,8 @@ def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:
         is_immediate=queued.is_immediate,
         terms=replace(queued.terms, services=()),
     )
+    if (release := releases.get_release(reader, queued.number)) and release.author:
+        attempt.caller = name_of(reader, release.author.accessor_id)
     draft = attempt.load(queued.app, reader)
     draft.queue.remove(queued)
     (draft.edit,) = queued.edits

@@ -22,8 +22,15 @@ from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.rollouts.fleet import profiles_in_use
+from registry.features.appconfig.rollouts.setbacks import last_setback, trials_in
 from registry.features.appconfig.store.commits import last_commit
-from registry.features.appconfig.store.current import Current, current_of, known_applications
+from registry.features.appconfig.store.current import (
+    Current,
+    current_of,
+    known_applications,
+    member_services,
+)
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import (
     SECRET,
@@ -75,6 +82,7 @@ class Attempt:
     draft: Draft = field(default_factory=Draft)
     plan: Plan = field(default_factory=Plan)
     sender: str = ""  # such as "plugin:git"
+    caller: str = ""  # the name that a pause shows, if the token has one
     dequeued: int = 0  # the number of the queued release that the leader plans afresh
 
     async def read(self, read: Callable[..., T], *args: Any) -> T:
@@ -96,6 +104,28 @@ class Attempt:
         for each in claims:
             validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
         self.validate_right(claims)
+
+    async def differs(self, draft: AppDraft, old: Revision, new: Revision) -> bool:
+        """Whether two revisions differ for the profiles that the application's instances use."""
+        if old == new or old.content.errors or new.content.errors:
+            return old != new
+
+        def case(reader: Reader) -> comparing.Case:
+            used = profiles_in_use(draft.app, member_services(reader, draft.current), reader)
+            if used:  # bad files may have made the only instance of a profile deregister
+                tried = (it.instance for it in trials_in(last_setback(draft.app, reader), reader))
+                used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
+            reported = used if len(used) <= comparing.REPORTED_MAX else []
+            return replace(self.draft.case(draft.app, old, new, reader), reported=reported)
+
+        return await in_sandbox(self.team, comparing.differs, await self.read(case))
+
+    def validate_rollback_right(self, app: str) -> None:
+        """Raise unless the token may roll this application back, and name it in the plan."""
+        validate_name(app)
+        if not (self.is_dry_run and may_read_folder(self.permissions, app)):
+            validate_rollback(self.permissions, app)
+        self.plan.claims = [app]
 
     def load(self, app: str, reader: Reader) -> AppDraft:
         is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)
@@ -279,7 +309,7 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
             draft.row = None  # store no empty revision, so that readers see the file's error
     # The earlier permission check covered the repository's claims, which may not include this
     # application.
-    if draft.new is not None or (draft.queue and draft.edit.has_files):
+    if draft.new is not None or ((draft.queue or draft.current.paused_by) and draft.edit.has_files):
         attempt.validate_stored_right([draft.app])
 
 
@@ -321,7 +351,7 @@ def validate_repository(name: str) -> None:
 # Rollbacks
 
 
-def draft_rollback(attempt: Attempt, reader: Reader) -> None:
+async def draft_rollback(attempt: Attempt) -> None:
     """Draft a rollback.
 
     It keeps the current approval policy, and also the current secrets, since the old secrets may
@@ -329,11 +359,8 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     """
     app = attempt.proposal.rollback
     number = attempt.proposal.rollback_to
-    validate_name(app)
-    if not (attempt.is_dry_run and may_read_folder(attempt.permissions, app)):
-        validate_rollback(attempt.permissions, app)
-    attempt.plan.claims = [app]
-    draft = attempt.load(app, reader)
+    attempt.validate_rollback_right(app)
+    draft = await attempt.read(attempt.load, app)
     current = draft.current
     old = draft.old
     draft.ends_pending = draft.pending is not None
@@ -347,9 +374,12 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     )
     if number == current.number > 0 or (ends_change and not number):
         return
-    target = rollback_target(reader, current, number)
+    before = await attempt.read(served_before, current, None)
+    while before and not await attempt.differs(draft, old, before.revision):
+        before = await attempt.read(served_before, current, before)
+    target = await attempt.read(lambda reader: rollback_target(reader, current, number, before))
     if not current.is_known:
-        _validate_own_file(reader, current, target.number)
+        await attempt.read(_validate_own_file, current, target.number)
     plain = {each.target: each for each in target.revision.overrides if not each.secret}
     secrets = {each.target: each for each in old.overrides if each.secret}
     content = replace(target.revision.content, approval=old.content.approval)
@@ -357,13 +387,12 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     undone.update(Edit.between(old, draft.new).plain)
     undone.difference_update(target for each in unfinished for target in each.secrets)
     draft.edit = Edit(has_files=True, plain=tuple(sorted(undone)))
-    before = served_before(reader, current) if number else target
     draft.needs_approval = before is None or before.number != target.number
     draft.rollback_of = target.rollback_of or target.number
     draft.files_number = target.files_number
 
 
-def _validate_own_file(reader: Reader, current: Current, number: int) -> None:
+def _validate_own_file(current: Current, number: int, reader: Reader) -> None:
     """Raise `NotFound` if no file is named after the application, which suggests a typo.
 
     A Spring repository serves its shared files under any name.

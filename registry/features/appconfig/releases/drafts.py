@@ -35,6 +35,7 @@ from registry.features.appconfig.store.objects import (
     is_stored,
     packed_object,
 )
+from registry.features.appconfig.store.releases import Release
 from registry.features.appconfig.store.repositories import Repository
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.secrets import SECRETS_MAX
@@ -82,8 +83,7 @@ class AppDraft(msgspec.Struct):
     # The outcome, which `judging.Judge` fills in
     rollout: Rollout | None = None  # the new rollout
     ends_pending: bool = False
-    #: The numbers of the rolled-back releases whose changes this release repeats or reverts.
-    repeated: list[int] = msgspec.field(default_factory=list)
+    paused_by: str | None = None  # the new `Current.paused_by`, if it changes
     overrules_queue: bool = False
     sets_aside: bool = False  # whether `pending` goes on waiting for approval, in the queue
     remainder: Remainder | None = None
@@ -148,6 +148,7 @@ class Draft:
     #: The values of new secrets, by id.
     secrets: dict[str, str] = field(default_factory=dict, repr=False)
     is_by_hand: bool = False  # whether these are files for a repository that a plugin follows
+    source: Release | None = None  # for `resume`: the release that has stored the files
 
     @property
     def base(self) -> str:
@@ -155,6 +156,7 @@ class Draft:
         concerned = (each.current for each in self.apps.values() if each.new is not None)
         numbers = [(each.app, each.number, each.rollout, *each.queue) for each in concerned]
         head = self.repository.head if self.repository and self.tree else 0
+        head = self.source.number if self.source else head
         return hashlib.sha256(repr((head, numbers)).encode()).hexdigest()[:16]
 
     @property
@@ -169,7 +171,10 @@ class Draft:
     @property
     def has_changes(self) -> bool:
         return self.makes_release or any(
-            each.ends_pending or each.overrules_queue or each.remainder
+            each.ends_pending
+            or each.overrules_queue
+            or each.remainder
+            or each.paused_by is not None
             for each in self.apps.values()
         )
 
@@ -220,7 +225,7 @@ class Draft:
             freed=tuple(each.app for each in apps if each.current.has_row and not each.row),
             ended=tuple(each.app for each in apps if each.ends_pending),
             rollouts=tuple(rollouts),
-            repeated=tuple((each.app, number) for each in apps for number in each.repeated),
+            pauses={it.app: it.paused_by for it in apps if it.paused_by is not None},
             objects=new,
             size_bytes=sum(sizes),
             overruled={each.app: each.edit for each in apps if each.overrules_queue},

@@ -177,7 +177,8 @@ async def apply(request: ApiRequest) -> ReleaseOutcomeObject:
     """Release the files of a repository, set overrides, roll back, or remove a repository.
 
     Files need write on all that their repository claims. With `Only`, and for overrides, write on
-    all of `config/APP/` is enough. A rollback needs only write on `config/APP/rollback`.
+    all of `config/APP/` is enough. `Rollback` and `Resume` need only write on
+    `config/APP/rollback`.
 
     Each application is validated separately, so the status is 200 even if some are `Stopped`. It is
     409 if `Base` is not that of a current plan, or if another repository has one of the

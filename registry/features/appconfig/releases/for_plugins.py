@@ -20,7 +20,12 @@ from registry.agent.api.actor import Actor
 from registry.errors import CommandRefused, InvalidInput
 from registry.features.appconfig.files.content import MANIFEST, validate_name
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease
-from registry.features.appconfig.releases.branches import RECORDER_PREFIX, RecordCommit, shortened
+from registry.features.appconfig.releases.branches import (
+    HIDDEN_VALUE,
+    RECORDER_PREFIX,
+    RecordCommit,
+    shortened,
+)
 from registry.features.appconfig.releases.commit_results import GetReleaseOrigin, ReleaseOrigin
 from registry.features.appconfig.releases.drafting import validate_repository
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
@@ -47,6 +52,7 @@ from registry.plugin_api import (
 )
 from registry.runtime.background import in_background
 from registry.state.base import WriteOrigin
+from registry.values.text.quote import first_few
 
 T = TypeVar("T")
 
@@ -146,6 +152,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 commit=found.commit,
                 commit_author=found.commit_author,
                 undoes=found.undoes,
+                source=found.source,
                 overrides=found.overrides,
                 failing=tuple((each.node, each.id) for each in shown),
             )
@@ -185,7 +192,6 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 upload=await actor.run(partial(_packed, files, unreadable, sent)),
                 prunes=wanted.prune,
                 takes_over=wanted.take_over,
-                is_retry=wanted.retry,
                 lists_earlier_stops=True,
             )
             plan = (await planner.write(_command(wanted, proposal))).plan
@@ -215,9 +221,16 @@ class AgentReleases(msgspec.Struct, frozen=True):
             ),
             unclaimed=tuple(app for app in plan.unclaimed if may_read_folder(declared, app)),
             changed_files=tuple(each.path for each in plan.files if each.action),
-            warnings=tuple(plan.warnings),
+            warnings=(*_hidden_values(plan), *plan.warnings),
             head=plan.same_head or number,
         )
+
+
+def _hidden_values(plan: Plan) -> list[str]:
+    """Return a warning if overrides hide changes, because the files' author sees no plan."""
+    names = [f"{it.name} in {it.application}" for it in plan.overrides if it.action == "hides"]
+    text = f"{HIDDEN_VALUE} {first_few(names, _WARNINGS_MAX)}: see `registry release unset`"
+    return [text] if names else []
 
 
 def _commit(head: BranchHead, plugin: str) -> Commit:

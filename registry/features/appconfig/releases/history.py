@@ -12,7 +12,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from registry.errors import InvalidInput, NotFound
-from registry.features.appconfig.rollouts.storage import get_rollout, rollouts_of
+from registry.features.appconfig.rollouts.setbacks import FAILURES
+from registry.features.appconfig.rollouts.storage import get_rollout, last_rollout, rollouts_of
 from registry.features.appconfig.store.current import Current, revision_of
 from registry.features.appconfig.store.objects import get_revision, get_tree
 from registry.features.appconfig.store.releases import RELEASES, Release, get_release
@@ -69,13 +70,13 @@ def _restored(revision: Revision) -> object:
     return replace(revision.content, approval=()), plain
 
 
-def served_before(reader: Reader, current: Current) -> Earlier | None:
-    """Return the latest earlier release with different files or overrides.
+def served_before(current: Current, skipped: Earlier | None, reader: Reader) -> Earlier | None:
+    """Return the latest earlier release with different files or overrides, or one before `skipped`.
 
     After a rollback, the search continues before that rollback's target.
     """
-    own = get_rollout(reader, current.app, current.number)
-    until = (own.rollback_of if own and own.rollback_of else current.number) - 1
+    own = skipped or get_rollout(reader, current.app, current.number)
+    until = ((own.rollback_of or own.number) if own else current.number) - 1
     present = _restored(revision_of(reader, current))
     served = (each for each in _history(reader, current, until) if not each.is_withdrawn)
     return next((each for each in served if _restored(each.revision) != present), None)
@@ -90,16 +91,24 @@ def _changed_only_secrets(reader: Reader, current: Current) -> bool:
     return _restored(former) == _restored(revision_of(reader, current))
 
 
-def rollback_target(reader: Reader, current: Current, number: int) -> Earlier:
-    """Return the release to go back to; 0 means the previous. Raises `NotFound`, `InvalidInput`."""
+def rollback_target(
+    reader: Reader, current: Current, number: int, before: Earlier | None
+) -> Earlier:
+    """Return the release to go back to; 0 means `before`. Raises `NotFound`, `InvalidInput`."""
     app = current.app
     see = f"see `registry release list -app={current.app}`"
     if number:
         found = next(_history(reader, current, number), None)
         if found is None or found.number != number:
             raise NotFound(f"release {number} is not stored, or was never served to {app}: {see}")
-    elif (found := served_before(reader, current)) is None:
+    elif (found := before) is None:
         raise NotFound(f"{app} has no earlier release with other files or overrides: {see}")
+    elif (last := last_rollout(reader, app)) and last.state in FAILURES:
+        # Refuse: an operator who was paged for that failure would undo a good release.
+        raise InvalidInput(
+            f"release {last.number} has already been taken back, and {app} is on release "
+            f"{current.number}. To undo that release too, use -to={found.number}"
+        )
     elif _changed_only_secrets(reader, current):
         # Refuse: a user who wants to undo a wrong secret would roll back the files instead.
         raise InvalidInput(
@@ -107,8 +116,6 @@ def rollback_target(reader: Reader, current: Current, number: int) -> Earlier:
             f"rollback leaves alone: set them again, or use -to={found.number} to undo the last "
             "change of the files or overrides"
         )
-    if found.is_withdrawn:
-        raise NotFound(f"release {number} was rolled back: apply its files again, with -retry")
     if not found.revision.content.files:
         raise NotFound(f"release {found.number} has no files for {app}, or was purged: {see}")
     return found

@@ -22,15 +22,15 @@ from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft, drift
+from registry.features.appconfig.releases.newest import newest_files
 from registry.features.appconfig.releases.overlapping import coming_revisions, fit_in, overruled
+from registry.features.appconfig.releases.pausing import Obstacle, obstacle_to, update_pause
 from registry.features.appconfig.releases.proposals import PlannedApplication
 from registry.features.appconfig.rollouts.fleet import reported_profiles
 from registry.features.appconfig.rollouts.planning import Planned, plan_rollout
 from registry.features.appconfig.rollouts.queries import may_read_instance
 from registry.features.appconfig.rollouts.records import Instance, Rollout
-from registry.features.appconfig.rollouts.storage import rollouts_of
-from registry.features.appconfig.store.commits import last_commit
-from registry.features.appconfig.store.current import Current
+from registry.features.appconfig.rollouts.setbacks import last_setback
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.features.appconfig.store.rights import may_read_folder
@@ -42,11 +42,11 @@ from registry.storage.store import Reader
 _NAMED_MAX, _ERRORS_MAX = 5, 3
 
 _IMMEDIATE: Final = "it was asked for without a rollout"
-_REVERT_TWICE: Final = "wait until the revert is applied, and then revert the revert"
+_REMOVAL_WAITS: Final = "its removal needs approval: ask for it when its rollout has ended"
 
 
-class Repetition(InvalidInput):
-    """Queued files repeat changes that were rolled back while they waited."""
+class KeptBack(InvalidInput):
+    """Queued files have been paused, or have failed in another release, while they waited."""
 
 
 @dataclass(slots=True)
@@ -78,6 +78,8 @@ class Judge:
                 await self._judge_change(draft, draft.new)
             except OverLimit as error:
                 self._stop(draft, "invalid", [str(error)])
+                return
+        await update_pause(self.attempt, draft)
 
     async def _judge_no_change(self, draft: AppDraft) -> None:
         """The proposal asks for what is served. That may end unfinished releases."""
@@ -89,7 +91,6 @@ class Judge:
             self._describe_unfinished(replace(draft.pending, number=number), "ends")
         elif draft.overrules_queue:
             self._describe_unfinished(overruled(self.attempt, draft)[0], "ends")
-        draft.repeated = await self._forgotten(draft)
 
     def _queued_already(self, draft: AppDraft, reader: Reader) -> Rollout | None:
         """Return the queued release that makes the same change as the draft."""
@@ -99,14 +100,8 @@ class Judge:
         wanted = _values_of(draft.edit.repeat(draft.new, EMPTY))
         for each in (it for it in draft.queue if replace(it.edits[0], number=0) == draft.edit):
             if _values_of(draft.edit.repeat(get_revision(reader, each.revision), EMPTY)) == wanted:
-                return each
+                return None if each.held and proposal.resumed else each
         return None
-
-    async def _forgotten(self, draft: AppDraft) -> list[int]:
-        """Return the rolled-back releases to forget once the draft's files are accepted."""
-        if not (draft.can_overlap and self.attempt.proposal.upload and draft.edit.has_files):
-            return []
-        return await self.attempt.read(_forgettable, draft.current, self.attempt.sender)
 
     def _continues(self, draft: AppDraft) -> bool:
         """Whether an unfinished rollout is already bringing the revision that the draft wants."""
@@ -131,29 +126,53 @@ class Judge:
         case = await attempt.read(self._case, draft, new)
         is_shown = may_read_folder(attempt.permissions, draft.app)
         room_bytes = self.room_bytes if is_shown else 0
-        found = await in_sandbox(
-            attempt.team, comparing.compare, case, room_bytes, draft.can_overlap
-        )
+        found = await in_sandbox(attempt.team, comparing.compare, case, room_bytes)
         if is_shown:
             self._describe_values(draft, new, found)
         attempt.plan.has_more |= not is_shown
         if self._is_stopped(draft, found):
             return
+        obstacle = None
+        if has_files and not draft.is_removal:
+            obstacle = await obstacle_to(attempt, draft, new.content)
+        if obstacle and not obstacle.ends_by_itself:
+            await self._keep_back(draft, new, obstacle)
+            return
         planned = await self._plan(draft, case, found)
-        draft.rollout = planned.rollout
-        draft.repeated = sorted({*found.repeated, *await self._forgotten(draft)})
+        rollout = planned.rollout
+        if obstacle:
+            rollout = replace(rollout, held=obstacle.reason, reason=obstacle.reason)
         if draft.needs_approval and await self._needs_approval(draft, new):
-            state = planned.rollout.state
-            draft.rollout = replace(planned.rollout, state=State.WAITING, after_approval=state)
+            if draft.is_removal and draft.running_edits:  # a removal cannot be queued
+                self._stop(draft, "invalid", [_REMOVAL_WAITS])
+                return
+            rollout = replace(rollout, state=State.WAITING, after_approval=rollout.state)
+        draft.rollout = rollout
         await fit_in(attempt, draft)
         self._describe_rollout(draft, draft.rollout, planned.instances)
 
+    async def _keep_back(self, draft: AppDraft, new: Revision, obstacle: Obstacle) -> None:
+        """Leave the application on its release, and keep the files for `resume`."""
+        attempt = self.attempt
+        reason = obstacle.reason
+        if attempt.dequeued:
+            raise KeptBack(reason)
+        attempt.plan.stopped.append(
+            StoppedObject(draft.app, "withdrawn", reason, obstacle.is_pause)
+        )
+        if attempt.draft.tree or attempt.draft.is_by_hand:
+            return
+        # No directory is stored, as with `-app`, so only a rollout can hold the files.
+        if new.content != (await attempt.read(newest_files, draft.current)).content:
+            former = draft.current.number
+            draft.rollout = Rollout(
+                app=draft.app, state=State.ABORTED, reason=reason, former=former
+            )
+
     def _case(self, draft: AppDraft, new: Revision, reader: Reader) -> Case:
-        withdrawn = {each.number: each.changes for each in _remembered(reader, draft.app)}
         return replace(
             self.attempt.draft.case(draft.app, draft.old, new, reader),
             reported=reported_profiles(reader, draft.app)[: comparing.REPORTED_MAX],
-            withdrawn=withdrawn,
         )
 
     def _is_stopped(self, draft: AppDraft, found: Comparison) -> bool:
@@ -166,10 +185,7 @@ class Judge:
         errors = found.errors + ([] if draft.edit.has_files else found.override_errors)
         if errors and (proposal.assignments or (self.attempt.dequeued and not proposal.rollback)):
             raise InvalidInput(f"invalid configuration of {draft.app}: {errors[0]}")
-        has_files = draft.edit.has_files and not proposal.rollback
-        if self.attempt.dequeued and has_files and found.repeated:
-            raise Repetition(_repetition_text(found, _REVERT_TWICE))
-        if not proposal.upload or draft.is_removal:
+        if not (proposal.upload or proposal.resumed) or draft.is_removal:
             return False
         if found.errors:
             self._stop(draft, "invalid", found.errors)
@@ -177,16 +193,15 @@ class Judge:
             remedy = "if you mean it, run `registry release apply -prune`"
             text = f"it would have no values left ({found.emptied[0]}): {remedy}"
             self._stop(draft, "empty", [text])
-        elif found.repeated and not proposal.is_retry:
-            remedy = "run `registry release apply -retry`"
-            if draft.can_overlap and self.attempt.sender.startswith("plugin:"):
-                remedy = _REVERT_TWICE
-            self._stop(draft, "withdrawn", [_repetition_text(found, remedy)])
         else:
             return False
         return True
 
     def _stop(self, draft: AppDraft, kind: StopKind, errors: list[str]) -> None:
+        if self.attempt.proposal.resumed and not may_read_folder(
+            self.attempt.permissions, draft.app
+        ):
+            errors = [f"its newest files are {kind}: their author has to correct them"]
         if not self.attempt.proposal.upload:
             raise InvalidInput(f"{draft.app}: {errors[0]}")
         self.attempt.plan.stopped.append(
@@ -202,7 +217,6 @@ class Judge:
             former=draft.current.number,
             is_removal=draft.is_removal,
             rollback_of=draft.rollback_of,
-            changes=found.undone if draft.rollback_of else found.fingerprints,
             is_immediate=proposal.is_immediate,
             unchanged=tuple(found.unchanged),
         )
@@ -211,7 +225,10 @@ class Judge:
             return Planned(replace(rollout, reason=reason, terms=replace(terms, steps=())), [])
         for service in terms.services:  # the rollout's outcome reveals the service's health
             attempt.permissions.validate("service", service, "read")
-        rollout = replace(rollout, terms=terms, salt=self.salt, judges=self.judges)
+        # The same salt chooses the same instances, so a repeated mistake harms no others.
+        earlier = draft.pending or await attempt.read(last_setback, draft.app)
+        salt = (earlier.salt if earlier else "") or self.salt
+        rollout = replace(rollout, terms=terms, salt=salt, judges=self.judges)
         return await attempt.read(plan_rollout, rollout, self.attesting)
 
     def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> str:
@@ -261,7 +278,8 @@ class Judge:
         plan.warnings += (f"{draft.app}: {each}" for each in found.warnings + found.override_errors)
         if proposal.rollback:
             plan.warnings += (f"{draft.app}: {each}" for each in found.errors)
-        ending: DriftAction = "contained" if proposal.upload and not draft.is_removal else "dropped"
+        has_files = proposal.upload or proposal.resumed
+        ending: DriftAction = "contained" if has_files and not draft.is_removal else "dropped"
         for each in drift(draft.app, draft.base, new, ending):
             key = f"{each.profile} {each.name}"
             is_hiding = each.action == "kept" and key in found.hidden
@@ -297,30 +315,6 @@ class Judge:
                 gaps=list(rollout.gaps),
             )
         )
-
-
-def _repetition_text(found: Comparison, remedy: str) -> str:
-    return (
-        f"the files repeat changes that were rolled back (see release {min(found.repeated)}): "
-        f"revert them. To try them again, {remedy}"
-    )
-
-
-def _remembered(reader: Reader, app: str) -> list[Rollout]:
-    """Return the rollouts whose `changes` were rolled back, and need `-retry`."""
-    return [
-        each
-        for each in rollouts_of(reader, app)
-        if each.changes and (each.is_withdrawn or (each.rollback_of and each.state.is_published))
-    ]
-
-
-def _forgettable(current: Current, sender: str, reader: Reader) -> list[int]:
-    """Files that are applied by hand take no change out of a branch that a plugin follows."""
-    head = last_commit(reader, current.repository)
-    if head is not None and head.plugin != sender:
-        return []
-    return [each.number for each in _remembered(reader, current.app)]
 
 
 def _values_of(revision: Revision) -> object:

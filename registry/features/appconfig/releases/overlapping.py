@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput
 from registry.features.appconfig.releases import comparing
-from registry.features.appconfig.releases.comparing import Case, Comparison
+from registry.features.appconfig.releases.comparing import Comparison
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft, Remainder
 from registry.features.appconfig.rollouts.fleet import reported_profiles
@@ -90,9 +90,14 @@ def _queue_or_join(attempt: Attempt, draft: AppDraft, rollout: Rollout, reader: 
     ahead = rollout_on_trial(reader, app)
     is_queued = False
     if rollout.state is State.WAITING:
-        has_secret = any(each.secrets for each in draft.running_edits)
-        is_queued = bool(has_secret or draft.carried_edits or draft.queue or attempt.dequeued)
-        is_queued |= must_wait(reader, app, draft.edit)
+        # In the queue it touches nothing, and the leader plans it afresh once it is approved.
+        may_move_pause = draft.current.paused_by or rollout.rollback_of
+        is_queued = bool(ahead or draft.queue or attempt.dequeued or rollout.held or may_move_pause)
+    elif rollout.held:
+        is_queued = True
+        is_approved = not draft.needs_approval
+        rollout = replace(rollout, state=State.RUNNING, is_approved=is_approved)
+        attempt.plan.warnings.append(f"{app}: {rollout.held}")
     elif not (_is_urgent(attempt) or attempt.dequeued):
         is_queued = must_wait(reader, app, draft.edit) or bool(next_in_queue(reader, app))
         if is_queued:
@@ -130,23 +135,16 @@ async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None
     rollout = replace(rollout, edits=(*draft.carried_edits, draft.edit))
     if rollout.state is State.RUNNING and rollout.terms.services == pending.terms.services:
         found = await _compare(attempt, draft.app, draft.pending_revision, draft.new)
-        if set(found.unchanged).issuperset(await attempt.read(_profiles_in_use, draft.app)):
-            # Only the changes that both releases have can harm an instance.
-            shared = tuple(each for each in rollout.changes if each in pending.changes)
-            rollout = replace(rollout, keeps_step=True, changes=shared or rollout.changes)
+        if set(found.unchanged).issuperset(await attempt.read(_profiles_on_trial, draft.app)):
+            rollout = replace(rollout, keeps_step=True)
             attempt.plan.warnings.append(
                 f"{draft.app}: no instance sees a difference from release {pending.number}, "
                 "so its rollout goes on at the same step"
             )
-    keeps_pause = bool(rollout.keeps_step or draft.carried_edits)
-    if not keeps_pause:
-        running = await _case(attempt, draft.app, draft.old, draft.pending_revision)
-        wanted = await _case(attempt, draft.app, draft.old, draft.new)
-        keeps_pause = await in_sandbox(attempt.team, comparing.shares_change, running, wanted)
-    if keeps_pause and pending.is_paused and rollout.state is State.RUNNING:
+    if pending.is_paused and rollout.state is State.RUNNING:
         text = f"the rollout stays paused until `registry release resume {draft.app}`"
         attempt.plan.warnings.append(f"{draft.app}: {text}")
-    draft.rollout = replace(rollout, keeps_pause=keeps_pause)
+    draft.rollout = replace(rollout, keeps_pause=True)
 
 
 async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
@@ -174,7 +172,6 @@ async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
     rollout = replace(
         pending,
         files_number=pending.files_number if has_files else 0,
-        changes=found.fingerprints,
         unchanged=tuple(each for each in found.unchanged if each in pending.unchanged),
         edits=edits,
         first_number=0,
@@ -199,19 +196,13 @@ def _replaced_revisions(pending: Rollout, reader: Reader) -> dict[int, Revision]
     return {it.number: get_revision(reader, it.revision) for it in pins if it.number in numbers}
 
 
-def _profiles_in_use(app: str, reader: Reader) -> list[Profiles]:
+def _profiles_on_trial(app: str, reader: Reader) -> list[Profiles]:
     """Include the instances that have left the rollout, since they may only be restarting."""
     tried = (each.instance.profiles for each in trials_of(reader, app))
     return sorted({*reported_profiles(reader, app), *(it for it in tried if it is not None)})
 
 
 async def _compare(attempt: Attempt, app: str, old: Revision, new: Revision) -> Comparison:
-    case = await _case(attempt, app, old, new)
-    hashes_files = attempt.draft.apps[app].can_overlap
-    return await in_sandbox(attempt.team, comparing.compare, case, 0, hashes_files)
-
-
-async def _case(attempt: Attempt, app: str, old: Revision, new: Revision) -> Case:
     case = await attempt.read(attempt.draft.case, app, old, new)
-    reported = (await attempt.read(_profiles_in_use, app))[: comparing.REPORTED_MAX]
-    return replace(case, reported=reported)
+    reported = (await attempt.read(_profiles_on_trial, app))[: comparing.REPORTED_MAX]
+    return await in_sandbox(attempt.team, comparing.compare, replace(case, reported=reported), 0)

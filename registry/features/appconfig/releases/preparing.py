@@ -22,12 +22,18 @@ from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft, digests_of, file_changes
 from registry.features.appconfig.releases.judging import Judge
+from registry.features.appconfig.releases.pausing import draft_resumption
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.store.current import is_behind
 from registry.features.appconfig.store.edits import surviving
 from registry.features.appconfig.store.revisions import Override
-from registry.features.appconfig.store.rights import may_read_claims, may_read_folder, person_of
+from registry.features.appconfig.store.rights import (
+    may_read_claims,
+    may_read_folder,
+    name_of,
+    person_of,
+)
 from registry.runtime.sandbox import in_sandbox
 from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
@@ -67,6 +73,7 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
                         write.permissions,
                         write.is_dry_run,
                         sender=command.origin.identity if command.origin else "",
+                        caller=name_of(snapshot, write.permissions.accessor),
                     )
                     found = await _prepare(server, attempt, command)
         except TimeoutError:
@@ -121,7 +128,7 @@ async def _prepare(
     prepared = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
         await _describe_file_values(attempt, judge.room_bytes)
-    if attempt.is_dry_run or not (plan.has_changes or plan.forgets):
+    if attempt.is_dry_run or not plan.has_changes:
         return Outcome(plan=plan)
     prepared = replace(
         prepared,
@@ -130,6 +137,9 @@ async def _prepare(
         person=person_of(attempt.snapshot, attempt.permissions.accessor),
         is_immediate=proposal.is_immediate,
     )
+    if source := draft.source:  # its author must not approve it, whoever has resumed it
+        prepared = replace(prepared, person=source.person)
+        command = replace(command, commit=source.commit, commit_author=source.commit_author)
     return replace(command, proposal=None, prepared=prepared)
 
 
@@ -142,14 +152,16 @@ async def _draft(server: ServerParts, attempt: Attempt, command: ApplyRelease) -
         drafting.validate_repository(proposal.repository)
         attempt.plan.repository = proposal.repository
     kinds = proposal.upload, proposal.removes, proposal.rollback, proposal.assignments
-    if sum(map(bool, kinds)) != 1:
-        raise InvalidInput("send either files, or Set and Unset, or Rollback, or Remove")
+    if sum(map(bool, (*kinds, proposal.resumed))) != 1:
+        raise InvalidInput("send either files, or Set and Unset, or Rollback, or Resume, or Remove")
     if proposal.upload:
         return await drafting.draft_files(attempt)
     if proposal.removes:
         await attempt.read(drafting.draft_removal, attempt)
     elif proposal.rollback:
-        await attempt.read(drafting.draft_rollback, attempt)
+        await drafting.draft_rollback(attempt)
+    elif proposal.resumed:
+        attempt.draft.source = await attempt.read(draft_resumption, attempt)
     else:
         stamp = _stamp(server, command)
         await drafting.draft_assignments(attempt, stamp, partial(_encrypt, server))
@@ -176,9 +188,10 @@ def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> N
     app = draft.app
     content = draft.new.content
     warnings = attempt.plan.warnings
+    has_files = attempt.proposal.upload or attempt.proposal.resumed
+    if content.approval and has_files and not server.settings.acl:
+        raise InvalidInput("approval needs access control, to tell people apart")
     if content.approval and attempt.proposal.upload:
-        if not server.settings.acl:
-            raise InvalidInput("approval needs access control, to tell people apart")
         named = {name for each in content.approval for name in each.split(",")}
         for name in sorted(named - {EACH_PROFILE, DEFAULT, *draft.new.profiles}):
             warnings.append(f"{app}: approval names the profile {name}, which has no file")
@@ -190,7 +203,6 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
     plan = attempt.plan
     permissions = attempt.permissions
     plan.has_changes = draft.has_changes
-    plan.forgets = any(each.repeated and not each.rollout for each in draft.apps.values())
     if len(names := {each.current.repository for each in draft.apps.values()}) == 1:
         plan.repository = plan.repository or names.pop()
     shown = [each for each in draft.apps.values() if may_read_folder(permissions, each.app)]

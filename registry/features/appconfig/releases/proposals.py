@@ -36,7 +36,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A client's request for a release.
 
-    It has one of `upload`, `assignments`, `rollback` and `removes`.
+    It has one of `upload`, `assignments`, `rollback`, `resumed` and `removes`.
     """
 
     repository: str = ""  # the repository to upload to, or to remove
@@ -49,12 +49,20 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     base: str = ""  # `Plan.base` of the plan that was reviewed; "" skips this check
     prunes: bool = False  # allow empty configurations, and remove applications without files
     takes_over: bool = False  # whether the release may take applications from other repositories
-    is_retry: bool = False  # whether the release may repeat changes that were rolled back
+    is_retry: bool = False  # see `resumed`
     # Whether a dry run lists an application as stopped even if the last full release already had
     # the same faulty files. If False, the plan only has a warning.
     lists_earlier_stops: bool = False
     is_immediate: bool = False  # whether it skips the rollout
     terms: Terms | None = None  # overrides the rollout terms of the manifest
+
+    @property
+    def resumed(self) -> str:
+        """The application whose newest stored files are to be released, or "".
+
+        It has no field of its own, so that it works at every feature level.
+        """
+        return self.only[0] if self.is_retry and self.only and not self.upload else ""
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -115,5 +123,5 @@ class Plan(msgspec.Struct, kw_only=True):
     has_more: bool = False  # whether changes are left out: too many, or hidden from the token
     #: The repository's last full release, if it has the same directory as the proposal.
     same_head: Annotated[int, Since(2)] = 0
-    #: Whether applying it forgets a failure. That is written even without `has_changes`.
+    #: Set by a leader of an earlier version that has something to write without `has_changes`.
     forgets: Annotated[bool, Since(2)] = False

@@ -95,12 +95,12 @@ class ReleaseBody(DirectoryBody, frozen=True):
     """A request for a release.
 
     It has either the files of a `Repository`, or `Set` and `Unset`, or a `Rollback`, or the name of
-    a repository to `Remove`.
+    a repository to `Remove`, or of an application to `Resume`, which releases its newest files.
 
     For a file that the repository already has, its hash in `Digests` is enough. `Only` names the
     applications that get the files. `Prune` lets configurations become empty, and removes
     applications that are no longer claimed. `TakeOver` moves applications from other repositories.
-    `Retry` allows changes that were rolled back. `Now` skips the rollout.
+    `Now` skips the rollout. `Retry` is ignored; the commands of earlier versions send it.
     """
 
     repository: _Name = "default"
@@ -109,6 +109,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     unset: list[UnsetBody] = field(default_factory=list)
     rollback: RollbackBody | None = None
     remove: _Name = ""
+    resume: _Name = ""
     message: Annotated[str, Meta(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Meta(max_length=128)] = ""
     commit_author: Annotated[str, Meta(max_length=256)] = ""
@@ -127,13 +128,15 @@ class ReleaseBody(DirectoryBody, frozen=True):
         has_files = bool(self.files or self.binary or self.digests)
         if not has_files and (self.only or self.prune or self.take_over):
             raise InvalidInput("Only, Prune and TakeOver need files")
+        if has_files and self.resume:
+            raise InvalidInput("Resume releases stored files: send no files with it")
         if self.rollout and (self.now or self.rollback or self.remove):
             raise InvalidInput("Rollout does not go with Now, Rollback or Remove")
         sets = (it.assignment(value=it.value, type=it.type, is_secret=it.secret) for it in self.set)
         return Proposal(
             repository=self.remove or self.repository,
             upload=pack(self.upload()) if has_files else b"",
-            only=tuple(self.only),
+            only=(self.resume,) if self.resume else tuple(self.only),
             assignments=(*(each.assignment() for each in self.unset), *sets),
             rollback=self.rollback.application if self.rollback else "",
             rollback_to=self.rollback.to if self.rollback else 0,
@@ -141,7 +144,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
             base=self.base,
             prunes=self.prune,
             takes_over=self.take_over,
-            is_retry=self.retry,
+            is_retry=bool(self.resume),
             is_immediate=self.now,
             terms=self.rollout.terms() if self.rollout else None,
         )

@@ -90,5 +90,8 @@ async def pause(request: ApiRequest) -> None:
 
 @routes.put("/v1/release/resume/", *_STEERING)
 async def resume(request: ApiRequest) -> None:
-    """Continue a paused rollout. It needs write on `config/APP/rollback`."""
+    """Continue a paused rollout. It needs write on `config/APP/rollback`.
+
+    To release files that are paused or have failed, send `Resume` to `/v1/release/apply`.
+    """
     await _steer(request, ResumeRollout)

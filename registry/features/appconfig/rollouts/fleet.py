@@ -105,6 +105,13 @@ def reported_profiles(reader: Reader, app: str) -> list[Profiles]:
     return sorted({each.profiles for each in REPORTS.scan(reader, app)})
 
 
+def profiles_in_use(app: str, services: Iterable[str], reader: Reader) -> list[Profiles]:
+    """The sets of profiles of these services' instances; empty if any instance has not reported."""
+    instances = (each for service in services for each in _instances(reader, service))
+    reports = [REPORTS.get(reader, app, *_place(each)) for each in instances]
+    return sorted({each.profiles for each in reports if each}) if all(reports) else []
+
+
 def _candidate(
     rollout: Rollout, found: InstanceHealth, report: Report | None, has_agent: bool
 ) -> Candidate:

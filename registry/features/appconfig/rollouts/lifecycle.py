@@ -35,12 +35,14 @@ from registry.features.appconfig.rollouts.storage import (
     unfinished_rollout,
 )
 from registry.features.appconfig.store.current import (
+    PAUSE_LEVEL,
     Current,
     current_of,
     delete_current,
     put_current,
+    put_pause,
 )
-from registry.features.appconfig.store.objects import discard, retain
+from registry.features.appconfig.store.objects import discard, get_revision, retain
 from registry.features.appconfig.store.releases import (
     get_release,
     part_of,
@@ -48,6 +50,7 @@ from registry.features.appconfig.store.releases import (
     touch_release,
 )
 from registry.state.base import Transaction
+from registry.state.level import state_level
 
 ROLLED_BACK: Final = "it was rolled back"
 
@@ -98,7 +101,7 @@ def end_rollout(
     """Give a rollout its final state, and either serve its release to all or roll it back.
 
     This also applies to a release that was served without canaries and is still being monitored.
-    With `withdraws`, releasing the same changes again will need `-retry`.
+    With `withdraws`, the same files are not tried again until somebody resumes them.
     """
     ended = _put_verdict(tx, replace(rollout, is_withdrawn=withdraws), state, reason)
     if state.is_published:
@@ -439,6 +442,11 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
     assert fallback is not None, "a release that is watched has one"
     retain(tx, fallback.revision, {})  # keep the revision alive: `_begin_return` drops a reference
     rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)
+    if state_level(tx) >= PAUSE_LEVEL:
+        # No canary would protect the instances from the next files, which may have the same fault.
+        old, new = (get_revision(tx, it.revision) for it in (fallback, current_of(tx, app)))
+        if old.content != new.content:
+            put_pause(tx, app, f"the failure of the untried release {rollout.number}")
     _serve(tx, current_of(tx, app), fallback)
     discard(tx, fallback.revision)
     _withdraw_since(tx, app, fallback.number)

@@ -29,6 +29,7 @@ from registry.features.appconfig.store.rights import (
     may_approve,
     may_list,
     may_read_folder,
+    name_of,
     validate_reader,
 )
 from registry.state.acl.declarations import unfiltered
@@ -69,7 +70,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         until=time_text(until_ms, digits_min=3) if phase == BAKING else "",
         paused=rollout.is_paused and is_running,
         held=_held(reader, rollout) if is_running and is_listed else "",
-        requested_by=_requester(permissions, app, release),
+        requested_by=_requester(permissions, reader, app, release),
         may_approve=is_approvable(permissions, reader, rollout, release),
         taken=evidence.taken,
         ready=evidence.ready,
@@ -80,7 +81,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
 
 
 def _held(reader: Reader, rollout: Rollout) -> str:
-    if not rollout.is_queued:
+    if rollout.held or not rollout.is_queued:
         return rollout.held
     ahead = rollout_on_trial(reader, rollout.app)
     return f"it waits for the rollout of release {ahead.number}" if ahead else "it is next"
@@ -97,13 +98,15 @@ def is_approvable(
     )
 
 
-def _requester(permissions: Permissions, app: str, release: Release) -> str:
+def _requester(permissions: Permissions, reader: Reader, app: str, release: Release) -> str:
     """Return the release's author, or "" if hidden. An approver sees it even without acl read."""
     author = release.author
     if not (author and (may_approve(permissions, app) or shown_author(permissions, author))):
         return ""
-    is_login = release.person != author.accessor_id
-    return release.person if is_login else author.description or author.accessor_id
+    if release.person == author.accessor_id:
+        return author.description or author.accessor_id
+    # The person is the subject of a login, or the token whose files somebody else has resumed.
+    return name_of(reader, release.person) or release.person
 
 
 def _steps(rollout: Rollout) -> list[RolloutStepObject]:

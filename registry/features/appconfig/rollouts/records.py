@@ -147,9 +147,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     former: int = 0  # the release that was current when this one was made
     is_removal: bool = False
     rollback_of: int = 0  # for a rollback: the release to which it returns
-    #: Hashes of some of the values that the release changes, or that a rollback undoes. They are
-    #: used to detect a later release that repeats rolled-back changes.
-    changes: tuple[int, ...] = ()
+    changes: tuple[int, ...] = ()  # only earlier versions set and read it
     is_withdrawn: bool = False  # whether the release was rolled back, during the rollout or later
     is_immediate: bool = False  # all instances get the release at once, as with `-now`
 
@@ -175,7 +173,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     returns_to: int = 0  # during a rollback: the release to which the instances return
     is_paused: bool = False
     ready_ms: int = 0  # the wall-clock time at which the bake began; passed to the judges
-    held: str = ""  # why a judge is holding the rollout back
+    held: str = ""  # why it waits for a judge or, in the queue, for harmed instances
 
     # Overlapping releases
     #: What the release sets, after what it carries on from the rollouts that it has replaced.
@@ -184,7 +182,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     carried_by: Annotated[int, Since(2)] = 0
     #: Whether it brings the instances nothing new, and so takes over the running rollout's step.
     keeps_step: Annotated[bool, Since(2)] = False
-    #: Whether it has a change of the running rollout, and so takes over that rollout's pause.
+    #: Whether it takes over the running rollout's pause. Earlier versions did not always set it.
     keeps_pause: Annotated[bool, Since(2)] = False
     #: After `keeps_step`: the releases from this one up to `number` are the same for instances.
     first_number: Annotated[int, Since(2)] = 0

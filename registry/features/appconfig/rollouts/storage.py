@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.records import BAKING, STARTING, Place, Rollout, Trial
+from registry.features.appconfig.rollouts.transitions import log_if_illegal
 from registry.features.appconfig.store.current import CURRENT, Current, current_of
 from registry.features.appconfig.store.objects import discard, retain
 from registry.features.appconfig.store.releases import part_of
@@ -165,6 +166,7 @@ def trials_of(reader: Reader, app: str) -> list[Trial]:
 
 
 def put_rollout(tx: Transaction, rollout: Rollout) -> None:
+    log_if_illegal(get_rollout(tx, rollout.app, rollout.number), rollout)
     ROLLOUTS.put(tx, replace(rollout, modify_index=tx.index), rollout.app, part_of(rollout.number))
     tx.touch(rollout_topic(rollout.app))
 

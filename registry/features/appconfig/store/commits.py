@@ -37,7 +37,7 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     head: int = 0  # the release that has the commit's whole directory; 0 if there is none
     refusal: str = ""
     stops: tuple[Stop, ...] = ()
-    repeating: tuple[str, ...] = ()  # the applications for which it repeats a rolled-back change
+    repeating: tuple[str, ...] = ()  # the applications whose files wait for `resume`
     warnings: tuple[str, ...] = ()  # about its files
     alike: tuple[str, ...] = ()
     skipped: tuple[str, ...] = ()

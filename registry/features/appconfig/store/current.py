@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.features.appconfig.store.objects import discard, get_revision
+from registry.features.appconfig.store.releases import touch_release
 from registry.features.appconfig.store.repositories import (
     CLAIMS_TOPIC,
     REPOSITORIES,
@@ -52,6 +53,8 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     time_ms: int = 0  # the time of `modify_index`
     #: The releases that wait for their turn, the oldest first. See `rollouts/queueing.py`.
     queue: Annotated[tuple[int, ...], Since(2)] = ()
+    #: What has paused the application's files, such as "a rollback by Ann"; "" if nothing has.
+    paused_by: Annotated[str, Since(3)] = ""
 
     @property
     def has_row(self) -> bool:
@@ -61,6 +64,8 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_known(self) -> bool:
         return self.has_row and not self.is_held
 
+
+PAUSE_LEVEL: Final = 3  # the feature level of `paused_by`
 
 CURRENT: Final = Table("config-current", Current)
 
@@ -132,6 +137,13 @@ def put_current(tx: Transaction, new: Current) -> None:
         REPOSITORIES.put(tx, replace(repository, modify_index=tx.index), repository.name)
     CURRENT.put(tx, replace(new, modify_index=tx.index, time_ms=tx.now_ms), new.app)
     tx.touch(_topic(new.app))
+
+
+def put_pause(tx: Transaction, app: str, paused_by: str) -> None:
+    """Pause the files of a known application, or end their pause with ""."""
+    if (row := CURRENT.get(tx, app)) is not None:
+        put_current(tx, replace(row, paused_by=paused_by))
+        touch_release(tx, row.number)
 
 
 def delete_current(tx: Transaction, app: str) -> None:

@@ -72,9 +72,15 @@ def is_stored(reader: Reader, object_id: str) -> bool:
 
 
 def get_revision(reader: Reader, revision_id: str) -> Revision:
-    """The stored revision; `EMPTY` for the id ""."""
-    packed = packed_object(reader, revision_id) if revision_id else b""
-    return _decode_revision(zlib.decompress(packed)) if packed else EMPTY
+    """The stored revision; `EMPTY` for the id "", which a purged release has too.
+
+    Raises `LookupError` if it is missing, so that a bug never serves an empty configuration.
+    """
+    if not revision_id:
+        return EMPTY
+    if not (packed := packed_object(reader, revision_id)):
+        raise LookupError("a revision of a configuration is missing from the state")
+    return _decode_revision(zlib.decompress(packed))
 
 
 def get_tree(reader: Reader, tree_id: str) -> Tree:

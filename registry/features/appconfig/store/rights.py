@@ -23,6 +23,7 @@ from registry.state.authors import Author, shown_author
 from registry.storage.store import Reader
 
 ROOT: Final = b"config/"
+_NAME_MAX: Final = 64
 
 
 def folder_of(app: str) -> bytes:
@@ -105,6 +106,12 @@ def person_of(reader: Reader, accessor: str) -> str:
     """Identify the person behind a token: the subject of its login, or else its accessor."""
     token = find_token(reader, accessor) if accessor else None
     return token.subject if token and token.subject else accessor
+
+
+def name_of(reader: Reader, accessor: str) -> str:
+    """Name a token for colleagues: the subject of its login, its description, or else ""."""
+    token = find_token(reader, accessor) if accessor else None
+    return (token.subject or token.description)[:_NAME_MAX] if token else ""
 
 
 def shown_revision(permissions: Permissions, revision: Revision) -> Revision:

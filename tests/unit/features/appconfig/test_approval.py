@@ -8,7 +8,17 @@ import pytest
 
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.access.issuer import Issuer
-from support.inputs.release_api import APPLY, PLAN, apply, follow, read, rollback, setting, states
+from support.inputs.release_api import (
+    APPLY,
+    PLAN,
+    apply,
+    follow,
+    read,
+    resume,
+    rollback,
+    setting,
+    states,
+)
 
 POLICY = "rollout: {approval: [prod, 'us,eu']}"
 FILES = {
@@ -150,3 +160,26 @@ async def test_an_approval_covers_what_the_token_may_approve(agent: Guarded) -> 
 async def test_approval_needs_access_control() -> None:
     async with guarded_agent(acl={"enabled": False}) as agent:
         assert await agent.status(APPLY, ROOT, {"Files": FILES}) == 400
+
+
+async def test_an_unapproved_release_leaves_a_rollout_alone(agent: Guarded, approver: str) -> None:
+    await follow(agent, "pay")
+    await apply(agent, FILES | {"pay/default.yaml": "b: 8"})
+    await agent.ok("PUT release/approve/2", approver)
+    await agent.ok("PUT release/pause/pay")
+    assert states(await apply(agent, FILES | {"pay/default.yaml": "b: 9"})) == {"pay": "waiting"}
+    assert await agent.status(APPLY, body={"Remove": "default"}) == 400
+    found = await agent.ok("GET release/rollout/pay")
+    assert (found["Release"], found["State"], found["Paused"]) == (2, "running", True)
+    await agent.ok("PUT release/approve/3", approver)
+    assert (await agent.until("release/rollout/pay", lambda it: it["Release"] == 3))["Paused"]
+
+
+async def test_resumed_files_keep_their_author(agent: Guarded, approver: str) -> None:
+    author = await agent.token(key="config/:write approvals/:write")
+    await apply(agent, CHANGED, author)
+    await agent.ok(APPLY, body=rollback("pay"))
+    assert states(await agent.ok(APPLY, body=resume("pay"))) == {"pay": "waiting"}
+    assert await agent.status("PUT release/approve/3", author) == 403
+    await agent.ok("PUT release/approve/3", approver)
+    await agent.until("appconfig/pay?profile=prod", lambda it: it["a"] == 9)

@@ -219,6 +219,8 @@ async def test_the_recipe_obeys_approval_and_repeats_no_withdrawn_secret(tmp_pat
         await until(is_waiting)
         await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         assert (await wrong).state == "aborted"
+        source = (await api.releases.details("web", (await wrong).release)).source
+        assert (source.startswith("the plugin "), source.endswith(": 1)")) == (True, True)
         assert await recipe["rotate"](api, token, "1", "wrong") == await wrong
 
         right = tasks.create_task(recipe["rotate"](api, token, "2", "right"))
@@ -227,7 +229,7 @@ async def test_the_recipe_obeys_approval_and_repeats_no_withdrawn_secret(tmp_pat
         assert (await right).state == "applied"
 
 
-async def test_only_a_revert_in_the_followed_branch_forgets_a_failure(tmp_path: Path) -> None:
+async def test_only_a_revert_in_the_followed_branch_ends_a_pause(tmp_path: Path) -> None:
     async with api_of(tmp_path, Rule("key", "write", prefix="")) as (agent, api):
 
         async def push(text: bytes) -> list[str]:

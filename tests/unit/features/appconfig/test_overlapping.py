@@ -7,8 +7,19 @@ from typing import Any
 
 import pytest
 
-from support.access.guarded import Guarded, guarded_agent
-from support.inputs.release_api import APPLY, apply, follow, read, rollback, setting, states, stops
+from registry.plugin_api import ReleasedApplication
+from support.access.guarded import Guarded, guarded_agent, rules
+from support.inputs.release_api import (
+    APPLY,
+    apply,
+    follow,
+    read,
+    resume,
+    rollback,
+    setting,
+    states,
+    stops,
+)
 from support.leaks.cluster import new_key, write_keys
 
 NOW = {"Now": True}
@@ -164,22 +175,14 @@ async def test_files_wait_for_the_watch_of_an_untried_secret(agent: Guarded) -> 
 
 
 @pytest.mark.parametrize(
-    ("body", "is_paused"),
-    [
-        (setting("b", "5"), True),
-        (setting("b", "5") | NOW, True),
-        (files(2, staging=1), True),
-        (files(3), False),
-    ],
+    "body", [setting("b", "5"), setting("b", "5") | NOW, files(2, staging=1), files(3)]
 )
-async def test_only_corrected_files_end_a_pause(
-    team: Team, body: dict[str, Any], is_paused: bool
-) -> None:
+async def test_a_paused_rollout_stays_paused(team: Team, body: dict[str, Any]) -> None:
     await team.begin(files(2))
     await team.agent.ok("PUT release/pause/web")
     await team.send(body)
     rollout = await team.agent.ok("GET release/rollout/web")
-    assert (rollout["State"], rollout["Paused"]) == ("running", is_paused)
+    assert (rollout["State"], rollout["Paused"]) == ("running", True)
 
 
 @pytest.mark.parametrize(("body", "value"), [(files(2), 2), (setting("b", "5"), 1)])
@@ -211,20 +214,20 @@ async def test_files_stay_back_whatever_went_back_with_them(
         await team.end(answers[-1]["Number"], "failed")
     else:
         await team.send(secret("newer") | NOW)
-    for body in (files(2), files(2, staging=2), unrelated(2)):
+    for body in (files(2), files(2, staging=2)):
         assert stops(await team.send(body)) == {"web": "withdrawn"}
-    assert states(await team.send(files(3))) == {"web": "running"}
+    assert states(await team.send(unrelated(2))) == ({"web": "running"} if fails else {})
 
 
 async def test_queued_files_do_not_bring_back_what_has_failed_meanwhile(team: Team) -> None:
     await team.begin(files(2))
     number = await team.begin(secret("new"))
-    later = (await team.send(unrelated(2)))["Number"]
+    later = (await team.send(files(2, staging=1)))["Number"]
     await team.end(number, "failed")
     await team.agent.until(f"release/state/{later}", lambda it: states(it)["web"] == "aborted")
-    assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
+    assert stops(await team.send(files(2, staging=1))) == {"web": "withdrawn"}
     rollout = await team.agent.ok(f"GET release/rollout/web?release={later}")
-    assert rollout["Reason"].endswith("revert the revert")
+    assert rollout["Reason"].endswith("`registry release resume`")
 
 
 async def test_files_that_drop_a_part_of_a_failure_are_tried(team: Team) -> None:
@@ -241,7 +244,7 @@ async def test_an_urgent_override_outlives_the_files_beneath_it(team: Team) -> N
     assert stops(await team.send(files(2))) == {"web": "withdrawn"}
 
 
-async def test_a_failure_is_forgotten_after_its_revert(team: Team) -> None:
+async def test_failed_files_are_tried_again_after_its_revert(team: Team) -> None:
     await team.end(await team.begin(files(2)), "failed")
     assert stops(await team.send(files(2, staging=1))) == {"web": "withdrawn"}
     await team.send(setting("b", "5") | NOW)
@@ -269,9 +272,117 @@ async def test_during_an_upgrade_a_release_replaces_the_running_one(tmp_path: Pa
         await team.end(await team.begin(files(2) | QUICK), "failed")
         assert await team.state(first) == "replaced"
         await team.end(await team.begin(files(3) | QUICK), "failed")
-        await team.send(files(1))
         assert stops(await team.send(files(3))) == {"web": "withdrawn"}
         for body, state in ((rollback(), "aborted"), (setting("b", "5") | NOW, "replaced")):
             number = await team.begin(setting("c", "1") | QUICK)
             await team.send(body)
             assert await team.state(number) == state
+
+
+# After a rollback or a failure
+
+
+async def paused_by(agent: Guarded) -> str:
+    return str((await agent.ok("GET release/applications"))[0]["PausedBy"])
+
+
+@pytest.mark.parametrize("only", [[], ["web"]])
+async def test_a_rollback_lasts_until_somebody_resumes(team: Team, only: list[str]) -> None:
+    agent = team.agent
+    ann = await agent.issue(rules(key="=config/web/rollback:write"), Description="Ann")
+    await team.send(unrelated(2) | NOW | {"Only": only})
+    await agent.ok(APPLY, ann.secret, rollback() | NOW)
+    for is_stored in (True, False):
+        answer = await team.send(unrelated(2, other=7) | NOW | {"Only": only})
+        assert (stops(answer), answer["Changed"]) == ({"web": "withdrawn"}, is_stored)
+    await team.send(setting("b", "5") | NOW)
+    assert await read(agent, "web") == {"a": 1, "b": 5, "password": "old"}
+    assert await paused_by(agent) == "the rollback of Ann"
+    assert await agent.status(APPLY, await agent.token(key="config/:read"), resume()) == 403
+    assert await agent.status(APPLY, ann.secret, resume() | NOW) == 403
+    await team.end((await agent.ok(APPLY, ann.secret, resume()))["Number"], "promoted")
+    assert ((await read(agent, "web"))["c0"], await paused_by(agent)) == (7, "")
+    assert await agent.status(APPLY, body=resume()) == 409
+
+
+@pytest.mark.parametrize("body", [files(0, staging=5), rollback(to=3)], ids=["revert", "undo"])
+async def test_a_pause_ends_when_the_newest_files_are_served(
+    team: Team, body: dict[str, Any]
+) -> None:
+    await team.send(rollback() | NOW)
+    assert stops(await team.send(files(1, staging=1))) == {"web": "withdrawn"}
+    await team.send(body | NOW)
+    assert states(await team.send(files(4))) == {"web": "running"}
+
+
+async def test_a_rollback_skips_what_no_instance_sees(team: Team) -> None:
+    await team.send(setting("b", "5") | NOW)
+    await team.send(rollback() | NOW)
+    assert states(await team.send(files(1, staging=1))) == {"web": "applied"}
+    await team.send(rollback() | NOW)
+    assert (await read(team.agent, "web"))["a"] == 0
+
+
+async def test_a_late_rollback_costs_no_good_release(team: Team) -> None:
+    await team.begin(files(2) | QUICK)
+    await team.end(await team.begin(setting("b", "5") | QUICK), "failed")
+    assert "has already been taken back" in (await team.agent.send(APPLY, body=rollback())).text
+    await team.end(await team.begin(resume()), "promoted")
+    assert await read(team.agent, "web") == {"a": 2, "password": "old"}
+
+
+async def set_health(agent: Guarded, status: str) -> None:
+    check = {"Name": "web-check", "ServiceID": "web", "Status": status}
+    await agent.register("n1", "web", Check=check)
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+async def test_files_wait_for_a_harmed_instance(team: Team, is_resumed: bool) -> None:
+    agent = team.agent
+    await team.begin(files(2) | QUICK)
+    await set_health(agent, "critical")
+    await agent.until(
+        "release/rollout/web", lambda it: (it["State"], it["Phase"]) == ("failed", "")
+    )
+    await follow(agent, "web", "n2")
+    number = (await team.send(files(3)))["Number"]
+    found = await agent.ok("GET release/rollout/web")
+    assert "still critical" in found["Held"]
+    assert ReleasedApplication("web", number, found["State"], found["Reason"]).is_held
+    if is_resumed:
+        number = (await team.send(resume()))["Number"]
+    else:
+        await set_health(agent, "passing")
+    await team.tried(number)
+
+
+async def test_failed_files_stay_back_while_their_only_instance_is_away(team: Team) -> None:
+    await follow(team.agent, "web", "n2")
+    await team.report(Profiles=["staging"])
+    await team.begin(files(1, staging=1) | QUICK)
+    await set_health(team.agent, "critical")
+    await team.agent.until("release/rollout/web", lambda it: it["State"] == "failed")
+    await team.agent.ok("PUT catalog/deregister", body={"Node": "n1"})
+    assert stops(await team.send(files(1, staging=1))) == {"web": "withdrawn"}
+
+
+async def test_untried_files_that_fail_are_paused(agent: Guarded) -> None:
+    await agent.ok(APPLY, body=files(1))
+    await agent.register("n1", "web")
+    await agent.ok(APPLY, body=files(2) | QUICK)
+    await set_health(agent, "critical")
+    await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
+    assert stops(await agent.ok(APPLY, body=files(3))) == {"web": "withdrawn"}
+    await agent.ok(APPLY, body=files(1))
+    assert await paused_by(agent) == ""
+
+
+@pytest.mark.parametrize("level", [1, 2])
+async def test_during_an_upgrade_a_rollback_says_that_it_cannot_pause(level: int) -> None:
+    async with guarded_agent(feature_level_max=level) as agent:
+        team = Team(agent)
+        for value in (1, 2):
+            await team.send(files(value))
+        assert "feature level 3" in str((await team.send(rollback()))["Warnings"])
+        assert stops(await team.send(files(2))) == {"web": "withdrawn"}
+        assert states(await team.send(resume())) == {"web": "applied"}

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -17,7 +19,14 @@ from registry.features.appconfig.releases.queries import GetRelease, ListRelease
 from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRollout
 from registry.features.appconfig.rollouts.records import BAKING
-from registry.features.appconfig.rollouts.storage import ACTIVITIES, ROLLOUTS
+from registry.features.appconfig.rollouts.storage import (
+    ACTIVITIES,
+    ROLLOUTS,
+    activity_of,
+    attended_rollout,
+    rollouts_of,
+)
+from registry.features.appconfig.rollouts.transitions import TRANSITIONS
 from registry.features.appconfig.serving.query import ReadSources
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store import releases
@@ -75,6 +84,41 @@ def assert_exactly_the_used_objects(reader: Reader) -> None:
     assert len(list(OBJECTS.scan(reader))) == len(list(USES.scan(reader))) == len(uses)
 
 
+def assert_both_copies_agree(reader: Reader) -> None:
+    """Four facts of a rollout are also in the rows that a read of the configuration needs."""
+    for current in CURRENT.scan(reader):
+        own = rollouts_of(reader, current.app)
+        pending = [it for it in own if it.state.is_unfinished and not it.is_queued]
+        assert sorted(current.queue) == [it.number for it in own if it.is_queued]
+        found = [(it.number, it.revision * (it.state is State.RUNNING)) for it in pending]
+        assert [(current.rollout, current.rollout_revision)] == (found or [(0, "")])
+        assert current.is_open == any(it.is_open for it in pending)
+        attended = attended_rollout(reader, current.app)
+        is_switching = bool(attended and attended.switches and attended in pending)
+        assert activity_of(reader, current.app).is_switching == is_switching
+
+
+def test_the_manual_has_the_table_of_states() -> None:
+    page = (Path(__file__).parents[4] / "registry/docs/config-reference.md").read_text()
+    for old, following in TRANSITIONS.items():
+        names = ", ".join(f"`{each}`" for each in following if each is not old)
+        assert f"| {f'`{old}`' if old else 'a new release'} | {names} |" in page
+
+
+def test_an_illegal_transition_is_only_logged(illegal_transitions: Mock) -> None:
+    replica = newest_replica()
+    replica.apply(release_of({"web": {"a": 1}}, state=State.PROMOTED))
+    assert (illegal_transitions.call_count, values(replica.machine.reader)) == (1, {"a": 1})
+    illegal_transitions.reset_mock()
+
+
+def test_a_missing_revision_is_not_an_empty_one() -> None:
+    reader = newest_replica().machine.reader
+    assert not get_revision(reader, "").content.files
+    with pytest.raises(LookupError):
+        get_revision(reader, "revision-lost")
+
+
 def test_an_object_is_stored_once() -> None:
     replica = newest_replica()
     release(replica, web={"a": 1})
@@ -108,17 +152,18 @@ def random_request(rng: random.Random, last: int) -> tuple[str, Any]:
         for path in paths
         if rng.random() < 0.8
     }
-    flags = {name: rng.random() < 0.5 for name in ("Prune", "TakeOver", "Now", "Retry")}
+    flags = {name: rng.random() < 0.5 for name in ("Prune", "TakeOver", "Now")}
     body = {"Files": files, "Repository": repository, "Only": rng.choice(([], [], [app])), **flags}
     requests = (
         (APPLY, body),
         (APPLY, setting("b", str(last), app, Secret=rng.random() < 0.5)),
         (APPLY, rollback(app)),
+        (APPLY, {"Resume": app}),
         (APPLY, {"Remove": repository}),
         (f"PUT release/purge/{rng.randint(max(0, last - 4), last)}", None),
         (f"PUT release/promote/{app}", None),
     )
-    return rng.choices(requests, (10, 2, 3, 1, 2, 2))[0]
+    return rng.choices(requests, (10, 2, 3, 3, 1, 2, 2))[0]
 
 
 def _noting(snapshot: Any, readers: list[Reader]) -> Any:
@@ -147,6 +192,7 @@ async def test_no_object_is_left_or_lost(
         line, body = random_request(rng, releases.last_number(reader))
         assert await agent.status(line, body=body) < 500
         assert_exactly_the_used_objects(reader)
+        assert_both_copies_agree(reader)
         seen.update(each.state for each in ROLLOUTS.scan(reader))
     assert seen >= {State.APPLIED, State.RUNNING, State.REPLACED}
     assert len(list(releases.RELEASES.scan(reader))) < releases.last_number(reader)
@@ -277,6 +323,7 @@ def test_a_restored_rollout_is_served_to_nobody() -> None:
     replica.apply(AdvanceRollout(app="web", number=2, step=2, phase=BAKING))
     replica.apply(Register(node="n", address="192.0.2.1", service=Service(id="web", name="web")))
     assert values_of(replica.ask(read)) == {"a": 2}
+    assert_both_copies_agree(replica.machine.reader)
     assert replica.ask(status).served == [2]
     assert replica.restore(replica.dump()) is None
     served = replica.ask(read)

@@ -57,7 +57,7 @@ async def test_ci_goes_on_after_one_application_has_failed(rolling: Guarded) -> 
     await rolling.until("release/rollout/web", lambda it: it["State"] == "failed")
     answer = await apply(rolling, NEW | {"job/default.yaml": "a: 2"})
     assert (stops(answer), states(answer)) == ({"web": "withdrawn"}, {"job": "running"})
-    assert states(await apply(rolling, NEW, Retry=True, Only=["web"])) == {"web": "running"}
+    assert states(await rolling.ok(APPLY, body={"Resume": "web"})) == {"web": "running"}
 
 
 async def test_the_same_files_continue_and_a_revert_ends(rolling: Guarded) -> None:

@@ -223,7 +223,7 @@ async def test_a_rollback_goes_back_for_one_application(agent: Guarded) -> None:
     files |= {"web.yml": "a: 2", "billing.yml": "a: 5"}
     assert stops(await apply(agent, files)) == {"web": "withdrawn"}
     assert [(await read(agent, app))["a"] for app in ("web", "billing")] == [1, 5]
-    assert states(await apply(agent, files, Retry=True)) == {"web": "applied"}
+    assert states(await agent.ok(APPLY, body={"Resume": "web"})) == {"web": "applied"}
     history = await agent.ok("GET release/list?app=web")
     assert [each["Number"] for each in history] == [7, 5, 4, 3, 2, 1]
 
@@ -244,23 +244,25 @@ async def test_a_plan_fails_only_for_files_that_it_changes(agent: Guarded) -> No
     files["web/default.yaml"] = "a: 2"
     plan = await agent.ok(PLAN, body={"Files": files})
     assert (stops(plan), plan["Behind"], list(states(plan))) == ({}, ["job"], ["web"])
-    assert "rolled back" in plan["Warnings"][0]
+    assert "paused" in plan["Warnings"][0]
     for body in {"Files": files, "Only": ["job"]}, {"Files": files | {"job/eu.yaml": "c: 1"}}:
         assert stops(await agent.ok(PLAN, body=body)) == {"job": "withdrawn"}
     assert stops(await apply(agent, files)) == {"job": "withdrawn"}
 
 
-async def test_a_rollback_leaves_secrets_and_withdrawn_releases_alone(agent: Guarded) -> None:
+async def test_a_rollback_leaves_secrets_alone_and_can_be_undone(agent: Guarded) -> None:
     await apply(agent, {"web/default.yaml": "a: 1"})
     await apply(agent, {"web/default.yaml": "a: 2"})
     await agent.ok(APPLY, body=setting("key", "k", Secret=True))
     assert "use -to=1 " in (await agent.send(APPLY, body=rollback())).text
     await agent.ok(APPLY, body=rollback(to=1))
     assert await read(agent, "web") == {"a": 1, "key": "k"}
-    assert "rolled back" in (await agent.send(APPLY, body=rollback(to=2))).text
     await apply(agent, {"web/default.yaml": "a: 3"})
+    await agent.ok(APPLY, body={"Resume": "web"})
     await agent.ok(APPLY, body=rollback())
     assert await read(agent, "web") == {"a": 1, "key": "k"}
+    await agent.ok(APPLY, body=rollback(to=2))
+    assert await read(agent, "web") == {"a": 2, "key": "k"}
 
 
 async def test_a_rollback_passes_over_a_release_that_changed_only_a_secret(agent: Guarded) -> None:

@@ -102,7 +102,12 @@
       {#if app.Overrides}<a class="pill warn" href={router.to("applications", name, { tab: "overrides" })}>{t("drift", { n: app.Overrides })}</a>{/if}
     </p>
     {#if !app.Known}<p class="faint">{t("readsHead")}</p>{/if}
-    {#if app.Behind}<Notice kind="warn" title={t("behindTitle", { name })}>{t("behindAbout")} <code>registry release plan DIR</code></Notice>{/if}
+    {#if app.Behind || app.PausedBy}
+      <Notice kind="warn" title={t("behindTitle", { name })}>
+        <p>{#if app.PausedBy}{t("filesPausedAbout", { cause: app.PausedBy })}{:else}{t("behindAbout")} <code>registry release plan DIR</code>{/if}</p>
+        <button class="button" {@attach guard(rollbackDenial(name))} onclick={() => propose({ app: name, title: t("resumeFiles"), body: { Resume: name } })}>{t("resumeFiles")}</button>
+      </Notice>
+    {/if}
     <UnservedCommits {app} {version} />
     {#if app.Unclaimed}<Notice kind="warn" title={t("unclaimedTitle", { name })}>{t("unclaimedAbout")}</Notice>{/if}
   {/if}

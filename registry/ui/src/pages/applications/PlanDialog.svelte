@@ -9,18 +9,17 @@
   import { planOf, type Plan, type Proposal } from "./releases";
   import { t } from "./words";
 
-  /** Shows the plan of an override or a rollback, and releases exactly that. */
+  /** Shows the plan of an override, a rollback or resumed files, and releases exactly that. */
   const { proposal, close }: { proposal: Proposal; close: (isReleased: boolean) => void } = $props();
 
   const CONFLICT = 409;
 
   let message = $state("");
-  let isRetry = $state(false);
   let isRunning = $state(false);
   let refusal = $state("");
   let attempts = $state(0);
 
-  const body = $derived({ ...proposal.body, Retry: isRetry });
+  const body = $derived(proposal.body);
   const planned = $derived((void attempts, planOf(body)));
 
   async function release({ Base }: Plan): Promise<void> {
@@ -62,15 +61,12 @@
     {#await planned}
       <p class="faint" role="status">{t("planning")}</p>
     {:then plan}
-      {#each plan.Stopped as { Kind, Reason }}
-        <Notice kind="bad" title={t("wouldRefuse")}>
-          <p>{Reason}</p>
-          {#if Kind === "withdrawn"}<button class="button" onclick={() => (isRetry = true)}>{t("retry")}</button>{/if}
-        </Notice>
+      {#each plan.Applications as each}{@render course(each)}{/each}
+      {#if plan.Applications.every((each) => each.Action !== "ends")}
+        <Changes difference={plan} />
       {:else}
-        {#each plan.Applications as each}{@render course(each)}{/each}
-        {#if plan.Applications.every((each) => each.Action !== "ends")}<Changes difference={plan} />{/if}
-      {/each}
+        {#each plan.Warnings as title}<Notice kind="warn" {title} />{/each}
+      {/if}
     {:catch problem}
       <Notice kind="bad" title={t("wouldRefuse")}>{problem.message}</Notice>
     {/await}

@@ -27,7 +27,7 @@
     return all.filter((each) => fits(searchable([`#${each.Number}`, each.Message, each.Commit, nameOf(each.Author ?? undefined), ...namesOf(each)])));
   });
 
-  const isRestorable = ({ Number, Purged, Applications }: Release) => Number < served && !Purged && Applications.every((each) => isPublished(each.State) && !each.Withdrawn);
+  const isRestorable = ({ Number, Purged, Applications }: Release) => Number < served && !Purged && Applications.every((each) => isPublished(each.State));
 </script>
 
 {#if releases.problem}<Notice kind="bad" title={t("failed")}>{releases.problem}</Notice>{/if}

@@ -23,7 +23,7 @@ export type Report = Api["ReleaseReportObject"];
 export interface Proposal {
   app: string;
   title: string;
-  body: Pick<Api["ReleaseBody"], "Set" | "Unset" | "Rollback">;
+  body: Pick<Api["ReleaseBody"], "Set" | "Unset" | "Rollback" | "Resume">;
 }
 
 /** Rights are rules for names of keys: see `registry/features/appconfig/store/rights.py`. */

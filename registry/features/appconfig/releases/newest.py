@@ -1,0 +1,42 @@
+"""Finds the newest stored files of an application, whether or not they are served."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from registry.features.appconfig.files.content import Content
+from registry.features.appconfig.files.tree import Tree
+from registry.features.appconfig.releases.branches import is_by_plugin
+from registry.features.appconfig.rollouts.storage import rollouts_of
+from registry.features.appconfig.store.commits import COMMITS, last_commit
+from registry.features.appconfig.store.current import Current
+from registry.features.appconfig.store.objects import get_revision, get_tree
+from registry.features.appconfig.store.releases import get_release
+from registry.features.appconfig.store.repositories import get_repository
+from registry.storage.store import Reader
+
+
+class Newest(NamedTuple):
+    number: int  # the release that has the files
+    content: Content  # empty if they are no longer stored
+
+
+def newest_files(current: Current, reader: Reader) -> Newest:
+    """Return the files of the followed branch's head, or else the files that were applied last."""
+    name = current.repository
+    number = get_repository(reader, name).head
+    if last_commit(reader, name) is None:
+        # Files that were applied with `-app` are only in their rollout.
+        last = max(rollouts_of(reader, current.app), key=lambda it: it.files_number, default=None)
+        if last and last.files_number > number:
+            return Newest(last.files_number, get_revision(reader, last.revision).content)
+    elif not ((head := get_release(reader, number)) and is_by_plugin(head)):
+        number = max(each.head for each in COMMITS.scan(reader, name)) or number
+    return Newest(number, directory_of(reader, name, number).content_of(current.app))
+
+
+def directory_of(reader: Reader, name: str, number: int) -> Tree:
+    """Return the directory of a repository's release, which is empty if it is no longer stored."""
+    repository = get_repository(reader, name)
+    holder = repository if repository.head == number else get_release(reader, number)
+    return get_tree(reader, holder.tree if holder else "")

@@ -1,0 +1,153 @@
+"""Decides which files wait after a rollback or a failure, and what `resume` releases.
+
+The rules are those of "A bad release is taken back" and "Roll back" in `registry/docs/rollouts.md`.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from registry.api_objects.rollouts import State
+from registry.features.appconfig.files.content import Content
+from registry.features.appconfig.releases.branches import RESUME
+from registry.features.appconfig.releases.drafting import Attempt, Conflict
+from registry.features.appconfig.releases.drafts import AppDraft
+from registry.features.appconfig.releases.newest import newest_files
+from registry.features.appconfig.rollouts.records import Rollout
+from registry.features.appconfig.rollouts.setbacks import is_harm_lasting, last_setback
+from registry.features.appconfig.store.current import PAUSE_LEVEL, is_behind
+from registry.features.appconfig.store.edits import Edit
+from registry.features.appconfig.store.objects import get_revision
+from registry.features.appconfig.store.releases import Release, get_release
+from registry.features.appconfig.store.revisions import Revision
+from registry.state.level import state_level
+from registry.storage.store import Reader
+
+
+class Obstacle(NamedTuple):
+    """Why new files are not tried now."""
+
+    reason: str
+    is_pause: bool = False
+    ends_by_itself: bool = False  # if so, the files wait in the queue
+
+
+async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obstacle | None:
+    """Return what these files have to wait for. A revert or a `resume` waits for nothing."""
+    paused_by = draft.current.paused_by
+    setback = await attempt.read(_setback, attempt, draft)
+    if attempt.proposal.resumed or not (paused_by or setback):
+        return None
+    if not await _differ(attempt, draft, files, draft.old.content):
+        return None
+    remedy = f"revert them, or run {RESUME}"
+    if attempt.draft.is_by_hand:
+        remedy = f"commit them to the followed branch, and then run {RESUME}"
+    if paused_by:
+        return Obstacle(f"its files are paused by {paused_by}: {remedy}", is_pause=True)
+    assert setback is not None
+    release = f"release {setback.number}"
+    if await _repeats(attempt, draft, files, setback):
+        return Obstacle(f"its files have the values of {release}, which was taken back: {remedy}")
+    if not attempt.proposal.is_immediate and await attempt.read(is_harm_lasting, setback):
+        text = f"an instance that {release} has harmed is still critical: repair it, or run"
+        command = f"`registry release resume {draft.app}`" if draft.can_overlap else RESUME
+        return Obstacle(f"{text} {command}", ends_by_itself=draft.can_overlap)
+    return None
+
+
+def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | None:
+    """A queued release has been judged by earlier setbacks already, and may have been resumed."""
+    setback = last_setback(draft.app, reader)
+    queued = get_release(reader, attempt.dequeued)
+    return None if setback and queued and setback.state_ms < queued.time_ms else setback
+
+
+async def _repeats(attempt: Attempt, draft: AppDraft, files: Content, setback: Rollout) -> bool:
+    """Whether these are the files that went back, and they have not been reverted in between."""
+    failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
+    if await _differ(attempt, draft, files, failed.content):
+        return False
+    newest = await attempt.read(newest_files, draft.current)
+    if newest.number <= setback.files_number:
+        return True
+    return await _differ(attempt, draft, newest.content, draft.old.content)
+
+
+async def _differ(attempt: Attempt, draft: AppDraft, first: Content, second: Content) -> bool:
+    return await attempt.differs(draft, Revision(first), Revision(second))
+
+
+async def update_pause(attempt: Attempt, draft: AppDraft) -> None:
+    """Pause the files that a judged rollback takes back, or end the pause of reverted files."""
+    proposal = attempt.proposal
+    is_unapproved = draft.rollout is not None and draft.rollout.state is State.WAITING
+    if is_unapproved or draft.is_removal or proposal.resumed or not draft.edit.has_files:
+        return
+    wanted = (draft.new or draft.old).content
+    if proposal.rollback:
+        if wanted != draft.old.content or _has_unfinished_files(draft):
+            newest = await attempt.read(newest_files, draft.current)
+            if await _differ(attempt, draft, newest.content, wanted):
+                await attempt.read(_pause, attempt, draft)
+            else:
+                _end_pause(draft)
+    elif draft.current.paused_by and not attempt.draft.is_by_hand:
+        if attempt.dequeued:
+            wanted = (await attempt.read(newest_files, draft.current)).content
+        if not await _differ(attempt, draft, wanted, draft.old.content):
+            _end_pause(draft)
+
+
+def _has_unfinished_files(draft: AppDraft) -> bool:
+    is_pending = draft.pending is not None and draft.pending_revision.content != draft.old.content
+    return is_pending or any(each.edits[0].has_files for each in draft.queue)
+
+
+def _pause(attempt: Attempt, draft: AppDraft, reader: Reader) -> None:
+    if state_level(reader) >= PAUSE_LEVEL:
+        draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
+        text = f"its files are paused until a revert, or `registry release resume {draft.app}`"
+    else:
+        text = (
+            f"its files cannot be paused until all servers have feature level {PAUSE_LEVEL}. "
+            "Revert them now, or their next change brings the unwanted values back"
+        )
+    attempt.plan.warnings.append(f"{draft.app}: {text}")
+
+
+def _end_pause(draft: AppDraft) -> None:
+    if draft.current.paused_by:
+        draft.paused_by = ""
+
+
+def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
+    """Draft a release of an application's newest files. Return the release that has stored them.
+
+    Raises `PermissionDenied`, or `Conflict` if no files wait.
+    """
+    proposal = attempt.proposal
+    attempt.validate_rollback_right(app := proposal.resumed)
+    if proposal.is_immediate or proposal.terms or proposal.prunes:
+        attempt.validate_right([app])
+    draft = attempt.load(app, reader)
+    current = draft.current
+    newest = newest_files(current, reader)
+    is_new = bool(newest.content.files) and newest.content != draft.old.content
+    is_left_out = last_setback(app, reader) or is_behind(reader, current, draft.old)
+    if not (current.paused_by or (current.is_known and is_new and is_left_out)):
+        raise Conflict(f"nothing of {app} is paused or waits: see `registry release status {app}`")
+    _end_pause(draft)
+    if not is_new:
+        return None
+    draft.edit = Edit(has_files=True)
+    draft.new = Revision(newest.content, draft.base.overrides)
+    draft.files_number = newest.number
+    source = get_release(reader, newest.number)
+    text = f"{app}: this releases the files of release {newest.number}"
+    if source and source.commit:
+        text += f", commit {source.commit[:8]} by {source.commit_author}".removesuffix(" by ")
+    attempt.plan.warnings.append(
+        f"{text} ({source.message})" if source and source.message else text
+    )
+    return source

@@ -1,0 +1,42 @@
+"""Finds the files of an application that went back last. Only the leader and queries use this."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from registry.api_objects.rollouts import State
+from registry.features.appconfig.rollouts.fleet import read_fleet
+from registry.features.appconfig.rollouts.records import Rollout, Trial
+from registry.features.appconfig.rollouts.storage import RESULTS, rollouts_of
+from registry.features.appconfig.store.current import current_of
+from registry.features.appconfig.store.releases import part_of
+from registry.storage.store import Reader
+from registry.values.catalog import CRITICAL
+
+#: The states of a release that went back by itself.
+FAILURES: Final = (State.FAILED, State.UNCONFIRMED)
+
+
+def last_setback(app: str, reader: Reader) -> Rollout | None:
+    """Return the rollout that last tried newer files than those served, if it was taken back."""
+    served = current_of(reader, app).files_number
+    for each in reversed(rollouts_of(reader, app)):
+        has_run = each.began_index and each.state is not State.REPLACED
+        if each.files_number > served and (each.is_withdrawn or has_run):
+            return each if each.is_withdrawn else None
+    return None
+
+
+def trials_in(setback: Rollout | None, reader: Reader) -> tuple[Trial, ...]:
+    """Return the instances that had the files, as they were at the end of the rollout."""
+    evidence = RESULTS.get(reader, setback.app, part_of(setback.number)) if setback else None
+    return evidence.trials if evidence else ()
+
+
+def is_harm_lasting(setback: Rollout | None, reader: Reader) -> bool:
+    """Whether an instance on which this rollout has failed is still critical."""
+    if setback is None or setback.state not in FAILURES:
+        return False
+    harmed = {each.instance.place for each in trials_in(setback, reader) if not each.is_ready}
+    fleet = read_fleet(reader, setback)
+    return any(each.health == CRITICAL and each.instance.place in harmed for each in fleet)
