@@ -199,7 +199,7 @@ class Plugins:
         return {
             name: ConfigError(
                 f"the plugin {name} cannot be loaded ({reason}); "
-                "repair it, or list it in plugins.disable"
+                "repair it, or list it in plugins.disable and remove its checks and watches"
             )
             for name, record in self._records.items()
             for hook, reason in record.load_errors.copy().items()

@@ -97,7 +97,7 @@ class Instance:
     async def get(self) -> Any:
         """Return the object for its next call. Raises `StillHangs` or another `RegistryError`."""
         if any(each.is_abandoned for each in self.pool.open_calls()):
-            raise StillHangs("its last run still hangs")
+            raise StillHangs("its last run still hangs; edit the definition to start afresh")
         if self._made is not None:
             return self._made
         try:

@@ -277,6 +277,10 @@ class IsolatedHandler:
             if self._is_closed:
                 self.close()
 
+    def continue_from(self, earlier: IsolatedHandler) -> None:
+        """Use the threads of the same watch's earlier handler, and so wait for its hanging call."""
+        self._instance.pool = earlier._instance.pool
+
     def close(self) -> None:
         """Have the plugin's handler closed, after the call that is running."""
         self._is_closed = True

@@ -88,7 +88,9 @@ class PluginThreads:
 
     def submit_cleanup(self, function: Callable[[], Any]) -> None:
         """Like `submit_async`, for a call that gets a moment to finish when the threads end."""
-        future = self.submit_async(function, waits=True, pool=self.new_pool())
+        # A reload may close hundreds of objects. Their idle threads would use up `THREADS_MAX`.
+        pool = WorkerPool(self.name, self._slots, keeps_idle=False)
+        future = self.submit_async(function, waits=True, pool=pool)
         self._cleanups.add(future)
         future.add_done_callback(self._cleanups.discard)
 

@@ -37,10 +37,12 @@ class Call(Future[Any]):
 class WorkerPool:
     """Starts threads when they are needed, and knows its open calls. For any thread.
 
-    Each thread takes one of `slots`, which all pools of a plugin share.
+    Each thread takes one of `slots`, which all pools of a plugin share. Without `keeps_idle`, a
+    thread ends as soon as no call is queued.
     """
 
-    def __init__(self, name: str, slots: threading.Semaphore) -> None:
+    def __init__(self, name: str, slots: threading.Semaphore, *, keeps_idle: bool = True) -> None:
+        self._keeps_idle = keeps_idle
         self._name = name
         self._slots = slots
         self._changed = threading.Condition()
@@ -106,7 +108,7 @@ class WorkerPool:
     def _next_job(self) -> tuple[Call, Callable[[], Any]] | None:
         """Wait for the next call. Returns None if this worker should exit."""
         with self._changed:
-            if not self._queued:
+            if self._keeps_idle and not self._queued:
                 self._changed.wait(IDLE_S)
             if not self._queued:
                 self._workers -= 1

@@ -152,8 +152,8 @@ async def restart(agent: AgentFacade) -> list[Finding]:
 _SUBJECTS = {FILE_KIND: "", PLUGIN_KIND: "the plugin ", WATCH_KIND: "the watch in "}
 _REMEDIES = {
     FILE_KIND: "Correct the file. The agent's log on that host has the full error.",
-    PLUGIN_KIND: "Repair the plugin, or list it in plugins.disable, and restart that agent. "
-    "`registry plugins info NAME` on its host shows the error.",
+    PLUGIN_KIND: "Repair the plugin, or list it in plugins.disable and remove its checks and "
+    "watches. Then restart that agent. `registry plugins info NAME` on its host shows the error.",
     WATCH_KIND: "`registry watches` on its host shows the error. After the repair, "
     "`registry reload` runs the handler again.",
 }

@@ -61,6 +61,13 @@ class Delivery:
             self.wants_data.clear()
             await self.wants_data.wait()
 
+    def replace_handler(self, handle: Callable[[int, bytes], Awaitable[None]]) -> None:
+        """Close the handler, and use `handle` once the handler's last call has ended."""
+        if isinstance(handle, IsolatedHandler) and isinstance(self.handle, IsolatedHandler):
+            handle.continue_from(self.handle)
+        self.close_handler()
+        self.handle = handle
+
     def close_handler(self) -> None:
         """Let a plugin close what it has created for this watch."""
         if isinstance(self.handle, IsolatedHandler):

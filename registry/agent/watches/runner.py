@@ -84,20 +84,18 @@ class Watches:
         watches: dict[str, Watch] = {}
         equals: Counter[bytes] = Counter()
         old_events = self._old_events()
-        self._close_handlers()
         for new in prepared:
             encoded = msgspec.json.encode(new.definition, order="deterministic")
             equals[encoded] += 1
             name = f"{equals[encoded]} {encoded.decode()}"
             new.seen_events = SeenEvents(old_events if new.definition.type == "event" else ())
             watches[name] = self._watches.get(name, new)
-            watches[name].delivery.handle = new.delivery.handle  # its plugin may have new settings
+            if name in self._watches:  # its plugin may have new settings
+                watches[name].delivery.replace_handler(new.delivery.handle)
+        for name in self._watches.keys() - watches.keys():
+            self._watches[name].delivery.close_handler()
         self._has_begun = True
         self._start(watches)
-
-    def _close_handlers(self) -> None:
-        for watch in self._watches.values():
-            watch.delivery.close_handler()
 
     def rerun_failed(self) -> None:
         """Give the latest state again to each handler whose last run failed."""
@@ -163,7 +161,8 @@ class Watches:
             try:
                 await self._tasks.run()
             finally:
-                self._close_handlers()
+                for watch in self._watches.values():
+                    watch.delivery.close_handler()
 
     async def _list_failing(self) -> None:
         """Keep `failing` up to date, until cancelled."""

@@ -44,7 +44,7 @@ async def test_an_agent_starts_without_a_broken_plugin(tmp_path: Path, text: str
     host.write("all", content)
     host.define("api", check={"ttl": "1h"})
     [error] = validate_paths([host.files / "all.json"], "", [str(tmp_path)]).errors.found
-    assert "plugins.disable" in str(error)
+    assert "plugins.disable and remove its checks and watches" in str(error)
     async with host.agent("-dev", f"-plugin-dir={tmp_path}") as agent:
         for name in ("web", "db"):
             health = await agent.send(f"GET agent/health/service/id/{name}")

@@ -131,8 +131,28 @@ async def test_a_handler_gets_typed_data() -> None:
         assert (latest["keyprefix"].entries, json.loads(latest["keyprefix"])) == ([], None)
 
 
+async def test_closing_leaves_no_idle_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("registry.plugins.workers.IDLE_S", 60.0)
+    closers = []
+
+    class Connected:
+        async def run(self) -> CheckResult:
+            return CheckResult("passing")
+
+        def close(self) -> None:
+            closers.append(threading.current_thread())
+
+    check = {"name": "db", "service_id": "missing", **CHECK}  # validated, but never run
+    async with agent_in_process({"mine": Kinds(lambda _: Connected())}) as agent:
+        await agent.http.put("/v1/agent/check/register", json=check)
+        await until(lambda: closers and not any(each.is_alive() for each in closers))
+
+
 @pytest.mark.slow
-async def test_a_handler_waits_for_its_hanging_call(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("cause", ["kv/a", "agent/reload"])
+async def test_a_handler_waits_for_its_hanging_call(
+    monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
     monkeypatch.setattr("registry.plugins.isolation.HANDLER_LIMIT_S", 0.5)
     go_on = threading.Event()
     calls = []
@@ -144,7 +164,9 @@ async def test_a_handler_waits_for_its_hanging_call(monkeypatch: pytest.MonkeyPa
     config = {"watches": [{"type": "key", "key": "a", "mine": "x"}]}
     async with agent_in_process({"mine": Kinds(lambda _: handle)}, config=config) as agent:
         await until(lambda: len(calls) == 1)
-        await agent.http.put("/v1/kv/a", content=b"1")
+        if cause == "agent/reload":  # it repeats only a call that has failed
+            await Guarded(agent).until("agent/watches", lambda it: it[0]["Result"] == "failed")
+        await agent.http.put(f"/v1/{cause}", content=b"1")
         await Guarded(agent).until("agent/watches", lambda found: "still hangs" in str(found))
         assert len(calls) == 1
         go_on.set()
