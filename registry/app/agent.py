@@ -24,7 +24,13 @@ from registry.agent.consul_import import consul_import
 from registry.agent.process import crash_report
 from registry.agent.process.listening import PortUse, early_sockets, validate_new_ports
 from registry.agent.process.signals import EarlySignals, ignore_reloads
-from registry.agent.process.startup import TRIAL_REPORT, AgentStartup, error_places, read_startup
+from registry.agent.process.startup import (
+    BROKEN_PLUGIN,
+    TRIAL_REPORT,
+    AgentStartup,
+    error_places,
+    read_startup,
+)
 from registry.agent.storage_engine import has_rocksdb
 from registry.config.data_dir import awaits_move
 from registry.config.edits import wait_for_watching_threads
@@ -87,7 +93,8 @@ def try_start() -> NoReturn:
         startup.plugins.collect_all()
         if broken := startup.plugins.load_errors():
             reason = "; ".join(map(str, broken.values()))[:_REPORT_CHARACTERS_MAX]
-            places = f"the plugin {', '.join(broken)} (repair it, or list it in plugins.disable)"
+            names = ", ".join(broken)
+            places = f"{BROKEN_PLUGIN}{names} (repair it, or list it in plugins.disable)"
     except (ConfigError, OtherFormat) as error:
         reason = str(error)[:_REPORT_CHARACTERS_MAX]
         places = error_places(error) if isinstance(error, ConfigError) else "data_dir"

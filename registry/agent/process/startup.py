@@ -29,6 +29,8 @@ from registry.plugins.log_engines import log_opener
 
 #: Begins the line with the result of a trial start. Other versions read it, so it must not change.
 TRIAL_REPORT = "\ntrial start: "
+#: Begins a result of a trial start in which only a plugin has failed.
+BROKEN_PLUGIN = "the plugin "
 
 
 class AgentStartup(NamedTuple):

@@ -23,7 +23,7 @@ from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart, run_process
 from registry.agent.plugin_calls import TRIAL_START, PluginCall, PluginMessage
 from registry.agent.process.listening import PortUse
-from registry.agent.process.startup import TRIAL_REPORT
+from registry.agent.process.startup import BROKEN_PLUGIN, TRIAL_REPORT
 from registry.calls.base import decode
 from registry.errors import NoPath, PermissionDenied, RegistryError, Rejected
 
@@ -89,10 +89,9 @@ async def run_trial(name: str, arguments: Sequence[str], held: Sequence[PortUse]
     last_line = (printed or report).strip().rpartition("\n")[2]
     logger.warning("a trial start has failed: status=%d error=%s", status, last_line)
     cause = report.partition("\n")[0] if has_report else "its installation"
-    return Trial(
-        objection=f"{name} would fail to restart, because of {cause}. Keep it running, and fix "
-        "that. Its log has the reason."
-    )
+    effect = "restart without" if cause.startswith(BROKEN_PLUGIN) else "fail to restart, because of"
+    remedy = "Keep it running, and fix that. Its log has the reason."
+    return Trial(objection=f"{name} would {effect} {cause}. {remedy}")
 
 
 def _undecided(name: str, reason: str) -> Trial:

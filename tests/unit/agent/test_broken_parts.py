@@ -71,7 +71,9 @@ async def test_a_broken_plugin_fails_the_checks_before_a_restart(tmp_path: Path)
     host.write("ports", {"ports": dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))})
     folder = f"-plugin-dir={tmp_path}"
     arguments = [folder, f"-config-dir={host.files}"]
-    assert "plugins.disable" in (await run_trial("s1", arguments)).objection
+    objection = (await run_trial("s1", arguments)).objection
+    assert objection.startswith("s1 would restart without the plugin team")
+    assert "plugins.disable" in objection
     words = [sys.executable, "-m", "registry", "validate", "-quiet", folder, str(host.files)]
     done = await asyncio.to_thread(subprocess.run, words, capture_output=True, text=True)
     [line] = done.stderr.splitlines()
