@@ -320,5 +320,7 @@ def _evidence(instance: RolloutInstanceObject) -> str:
     if instance.follows and not instance.state:
         return "did not report the release"
     what = f"{instance.state} the release" if instance.state else "was only watched"
-    checks = "its checks passed" if instance.ready else "its checks had not passed yet"
-    return f"{what}; {checks if instance.has_checks else 'it has no check'}"
+    if not instance.has_checks:
+        return f"{what}; it has no check"
+    # Its only check may be a heartbeat, so leave it to the rollout's result to say what was tested.
+    return what if instance.ready else f"{what}; its checks had not passed yet"
