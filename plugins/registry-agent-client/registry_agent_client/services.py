@@ -142,6 +142,7 @@ class Registration:
         self.service = service
         self._on_registered = on_registered
         self._check_id = f"service:{service.id}"
+        self._http_check_id = f"{self._check_id}:http"
         self._update_path = path_of("/v1/agent/check/update", self._check_id)
         self._deregister_path = path_of("/v1/agent/service/deregister", service.id)
         self._outage = Outage(f"keep the service {service.id} registered")
@@ -283,6 +284,11 @@ class Registration:
         await self._send_definition(
             status, [await self._http_check()] if self.service.health else []
         )
+        # A killed version of the program may have left a check of a path that this version lacks.
+        # `replace-existing-checks` would also remove the checks that an operator has added.
+        if not self.service.health and await self._registered_check(self._http_check_id):
+            path = path_of("/v1/agent/check/deregister", self._http_check_id)
+            await self._connection.send("PUT", path, accept=[404], timeout_s=self._write_s)
 
     async def _http_check(self) -> dict[str, str]:
         """Return the check for `health`. It never deregisters: a rollback may cure the instance."""
@@ -291,7 +297,7 @@ class Registration:
             address = self.service.address or await self._node_address()
             url = f"http://{url_host(address)}:{self.service.port}{url}"
         return {
-            "CheckID": f"{self._check_id}:http",
+            "CheckID": self._http_check_id,
             "Name": "HTTP check",
             "Status": "critical",
             "HTTP": url,

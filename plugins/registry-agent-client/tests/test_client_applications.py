@@ -83,13 +83,16 @@ def test_a_fastapi_service_registers_discovers_follows_and_locks(
     for command in preparation:
         run(command)
     (port,) = free_ports(1)
+    (examples / "app.py").write_text(FILES["app.py"].replace("8000", str(port)))
     uvicorn = [sys.executable, "-m", "uvicorn", "app:app", f"--port={port}"]
     with subprocess.Popen(uvicorn) as service:
         try:
             wait_until(answer, "the service", seconds=90)
             first = answer()
             assert (first["greeting"], first["db"]) == ("hello", 5432)
-            wait_until(lambda: instances() == [8000], "the registration")
+            wait_until(lambda: instances() == [port], "the registration")
+            checks = master.get("/v1/agent/checks").json().values()
+            assert {each["Type"] for each in checks} == {"ttl", "http"}
             run(change)
             wait_until(lambda: answer()["greeting"] == "hi", "the change")
             assert answer()["visit"] > first["visit"]

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from pathlib import Path
 
 import pytest
 from registry_agent_client import Refused, Registry, Service, SyncRegistry
 
+from registry.cli.main import main
 from registry.client import Client, Settings
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.guarded import guarded_thread
 from support.timing.waiting import until
+from tools.docs.manual import DOCS
 
 PATH = "/v1/status/leader"
 
@@ -59,6 +62,29 @@ def test_a_path_needs_only_the_right_to_read_the_node(tmp_path: Path) -> None:
             }
 
 
+def test_the_token_of_the_guide_may_register_with_a_path(tmp_path: Path) -> None:
+    blocks = re.findall(r"(?s)```hcl\n(.*?)```", (DOCS / "config-server.md").read_text())
+    (rules,) = (each for each in blocks if 'service "web"' in each)
+    with (
+        guarded_thread(tmp_path, "test-node", "-dev") as agent,
+        SyncRegistry(agent.address, token=agent.issue(rules).secret) as registry,
+    ):
+        registry.register("web", id="web", port=1, health="/")
+        assert "service:web:http" in agent.ok("GET agent/checks")
+
+
+async def test_a_version_without_health_removes_only_the_check_of_its_killed_predecessor(
+    agent: Client, registry: Registry, name: str
+) -> None:
+    probe = {"HTTP": "http://127.0.0.1:1/", "Interval": "1h"}
+    left = [probe | {"CheckID": each} for each in (f"service:{name}:http", f"{name}-by-hand")]
+    agent.put("/v1/agent/service/register", json_body={"Name": name, "Checks": left})
+    async with registry.service(name, id=name, ttl="1h"):
+        checks = agent.get("/v1/agent/checks").json().values()
+        found = {each["CheckID"] for each in checks if each["ServiceID"] == name}
+        assert found == {f"service:{name}", f"{name}-by-hand"}
+
+
 @pytest.mark.parametrize(("health", "port"), [("health", 80), ("http://", 80), ("/health", 0)])
 def test_an_unusable_target_is_refused(health: str, port: int) -> None:
     with pytest.raises(ValueError, match="health"):
@@ -67,7 +93,12 @@ def test_an_unusable_target_is_refused(health: str, port: int) -> None:
 
 @pytest.mark.parametrize("has_check", [False, True])
 async def test_a_rollout_says_if_only_the_heartbeat_has_passed(
-    agent: Client, registry: Registry, name: str, has_check: bool, monkeypatch: pytest.MonkeyPatch
+    agent: Client,
+    registry: Registry,
+    name: str,
+    has_check: bool,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     def release(text: str) -> None:
         body = {"Repository": name, "Files": {f"{name}/default.yaml": text}}
@@ -89,3 +120,6 @@ async def test_a_rollout_says_if_only_the_heartbeat_has_passed(
         release("size: 0")
         await until(reason)
         assert ("stayed healthy" if has_check else "accepted the values") in reason()
+    number = agent.get(f"/v1/release/rollout/{name}").json()["Release"]
+    assert main(["release", "wait", str(number), f"-http-addr={agent.settings.address}"]) == 0
+    assert "): applied the release\n" in capsys.readouterr().out
