@@ -132,6 +132,8 @@ class Registration:
         self._tasks = tasks
         self._worker = Worker(cache_dir, connection.address, service.id)
         self._heartbeats: asyncio.Task[None] | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._has_begun = asyncio.Event()
         self._has_registered = False
         self.has_left = False
         #: Where this process listens, if it is gunicorn's master.
@@ -169,11 +171,10 @@ class Registration:
         return leaving_first(Leaver(self._start_draining, CLEANUP_S + seconds(self.service.drain)))
 
     def _start_draining(self) -> threads.Call[None] | None:
-        if self._heartbeats is None:
-            return None
-        return threads.Call(self._heartbeats.get_loop(), self._drain)
+        return threads.Call(self._loop, self._drain) if self._loop else None
 
     async def _drain(self) -> None:
+        await self._has_begun.wait()  # the first registration may still be under way
         await self._tasks.clean_up(self._leave(retries=True))
         if self.service.port and await asyncio.to_thread(ports.listening) != set():
             await asyncio.sleep(seconds(self.service.drain or 0))
@@ -185,6 +186,7 @@ class Registration:
         If several worker processes share the instance, only the last to leave deregisters it.
         """
         pid = os.getpid()
+        self._loop = asyncio.get_running_loop()
         try:
             await self._begin()
             self._heartbeats = self._tasks.start(self._beat_forever())
@@ -204,6 +206,8 @@ class Registration:
                 await self._register("critical")
         except Unavailable as error:
             self._outage.begin(error)  # let the application start while the agent is down
+        finally:
+            self._has_begun.set()
 
     async def _beat_forever(self) -> None:
         if self.gunicorn_address:

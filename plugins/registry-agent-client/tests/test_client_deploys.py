@@ -175,6 +175,24 @@ def test_an_instance_leaves_before_its_port_closes(agent: Client, name: str, com
             server.wait(90)
 
 
+def test_an_instance_that_is_stopped_while_it_registers_leaves(agent: Client, name: str) -> None:
+    program = f"""
+import asyncio, os, signal, time
+from registry_agent_client import SyncRegistry, services
+
+async def answer_late(self, status, register=services.Registration._register):
+    await register(self, status)
+    os.kill(os.getpid(), signal.SIGTERM)
+    await asyncio.sleep(0.3)
+
+services.Registration._register = answer_late
+SyncRegistry("{agent.settings.address}").register("{name}", id="{name}", drain="1h")
+time.sleep(60)
+"""
+    assert subprocess.run([sys.executable, "-c", program]).returncode == -signal.SIGTERM
+    assert name not in agent.get("/v1/agent/services").json()
+
+
 def test_an_instance_without_a_port_leaves_and_ends_at_once(agent: Client, name: str) -> None:
     with serving("worker", name, "1h") as (worker, _):
         wait_for_ports(agent, name, 0)
