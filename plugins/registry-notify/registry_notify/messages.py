@@ -107,7 +107,8 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.source:
         text += f". It came from {details.source}"
     if names := [f"{name} (release {release})" for release, name in details.overrides]:
-        noun = "override" if len(names) == 1 else "overrides"
+        kind = "setting" if details.source else "override"  # a plugin's values may be secrets
+        noun = kind if len(names) == 1 else f"{kind}s"
         text += f". The {noun} {_names_are(names)} part of it"
     if details.failing and entry.action in ("failed", "unconfirmed"):
         instances = [f"{instance} on {node}" for node, instance in details.failing]

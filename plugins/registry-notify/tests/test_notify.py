@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import registry_git
 import registry_notify
+import registry_vault
 from registry_notify import following, sending
 from registry_notify.backlog import REFUSALS_MAX, Backlog
 from registry_notify.messages import Message
@@ -27,7 +28,9 @@ from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.inputs import release_api
+from support.leaks.cluster import new_key, write_keys
 from support.platforms.git_host import git_host
+from support.platforms.vault import running_vault
 from support.timing.waiting import until
 
 SECRET = "a secret of the tests"
@@ -210,6 +213,43 @@ async def test_each_change_can_be_told_with_its_author(chat: Chat) -> None:
             "release 1 (commit abcd by Ada) was made by Ann",
             "release 2 of web was made by Ann: Night. a is changed",
         ]
+
+
+@pytest.mark.slow
+async def test_a_failed_rotation_names_vault_and_the_version(chat: Chat, tmp_path: Path) -> None:
+    async def reject(number: int) -> None:
+        await agent.until("release/rollout/web", lambda it: it["Release"] == number and it["Taken"])
+        report = {"Instance": "web", "Node": "n1", "Release": 1, "Rejected": number, "Error": "no"}
+        await agent.ok("PUT appconfig/web/running", body=report)
+        await agent.until("release/rollout/web", lambda it: not it["Phase"])
+
+    with running_vault(tmp_path) as vault:
+        section = chat.section()
+        path = {"path": "web", "application": "web", "token": ROOT}
+        section["settings"]["vault"] = vault.settings(path)
+        plugins = {"notify": registry_notify, "vault": registry_vault}
+        secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
+        async with guarded_agent(plugins, selection=section, secrets=secrets) as agent:
+            await chat.texts_until_now(agent)  # so the plugin follows the timeline by now
+            files = {"web/default.yaml": "a: 1", "registry.yaml": "rollout: {grace: 1ms}"}
+            await release_api.apply(agent, files)
+            await release_api.follow(agent, "web")
+            vault.put("web", {"pin": "hunter2"})
+            await reject(2)
+
+            vault.put("web", {"pin": "hunter3"})
+            await agent.until("release/rollout/web", lambda it: it["Release"] == 3)
+            await agent.ok(release_api.APPLY, body=release_api.setting("a", "2") | {"Now": True})
+            await reject(5)  # the rotation goes on under this number
+
+            await agent.ok(release_api.APPLY, body=release_api.setting("pin", "4", Secret=True))
+            await reject(6)
+            _, alone, overtaken, by_hand = await chat.texts(4)
+    assert re.match(r"release 2 of web failed .* plugin vault .*secret/web v1\b.* on n1", alone)
+    assert re.match(r"release 5 of web failed .* plugin vault .*secret/web v2\b", overtaken)
+    assert "The setting pin (release 2) is part of it" in alone
+    assert "vault" not in by_hand
+    assert "hunter" not in str(chat.messages)
 
 
 @pytest.mark.slow
