@@ -77,7 +77,7 @@ def wait_for_commit(call: Invocation) -> int:
             file=sys.stderr,
         )
     elif NO_RESULT in statuses:
-        print("The time is up. The rollout continues, and you can wait again.", file=sys.stderr)
+        print("The time is up. Nothing was cancelled, and you can wait again.", file=sys.stderr)
     return status
 
 
