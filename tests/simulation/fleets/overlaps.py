@@ -60,7 +60,7 @@ class _Week:
         self._taken_back: set[int] = set()  # the tags of files that no program may get again
         self._accepted = 0  # the tag of the last files that were not stopped
         self._harmed: set[str] | None = None  # the programs that got a value that nobody reverts
-        self._stays_down = False  # whether these programs never recover
+        self._fate = "recovers"  # what becomes of these programs
         size = self._rng.choice((1, 2, 2, 3, 5))
         self._got: dict[str, dict[str, int]] = {f"p{number}": {} for number in range(size)}
 
@@ -116,7 +116,11 @@ class _Week:
             verb = "pass" if self._fatal.isdisjoint(self._got[name].values()) else "fail"
             if self._harmed is not None and verb == "fail":
                 self._harmed.add(name)
-            if self._stays_down and name in (self._harmed or ()):
+                if self._fate == "exits":
+                    self._got[name] = {}
+                    await self._put(f"agent/service/deregister/{name}")
+                    return
+            if self._fate == "stays critical" and name in (self._harmed or ()):
                 verb = "fail"
             await self._put(f"agent/check/{verb}/service:{name}")
 
@@ -192,13 +196,14 @@ class _Week:
     async def _push_on_a_fatal_value(self) -> None:
         """Ten further changes of the same files harm no further program."""
         self._harmed = set()
-        self._stays_down = self._rng.random() < 0.5
+        self._fate = self._rng.choice(("recovers", "stays critical", "exits"))
         self._fatal.add(tag := next(self._tags))
         self._files["file"] = tag
         for _ in range(11):
             await self._push("banner", next(self._tags))
-            await asyncio.sleep(self._rng.uniform(0, 2 * _BAKE_S))
-        if len(self._harmed) != 1:
+            await asyncio.sleep(self._rng.uniform(0, self._rng.choice((2, 2, 8)) * _BAKE_S))
+        # A step replaces an instance that leaves, but only once.
+        if not 1 <= len(self._harmed) <= (2 if self._fate == "exits" else 1):
             self._fail("first step", f"tag {tag} has harmed {sorted(self._harmed)}")
 
     async def _unfinished(self) -> str:

@@ -27,6 +27,7 @@ from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.store import releases
 from registry.features.appconfig.store.current import CURRENT, member_services
 from registry.features.appconfig.store.objects import get_revision
+from registry.features.appconfig.store.reports import reports_topic
 from registry.features.appconfig.store.rights import name_of
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
@@ -61,12 +62,12 @@ async def run_queues(server: ServerParts) -> None:
 
 
 def _due_applications(reader: Reader) -> tuple[list[str], list[Topic]]:
-    """Also return the topics of the services for whose recovery some files wait."""
+    """Also return the topics of the instances for whose recovery some files wait."""
     rows = [each for each in CURRENT.scan(reader) if each.queue]
-    held = (it for it in rows if any(each.held for each in queued_rollouts(reader, it.app)))
+    held = [it for it in rows if any(each.held for each in queued_rollouts(reader, it.app))]
     services = sorted({name for each in held for name in member_services(reader, each)})
     due = [each.app for each in rows if next_in_queue(reader, each.app)]
-    return due, list(map(service_topic, services))
+    return due, [*map(service_topic, services), *(reports_topic(each.app) for each in held)]
 
 
 async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepared | None:

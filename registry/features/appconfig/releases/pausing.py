@@ -46,11 +46,14 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     if paused_by:
         return Obstacle(f"its files are paused by {paused_by}: {remedy}", is_pause=True)
     assert setback is not None
+    if await _is_reverted(attempt, draft, setback):
+        return None
     release = f"release {setback.number}"
-    if await _repeats(attempt, draft, files, setback):
+    failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
+    if not await _differ(attempt, draft, files, failed.content):
         return Obstacle(f"its files have the values of {release}, which was taken back: {remedy}")
     if not attempt.proposal.is_immediate and await attempt.read(is_harm_lasting, setback):
-        text = f"an instance that {release} has harmed is still critical: repair it, or run"
+        text = f"an instance that {release} has harmed is still down: repair or replace it, or run"
         command = f"`registry release resume {draft.app}`" if draft.can_overlap else RESUME
         return Obstacle(f"{text} {command}", ends_by_itself=draft.can_overlap)
     return None
@@ -63,15 +66,12 @@ def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | Non
     return None if setback and queued and setback.state_ms < queued.time_ms else setback
 
 
-async def _repeats(attempt: Attempt, draft: AppDraft, files: Content, setback: Rollout) -> bool:
-    """Whether these are the files that went back, and they have not been reverted in between."""
-    failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
-    if await _differ(attempt, draft, files, failed.content):
-        return False
+async def _is_reverted(attempt: Attempt, draft: AppDraft, setback: Rollout) -> bool:
+    """Whether the files that went back have been reverted since."""
     newest = await attempt.read(newest_files, draft.current)
     if newest.number <= setback.files_number:
-        return True
-    return await _differ(attempt, draft, newest.content, draft.old.content)
+        return False
+    return not await _differ(attempt, draft, newest.content, draft.old.content)
 
 
 async def _differ(attempt: Attempt, draft: AppDraft, first: Content, second: Content) -> bool:

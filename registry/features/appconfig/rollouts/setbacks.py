@@ -34,9 +34,21 @@ def trials_in(setback: Rollout | None, reader: Reader) -> tuple[Trial, ...]:
 
 
 def is_harm_lasting(setback: Rollout | None, reader: Reader) -> bool:
-    """Whether an instance on which this rollout has failed is still critical."""
+    """Whether an instance on which this rollout has failed is still critical, or has left.
+
+    One canary that has returned or is new makes up for all departures of its group, because a
+    program that keeps crashing may leave under many ids.
+    """
     if setback is None or setback.state not in FAILURES:
         return False
-    harmed = {each.instance.place for each in trials_in(setback, reader) if not each.is_ready}
+    # An instance that left in an earlier step has been replaced already.
+    trials = (each for each in trials_in(setback, reader) if each.has_served or not each.has_left)
+    harmed = {each.instance.place: each.instance for each in trials if not each.is_ready}
     fleet = read_fleet(reader, setback)
-    return any(each.health == CRITICAL and each.instance.place in harmed for each in fleet)
+    if any(each.health == CRITICAL and each.instance.place in harmed for each in fleet):
+        return True
+    serving = [each.instance for each in fleet if each.is_serving]
+    recovered = {harmed[it.place].group for it in serving if it.place in harmed and not it.is_new}
+    # Until a new instance has reported, the files could reach it only untried.
+    recovered.update(each.group for each in serving if each.is_new and each.follows)
+    return any(each.follows and each.group not in recovered for each in harmed.values())

@@ -347,13 +347,46 @@ async def test_files_wait_for_a_harmed_instance(team: Team, is_resumed: bool) ->
     await follow(agent, "web", "n2")
     number = (await team.send(files(3)))["Number"]
     found = await agent.ok("GET release/rollout/web")
-    assert "still critical" in found["Held"]
+    assert "still down" in found["Held"]
     assert ReleasedApplication("web", number, found["State"], found["Reason"]).is_held
     if is_resumed:
         number = (await team.send(resume()))["Number"]
     else:
         await set_health(agent, "passing")
     await team.tried(number)
+
+
+@pytest.mark.parametrize("ending", ["restart", "replacement", "resume", "revert"])
+async def test_files_wait_for_a_harmed_instance_that_has_left(team: Team, ending: str) -> None:
+    agent = team.agent
+    await follow(agent, "web", "n2")
+    terms = {"Rollout": {"Grace": "1ms", "Steps": ["id:n1/web", "all"]}}
+    await team.end(await team.begin(files(2) | terms), "failed")
+    await agent.until("release/rollout/web", lambda it: not it["Phase"])
+    await agent.ok("PUT catalog/deregister", body={"Node": "n1"})
+    for other in (1, 2):
+        number = (await team.send(unrelated(2, other)))["Number"]
+        assert "still down" in (await agent.ok(f"GET release/rollout/web?release={number}"))["Held"]
+    if ending == "resume":
+        number = (await team.send(resume()))["Number"]
+    elif ending == "revert":
+        await team.send(files(1))
+        number = (await team.send(files(3)))["Number"]
+    else:
+        await follow(agent, "web", "n1" if ending == "restart" else "n3")
+    await team.tried(number)
+
+
+async def test_held_files_wait_until_the_only_instance_can_try_them(team: Team) -> None:
+    agent = team.agent
+    await team.end(await team.begin(files(2) | QUICK), "failed")
+    await agent.until("release/rollout/web", lambda it: not it["Phase"])
+    await agent.ok("PUT catalog/deregister", body={"Node": "n1"})
+    await agent.register("n1", "web")
+    answer = await team.send(unrelated(2))
+    assert states(answer) == {"web": "running"}
+    await team.report()
+    await team.tried(answer["Number"])
 
 
 async def test_failed_files_stay_back_while_their_only_instance_is_away(team: Team) -> None:
