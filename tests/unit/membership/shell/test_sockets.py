@@ -9,6 +9,7 @@ import pytest
 
 from registry.errors import ConfigError
 from registry.membership.shell.sockets import INBOX_MAX, PacketInbox, bind
+from registry.testing.ports import free_ports
 
 
 def test_udp_and_tcp_use_the_same_port() -> None:
@@ -20,8 +21,8 @@ def test_udp_and_tcp_use_the_same_port() -> None:
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
 def test_a_port_in_use_gives_a_clear_error(kind: socket.SocketKind) -> None:
     with socket.socket(socket.AF_INET, kind) as taken:
-        # An address that only this test uses: elsewhere an outgoing connection may have the port.
-        taken.bind(("127.0.0.1", 0))
+        # Not port 0: an outgoing TCP connection may have the number of a free UDP port.
+        taken.bind(("127.0.0.1", *free_ports(1)))
         if kind is socket.SOCK_STREAM:
             taken.listen()
         address = taken.getsockname()
