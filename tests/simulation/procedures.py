@@ -103,7 +103,7 @@ def run_procedures(cluster: Cluster, steps: Sequence[str]) -> None:
         patch("registry.agent.reloading.edits", _no_edits),
         patch("registry.plugins.discovery.entry_points", cache(entry_points)),
         patch.object(PluginThreads, "loop", lambda _: current_process()),
-        patch.object(PluginThreads, "submit", run_now),
+        patch.object(PluginThreads, "submit", lambda *call, pool: run_now(*call)),
         blocking_as(cluster.tester),
     ):
         # Only the first temporary file of a process draws random numbers.

@@ -50,6 +50,9 @@ def wait_for(work: Coroutine[Any, Any, T], limit_s: float | None = None) -> T:
 class _Socket(io.RawIOBase):
     """What `http.client` uses of a socket, for one request."""
 
+    family = socket.AF_INET
+    type = socket.SOCK_STREAM
+
     def __init__(self, address: Address, limit_s: float | None, *_: object) -> None:
         self._limit_s = limit_s
         self._has_file = False
