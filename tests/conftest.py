@@ -26,6 +26,10 @@ builtins.register_state()
 # Whether an agent is green, here or in a child process, must not depend on this machine's disk.
 os.environ["REGISTRY_DISK_WARNING_PERCENT"] = "100"
 
+# Without compiled modules, each command and each agent takes three times as long to start.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
+
 if sys.platform != "linux":
     # Below a Mac's $TMPDIR, `tmp_path` is too long for a unix socket, whose path has 103 bytes.
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
@@ -67,6 +71,7 @@ pytest_plugins = [
     "support.fixtures.processes",
     "support.fixtures.simulated",
     "support.fixtures.task_failures",
+    "support.forking.popen",
     "support.runs.file_times",
     "support.plugins.installed_plugins",
     "support.runs.selection",

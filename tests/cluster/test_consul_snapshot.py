@@ -13,7 +13,11 @@ from registry.testing.process import AgentProcess
 from support.from_consul.consul_archives import Record, key, node, write_records
 from support.runs.campaign import size
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    pytest.mark.fresh_interpreter,
+]
 
 KEYS = size(10_000, 1_000_000)
 NODES = size(100, 20_000)

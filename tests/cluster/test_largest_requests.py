@@ -46,6 +46,7 @@ pytestmark = [
     pytest.mark.alone,
     pytest.mark.timeout(900),
     pytest.mark.cluster(config={"acl": ACL}, before_start=use_tokens),
+    pytest.mark.fresh_interpreter,
 ]
 
 

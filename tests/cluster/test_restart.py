@@ -16,7 +16,7 @@ import pytest
 from registry.testing.process import AgentProcess, wait_until
 from support.runs.campaign import assert_in_time
 
-pytestmark = pytest.mark.campaign
+pytestmark = [pytest.mark.campaign, pytest.mark.fresh_interpreter]
 
 #: On an idle machine, clients wait 0.4 s, and connections are refused for 0.2 s of that.
 OUTAGE_MAX_S = 1.2

@@ -37,7 +37,7 @@ from support.runs.campaign import assert_in_time, size
 from support.runs.seeds import seed_from
 from support.strangers import Stranger, Target, dns, gossip, http, server_port
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone]
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.fresh_interpreter]
 
 ROUNDS = size(1, 10)
 SEED = seed_from("REGISTRY_STRANGERS_SEED")

@@ -19,6 +19,8 @@ from registry.testing.process import AgentProcess
 from support.plugins.packages import PLUGIN_NAMES
 from support.timing.waiting import until
 
+pytestmark = pytest.mark.fresh_interpreter
+
 LARGE_LIBRARIES = {
     "apprise",
     "asyncpg",

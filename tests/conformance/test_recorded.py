@@ -39,6 +39,8 @@ from support.http_api import comparing_agent
 from support.log_engines.chosen_engine import CHOSEN, ClusterOnChosenEngine, chosen_arguments
 from support.runs.campaign import IS_LONG, size
 
+pytestmark = pytest.mark.fresh_interpreter
+
 KIT = Path(__file__).resolve().parent
 ROUNDS = size(1, 3)
 

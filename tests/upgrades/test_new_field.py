@@ -21,7 +21,7 @@ from support.upgrades.versions import (
     send,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.fresh_interpreter]
 
 
 def keepers(agent: AgentProcess, service: str) -> list[str | None]:

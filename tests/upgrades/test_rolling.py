@@ -35,7 +35,7 @@ from support.upgrades.versions import (
     send,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.fresh_interpreter]
 
 ROUNDS = size(1, 3)
 SEED = seed_from("REGISTRY_UPGRADE_SEED")

@@ -12,6 +12,8 @@ import pytest
 from registry.client import AgentUnreachable
 from registry.testing.process import AgentProcess, wait_until
 
+pytestmark = pytest.mark.fresh_interpreter
+
 #: Runs the command, and sends it signals when the audit event "EVENT" first names "SUBJECT".
 SIGNALLED = """
 import os, runpy, signal, sys

@@ -27,6 +27,8 @@ from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 from support.gossip.swim import SwimPool
 
+pytestmark = pytest.mark.fresh_interpreter
+
 #: Large libraries that a server without security, checks and plugins does not need.
 UNUSED = {"cryptography", "dns.asyncquery", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}
 UNUSED |= {"dns._asyncio_backend"}  # it loads an HTTP client, if one is installed
