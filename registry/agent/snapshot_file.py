@@ -8,7 +8,6 @@ meanwhile.
 from __future__ import annotations
 
 import asyncio
-import gzip
 import hashlib
 import io
 import json
@@ -31,6 +30,7 @@ from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, close_in_thread, file_in_background
+from registry.runtime.compression import LEVEL, GzipFile
 from registry.runtime.tar_files import TAR_ERRORS, open_tar, tar_reason
 from registry.runtime.wall_clock import now_ms
 from registry.server.secrets.calls import KeyReportCall, NeededKey
@@ -138,7 +138,7 @@ def write_archive(
             meta = msgspec.json.encode(_meta(dump, servers, size) | more)
             sums = f"{hashlib.sha256(meta).hexdigest()}  {_META}\n{state_sum}  {_STATE}\n"
             state.seek(0)
-            with gzip.GzipFile(fileobj=archive, mode="wb", compresslevel=3) as packed:
+            with GzipFile(fileobj=archive, mode="wb", compresslevel=LEVEL) as packed:
                 tar = tarfile.TarFile(fileobj=packed, mode="w")
                 _add(tar, _META, io.BytesIO(meta), len(meta))
                 _add(tar, _STATE, state, size)

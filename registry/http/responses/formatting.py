@@ -16,18 +16,16 @@ import msgspec
 
 from registry.http.api import ApiResponse, Head, HeaderName
 from registry.runtime.background import Throttle, in_background
+from registry.runtime.compression import BYTES_PER_MS, LEVEL, fast_zlib
 
 #: Longer bodies are compressed in a thread: they take more than a millisecond.
-LONG_BODY_BYTES = 32 * 1024
+LONG_BODY_BYTES = BYTES_PER_MS
 
 #: A shorter body fits into one packet with its head, so compression would save no time on the
-#: network. Just setting up zlib costs more than reading a key.
+#: network. Just setting up a compressor costs more than reading a key.
 COMPRESSED_BYTES_MIN = 1024
 
-#: The gzip level. It takes a third of the default level's time, for a few percent more bytes.
-LEVEL = 3
-
-#: The gzip level for files, which browsers cache: a seventh smaller, but five times slower.
+#: Browsers cache files, so files get zlib's best and slowest level, always in a thread.
 FILE_LEVEL = 9
 
 _GZIP_FORMAT = 31  # the value of zlib's `wbits` that selects the gzip format
@@ -110,7 +108,7 @@ async def format_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
             response.body = response.pieces[0]
             response.pieces = None
         response.headers += _GZIP_HEADERS if gzip else _PLAIN_HEADERS
-    elif gzip and len(response.body) > LONG_BODY_BYTES:
+    elif gzip and (response.is_file or len(response.body) > LONG_BODY_BYTES):
         await asyncio.to_thread(_format_whole_body, response, pretty, gzip)
     else:
         _format_whole_body(response, pretty, gzip)
@@ -122,7 +120,7 @@ def _format_whole_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
         response.body = _format_json(response.body, pretty) + (b"\n" if pretty else b"")
         response.is_json = False
     if response.body and gzip:
-        response.body = compress(response.body, FILE_LEVEL if response.is_file else LEVEL)
+        response.body = compress(response.body, is_file=response.is_file)
         response.headers += _GZIP_HEADERS
     else:
         response.headers += _PLAIN_HEADERS
@@ -155,10 +153,12 @@ def _weight(parameters: list[str]) -> float:
     return 1.0
 
 
-def compress(body: bytes, level: int = LEVEL) -> bytes:
-    """Compress `body` with gzip. The time stamp is left out, so equal input gives equal output."""
+def compress(body: bytes, *, is_file: bool = False) -> bytes:
+    """Compress `body` with gzip, without a time stamp."""
     if (size := len(body)) >= COMPRESSED_BYTES_MIN:
-        return zlib.compress(body, level, _GZIP_FORMAT)
+        if is_file:
+            return zlib.compress(body, FILE_LEVEL, _GZIP_FORMAT)
+        return fast_zlib.compress(body, LEVEL, _GZIP_FORMAT)
     stored = struct.pack("<BHH", 1, size, size ^ 0xFFFF)  # an uncompressed block (RFC 1951, 3.2.4)
     return _GZIP_HEAD + stored + body + struct.pack("<II", zlib.crc32(body), size)
 
@@ -186,7 +186,7 @@ def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Ite
     yield _GZIP_HEAD
     checksum = size = 0
     for text, piece in parts:
-        checksum = zlib.crc32(text, checksum)
+        checksum = fast_zlib.crc32(text, checksum)
         size = size + len(text)
         if not isinstance(piece, SharedPiece):
             yield _deflated(throttle, text)
@@ -201,9 +201,9 @@ def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Ite
 def _deflated(throttle: Throttle, text: bytes) -> bytes:
     """Compress `text` to self-contained deflate blocks that end on a byte boundary."""
     throttle.step()
-    compressor = zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
-    blocks = compressor.compress(text) + compressor.flush(zlib.Z_SYNC_FLUSH)
-    throttle.begin()  # restart the time slice: zlib released the GIL, so it delayed nobody
+    compressor = fast_zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
+    blocks = compressor.compress(text) + compressor.flush(fast_zlib.Z_SYNC_FLUSH)
+    throttle.begin()  # restart the time slice: the compressor released the GIL
     return blocks
 
 

@@ -11,7 +11,7 @@ from html.parser import HTMLParser
 import pytest
 
 from registry.features.console.files import BUILT, PAGE
-from registry.http.responses.formatting import FILE_LEVEL, compress
+from registry.http.responses.formatting import compress
 
 FIRST_BYTES_MAX = 100_000
 ALL_BYTES_MAX = 375_000  # with the editor, a third of it, which is loaded on first use
@@ -52,7 +52,7 @@ def files_of_the_page() -> list[str]:
 
 
 def sent_bytes(names: list[str]) -> int:
-    return sum(len(compress((BUILT / name).read_bytes(), FILE_LEVEL)) for name in names)
+    return sum(len(compress((BUILT / name).read_bytes(), is_file=True)) for name in names)
 
 
 def test_the_ui_is_built() -> None:

@@ -24,6 +24,7 @@ from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.leader_snapshots import applied_meta, throttled
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.snapshots import IncomingSnapshot
+from registry.runtime.compression import LEVEL, fast_zlib
 
 T = TypeVar("T")
 
@@ -119,7 +120,7 @@ async def write_pieces(
         for piece in _cut(parts.machine.dump(view)):
             digest.update(piece)
             size += len(piece)
-            yield zlib.compress(piece, 1)
+            yield fast_zlib.compress(piece, LEVEL)
 
     pieces = throttled(compressed(), lambda: False)
     try:
