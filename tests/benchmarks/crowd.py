@@ -34,7 +34,7 @@ _T = TypeVar("_T")
 PORT = 8301
 
 _KEYRING = Keyring([GOSSIP_KEY])
-_ENVELOPE = packets.GossipEnvelope(_KEYRING, compresses=False)
+_ENVELOPE = packets.GossipEnvelope(_KEYRING)
 _COORDINATE = messages.encode_coordinate(Coordinate())
 _DISCARDED = bytearray(1 << 20)
 _STREAM_TIMEOUT_S = 10  # as in real agents

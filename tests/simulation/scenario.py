@@ -16,9 +16,6 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from msgspec.structs import replace
-
-from registry.membership.swim.config import LAN_SWIM
 from registry.runtime.tasks import is_set_within
 from simulation.checks import CHECKS
 from simulation.checks.recovery import Recovery
@@ -312,14 +309,11 @@ def _run(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
     show = partial(print, file=sys.stdout)  # also while the output of a command is captured
     scheduler = Scheduler(start_of(seeds[0], options), show if options.logs else None)
     is_calm = options.fleet in ("discovery", "procedures")
-    # No setting turns the compression of gossip off, and it takes a sixth of a run's CPU time.
-    swim = replace(LAN_SWIM, compresses=scheduler.rng("compression").random() < 0.05)
     # Frequent comparisons meet more faults. But their entries could hide a log that is stuck.
     pause_s = 3600 if is_calm else scheduler.rng("comparisons").choice((2.0, 60.0))
     pauses = {"INTERVAL_S": pause_s, "RETRY_S": pause_s, "PAUSE_MIN_S": pause_s}
     with (
         substituted(scheduler),
-        patch("registry.agent.gossip.pool_settings.LAN_SWIM", swim),
         patch.multiple("registry.server.digests.comparer", **pauses),  # type: ignore[call-overload]
     ):
         try:

@@ -27,10 +27,9 @@ SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
 HOUR_MS = 60 * MINUTE_MS
 
-#: Compression is tested elsewhere; here it would only cost time.
-LAN = msgspec.structs.replace(SwimConfig(), compresses=False)
-LOCAL = msgspec.structs.replace(SERF_LOCAL.swim, compresses=False)
-DEV = msgspec.structs.replace(CONSUL_DEV.swim, compresses=False)
+LAN = SwimConfig()
+LOCAL = SERF_LOCAL.swim
+DEV = CONSUL_DEV.swim
 
 
 def grown(seed: int, count: int, config: SwimConfig) -> SwimPool:

@@ -29,7 +29,6 @@ class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
     push_pull_interval_ms: int = 30 * SECOND_MS
     stream_timeout_ms: int = 10 * SECOND_MS
     packet_bytes_max: int = 1400
-    compresses: bool = True
     #: Also ping by TCP if a ping by UDP is not answered.
     stream_ping: bool = True
     #: After this time another address may claim the name of a dead node; 0 is never.

@@ -68,10 +68,8 @@ class SwimCore:
     ) -> None:
         self._config = config
         self._former_incarnation = former_incarnation
-        #: Encrypts and compresses messages. The shell also uses it, for TCP connections.
-        self.envelope = GossipEnvelope(
-            keyring, config.compresses, config.verifies_incoming, config.encrypts_outgoing
-        )
+        #: Encrypts and unpacks messages. The shell also uses it, for TCP connections.
+        self.envelope = GossipEnvelope(keyring, config.verifies_incoming, config.encrypts_outgoing)
         self._context = SwimContext(config, name, address, rng, self.envelope)
 
     def start(self, delegate: Delegate, now_ms: float) -> None:

@@ -6,7 +6,7 @@ The encoder produces the same bytes as Consul, so tests can compare it with reco
 clears its table one code before the table is full (at 4095). The decoder also supports full tables,
 which other encoders may use.
 
-Both loops are written for speed: every packet passes through them, and a push/pull of 5,000 members
+The decoder is written for speed: Consul compresses what it sends, and a push/pull of 5,000 members
 has 300,000 codes. So the decoder unpacks hundreds of codes with a few operations on one integer.
 
 Source: gossip.md, section 2.4.

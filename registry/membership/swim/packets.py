@@ -29,9 +29,6 @@ COMPOUND_PARTS_MAX = 127
 COMPOUND_HEADER_BYTES = 2
 COMPOUND_ENTRY_BYTES = 2
 
-#: Shorter packets, such as a ping or an ack, repeat too little for compression to shorten them.
-_COMPRESS_BYTES_MIN = 200
-
 _NESTING_MAX = 4
 _PACKET_DECODED_BYTES_MAX = 64 << 10
 #: The limit on the bytes produced while unpacking one packet, summed over all nested layers.
@@ -84,12 +81,14 @@ class OuterLayerError(RemoteProtocolError):
 class GossipEnvelope(msgspec.Struct, frozen=True):
     """Wraps and unwraps messages: encryption, checksum, compression and packing into one packet.
 
+    It reads compressed messages, but compresses none: LZW in Python costs more than all other work
+    on a packet, and a compressed packet would not carry more messages.
+
     To encrypt a running pool, first give all nodes keys with both flags off. Then turn on
     `encrypts_outgoing` everywhere, and finally `verifies_incoming` (gossip.md, 2.6).
     """
 
     keyring: Keyring | None = None
-    compresses: bool = True
     verifies_incoming: bool = True
     encrypts_outgoing: bool = True
 
@@ -102,10 +101,6 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
 
     def encode_packet(self, messages: Sequence[bytes], *, with_crc: bool) -> bytes:
         data = messages[0] if len(messages) == 1 else compound(messages)
-        if self.compresses and len(data) >= _COMPRESS_BYTES_MIN:
-            compressed = compress(data)
-            if len(compressed) < len(data):
-                data = compressed
         if with_crc:
             data = add_crc(data)
         if self.keyring and self.encrypts_outgoing:
@@ -132,11 +127,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
     # Streams.
 
     def encode_stream(self, message: bytes) -> bytes:
-        """Encrypt a stream's message if so configured.
-
-        Streams are never compressed, because that would take a hundred times as long as the rest of
-        a join.
-        """
+        """Encrypt a stream's message if so configured."""
         if self.keyring and self.encrypts_outgoing:
             message = encrypt_stream(message, self.keyring)
         return message

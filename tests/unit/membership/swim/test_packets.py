@@ -35,21 +35,14 @@ def test_a_packet_opens_to_its_original_messages(
     assert decoded(both.encode_packet(messages, with_crc=with_crc), both) == messages
 
 
-def test_a_packet_is_compressed_only_if_that_makes_it_shorter() -> None:
-    assert envelope().encode_packet([NACK], with_crc=False) == NACK
-    assert envelope().encode_packet([LONG], with_crc=False)[0] == 9
-    assert envelope(compresses=False).encode_packet([LONG], with_crc=False) == LONG
-
-
-def test_a_short_packet_is_not_compressed() -> None:
-    short = b"\x08" + bytes(198)
-    assert envelope().encode_packet([short], with_crc=False) == short
-    assert envelope().encode_packet([short + b"\0"], with_crc=False)[0] == 9
+def test_a_packet_is_sent_uncompressed_and_may_arrive_compressed() -> None:
+    assert envelope().encode_packet([LONG], with_crc=False) == LONG
+    assert decoded(packets.compress(LONG)) == [LONG]
 
 
 def test_a_stream_is_sent_uncompressed_and_may_arrive_compressed() -> None:
     assert envelope().encode_stream(LONG) == LONG
-    assert envelope(compresses=False).decode_stream(packets.compress(NACK)) == NACK
+    assert envelope().decode_stream(packets.compress(NACK)) == NACK
 
 
 @pytest.mark.parametrize(

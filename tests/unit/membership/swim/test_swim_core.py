@@ -52,7 +52,7 @@ from support.gossip.swim import RecordingDelegate, SwimPool
 SOMEBODY = ("10.0.0.9", 8301)
 KEY = bytes(16)
 OTHER_KEY = bytes(32)
-QUIET = SwimConfig(compresses=False)
+QUIET = SwimConfig()
 
 
 def started(

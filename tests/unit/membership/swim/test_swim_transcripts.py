@@ -80,7 +80,7 @@ class SwimTranscript:
     """Runs commands. Their output is all that the core sent, returned and reported."""
 
     def __init__(self) -> None:
-        self._envelope = GossipEnvelope(compresses=False)
+        self._envelope = GossipEnvelope()
         self._start()
 
     def __call__(self, command: list[str]) -> list[str]:
@@ -98,7 +98,7 @@ class SwimTranscript:
     def _start(self, *words: str, **settings: str) -> None:
         self._is_answered = "answered" in words
         numbers = {name: int(value) for name, value in settings.items()}
-        config = msgspec.structs.replace(SwimConfig(compresses=False, stream_ping=False), **numbers)
+        config = msgspec.structs.replace(SwimConfig(stream_ping=False), **numbers)
         self._now_ms = 0
         self._delegate = RecordingDelegate(b"mine")
         self._core = SwimCore(config, "me", address_of("me"), rng=random.Random(1))
