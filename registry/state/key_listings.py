@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from operator import itemgetter
 
 import msgspec
@@ -75,16 +75,18 @@ class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
         # Do not scan a hidden prefix: the timing would let a client guess keys letter by letter.
         is_hidden = permissions.hides_all("key", self.prefix)
         pairs = () if is_hidden else list_entries(reader, self.prefix)
-        return self._readable(permissions, reader, pairs)
+        return self.readable(permissions, reader, pairs)
 
-    def _readable(
+    def readable(
         self, permissions: Permissions, reader: Reader, pairs: Iterable[KvPair]
     ) -> Generator[KvPair, None, int]:
+        """Yield the pairs that the token may read, and return the index of the listing."""
         highest = 0
-        reads_all = permissions.allows_all("key", "read")
+        reads_all = permissions.allows_all("key", "read", self.prefix)
         sees_any = reads_all
         for pair in pairs:
-            highest = max(highest, pair[1].modify_index)
+            if (index := pair[1].modify_index) > highest:
+                highest = index
             if reads_all or permissions.allows("key", pair[0], "read"):
                 sees_any = True
                 yield pair
@@ -104,8 +106,8 @@ class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
         self, permissions: Permissions, reader: Reader, rows: Iterable[KvPair]
     ) -> tuple[int, list[KvPair]]:
         """Filter the rows from `named_rows` for a token, with the same result as `run_as`."""
-        if not permissions.allows_all("key", "read"):
-            readable = Rows(self._readable(permissions, reader, rows))
+        if not permissions.allows_all("key", "read", self.prefix):
+            readable = Rows(self.readable(permissions, reader, rows))
             pairs = list(readable)
             return readable.index, pairs
         pairs = list(rows)
@@ -141,26 +143,34 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
         return is_empty and permissions.hides_all("key", self.prefix)
 
     def rows_as(
-        self, permissions: Permissions, reader: Reader, highest: int | None = None
+        self,
+        permissions: Permissions,
+        reader: Reader,
+        known_highest: Callable[[], int | None] = lambda: None,
     ) -> Generator[bytes, None, int]:
         """Yield the visible keys.
 
-        `highest` is the index of the last change under the prefix, if the caller knows it.
+        `known_highest` returns the index of the last change under the prefix, once the caller knows
+        it. From then on, no entry is decoded.
         """
         if permissions.hides_all("key", self.prefix):
             return _shown_index(permissions, reader, self.prefix, 0, sees_any=False)
         # With an empty prefix the table's index is used, so no entry has to be decoded.
-        needs_entries = highest is None and bool(self.prefix)
+        needs_entries = bool(self.prefix)
         last: bytes | None = None
-        highest = highest or 0
+        highest = 0
         repeats = 0
         reads_all = permissions.allows_all("key", "read", self.prefix)
         rows = rows_under(reader, ENTRIES, self.prefix)
-        if reads_all and not (needs_entries or self.separator):
-            yield from map(itemgetter(0), rows)  # nothing to check, decode or cut
-            return prefix_index(reader, self.prefix, highest)
         while row := next(rows, None):
             key, raw = row
+            if needs_entries and (known := known_highest()) is not None:
+                highest = known
+                needs_entries = False
+            if reads_all and not (needs_entries or self.separator):
+                yield key
+                yield from map(itemgetter(0), rows)  # nothing to check, decode or cut
+                break
             name = self._cut(key) if self.separator else key
             if (reads_all or permissions.allows("key", key, "read")) and name != last:
                 yield name

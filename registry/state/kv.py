@@ -169,8 +169,9 @@ def get_entry(reader: Reader, key: bytes) -> KvEntry | None:
 
 
 def list_entries(reader: Reader, prefix: bytes) -> Iterator[KvPair]:
-    for key, raw in rows_under(reader, ENTRIES, prefix):
-        yield key, decode_entry(raw)
+    cut = len(ENTRIES)
+    for stored, raw in reader.scan(ENTRIES + prefix, prefix_stop(ENTRIES + prefix)):
+        yield stored[cut:], decode_entry(raw)
 
 
 def table_index(reader: Reader) -> int:

@@ -76,7 +76,7 @@ from registry.runtime.private_files import make_private_directory
 from registry.storage.compaction import Compactor
 from registry.storage.format import check_format
 from registry.storage.keys import STATE
-from registry.storage.store import Batch, Staged
+from registry.storage.store import Batch, Staged, range_after
 from registry.storage.wal import (
     SyncedFile,
     Tear,
@@ -425,11 +425,6 @@ def _cross_gap(
     return (cursor.key(), cursor.value()) if cursor.valid() else None
 
 
-def _rest(start: bytes, stop: bytes | None, key: bytes, reverse: bool) -> _Range:
-    """The part of a range that a scan has yet to read after `key`."""
-    return (start, key) if reverse else (key + b"\x00", stop)
-
-
 def _marks_in_tables(database: Rdict) -> int:
     """Count the deletion marks. `live_files` has no counts for the tables of an earlier run."""
     properties = database.property_value("rocksdb.aggregated-table-properties") or ""
@@ -531,7 +526,7 @@ class RocksSnapshot:
             yield run
             if is_last:
                 return
-            start, stop = _rest(start, stop, run[-1][0], reverse)
+            start, stop = range_after(start, stop, run[-1][0], reverse)
 
     def _run(
         self, start: bytes, stop: bytes | None, reverse: bool, pairs_max: int

@@ -151,6 +151,13 @@ def prefix_stop(prefix: bytes) -> bytes | None:
     return trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else None
 
 
+def range_after(
+    start: bytes, stop: bytes | None, key: bytes, reverse: bool
+) -> tuple[bytes, bytes | None]:
+    """The part of a range that a scan has yet to read after `key`."""
+    return (start, key) if reverse else (key + b"\x00", stop)
+
+
 @runtime_checkable
 class CachingStore(Protocol):
     """An optional method of a store, through which it gets the setting `storage_cache_mb`."""

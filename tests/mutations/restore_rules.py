@@ -51,7 +51,7 @@ RESTORE_RULES = {
     ),
     "long-listing": Rule(
         "a long read stays on the event loop",
-        [(FirstSlice._look_at_clock, "raise TakesLong", "pass")],
+        [(FirstSlice._look_at_clock, "elif now_s > self._look_s:", "elif False:")],
         Seed(0, "--seconds 1 --faults big_tree"),
     ),
     "long-delete": Rule(

@@ -8,17 +8,15 @@ enough. This module stores nothing.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from registry.acl.permissions import Permissions
-from registry.server.long_reads import FirstSlice, TakesLong, read_on_snapshot
+from registry.server.long_reads import FirstSlice, TakesLong, answer_listing
 from registry.server.reading.query_cache import QueryCache
-from registry.state.base import Rows
 from registry.state.key_listings import KvKeys
 from registry.state.kv import last_change_index
 from registry.state.machine import StateMachine
-from registry.state.pages import Pages, encode_pages
-from registry.storage.store import Reader
 
 
 class FolderListings(QueryCache):
@@ -34,17 +32,17 @@ class FolderListings(QueryCache):
         return bool(query.prefix)
 
     async def find(self, query: KvKeys, permissions: Permissions) -> tuple[int, Any]:
-        self._reader.begin()
-        with suppress(TakesLong):
-            return query.run_as(permissions, self._reader)
-        highest = self._highest_index(query.prefix)
+        highest: int | None = None
 
-        def read(reader: Reader) -> tuple[int, Pages]:
-            rows = Rows(query.rows_as(permissions, reader, highest))
-            pages = Pages(KvKeys, encode_pages(rows))
-            return rows.index, pages
+        def find_highest() -> None:
+            nonlocal highest
+            with suppress(TakesLong):
+                highest = self._highest_index(query.prefix)
 
-        return await read_on_snapshot(self._machine.snapshot(), read)
+        rows = partial(query.rows_as, permissions, known_highest=lambda: highest)
+        return await answer_listing(
+            self._machine, KvKeys, rows, takes_pages=True, if_long=find_highest
+        )
 
     def _highest_index(self, prefix: bytes) -> int | None:
         """The index of the last change below the prefix, or None. Raises `TakesLong`."""

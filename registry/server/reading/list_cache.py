@@ -7,7 +7,8 @@ Each row has a *name* that topics report: its key, or its node. A write does not
 read asks `registry.state.recent` for the changed names, and reads their rows from the store.
 
 All of this runs on the event loop, within the first slice of a read (`long_reads`). If the slice
-ends, that read runs in the background without the cache, and the next read continues the work.
+ends, that read takes the rows so far, and reads the others in the background. The next read
+continues to fill the cache.
 
 Measured CPU time of a read of health over HTTP after one change, client included: 0.4 ms instead of
 0.7 for 100 instances, and 0.7 ms instead of 3.5 for 500. It saves nothing for three instances.
@@ -17,21 +18,24 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
-from operator import attrgetter
+from functools import partial
+from itertools import chain
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.server.long_reads import FirstSlice
+from registry.server.long_reads import FirstSlice, TakesLong, list_or_pages, read_on_snapshot
 from registry.server.reading.query_cache import QueryCache
-from registry.state.base import Query
+from registry.state.base import Query, Rows
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.queries import ServiceNodes
 from registry.state.key_listings import KvList
 from registry.state.machine import StateMachine
 from registry.state.recent import Followed
 from registry.storage.store import Reader
+from registry.storage.throttled import ThrottledReader
 from registry.values.sizes.bounded_dict import BoundedDict
 
 #: The size limit for all cached lists, in stored bytes. Objects and JSON need about 6 times that.
@@ -124,13 +128,14 @@ class _CachedList:
             return False
         if self.as_of != machine.index:
             self._note_changes(machine)
-        if self.unread is not None:
-            self._read_rest(query, reader, self.unread)
         for name in sorted(self.changed):
             if self._is_too_long():
                 break
-            self._replace(name, query.named_rows(reader, name, name + b"\x00"))
+            if self.unread is None or name < self.unread:
+                self._replace(name, query.named_rows(reader, name, name + b"\x00"))
             self.changed.remove(name)
+        if self.unread is not None:
+            self._read_rest(query, reader, self.unread)
         if self._is_too_long():
             self._clear()
             self.skips = SKIPPED_READS
@@ -207,14 +212,32 @@ class ListCache(QueryCache):
     def covers(self, query: Query, permissions: Permissions) -> bool:
         return not (isinstance(query, KvList) and permissions.hides_all("key", query.prefix))
 
-    async def find(
-        self, query: _CachedQuery, permissions: Permissions
-    ) -> tuple[int, SharedRows] | None:
-        """Answer from the cached list, or return None. Raises `TakesLong`, and never suspends."""
-        part = _PARTS[type(query)](query)
-        reader = self._reader
-        if part is None or (cached := self._current(query, part, reader)) is None:
+    async def find(self, query: _CachedQuery, permissions: Permissions) -> tuple[int, Any] | None:
+        """Answer with the cached rows, or return None. Raises `TakesLong` if they are outdated."""
+        if (part := _PARTS[type(query)](query)) is None:
             return None
+        if self._generation != self._machine.generation:
+            self._generation = self._machine.generation
+            self._lists.clear()
+        key = (type(query), part)
+        cached = self._lists.get(key) or _CachedList(part)
+        try:
+            if not cached.update(query, self._machine, self._reader):
+                return None
+            return self._select(query, permissions, cached.rows)
+        except TakesLong:
+            if cached.changed:
+                raise
+        finally:
+            self._lists.put(key, cached, cached.size)
+        known = [each.row for each in cached.rows if each.name != cached.unread]
+        finish = partial(_finish, query, permissions, known, cached.unread)
+        return await read_on_snapshot(self._machine.snapshot(), finish)
+
+    def _select(
+        self, query: _CachedQuery, permissions: Permissions, cached: list[CachedRow]
+    ) -> tuple[int, SharedRows]:
+        reader = self._reader
         rows = [each.row for each in cached]
         # Checking permissions for each row may be slow, so `through` enforces the time limit.
         offered = rows if permissions is ALL_PERMISSIONS else reader.through(rows)
@@ -227,15 +250,20 @@ class ListCache(QueryCache):
         shared = [by_identity.get(id(row)) or CachedRow(b"", row, 0) for row in chosen]
         return index, SharedRows(chosen, shared)
 
-    def _current(
-        self, query: _CachedQuery, part: Followed, reader: Reader
-    ) -> list[CachedRow] | None:
-        if self._generation != self._machine.generation:
-            self._generation = self._machine.generation
-            self._lists.clear()
-        key = (type(query), part)
-        cached = self._lists.get(key) or _CachedList(part)
-        try:
-            return cached.rows if cached.update(query, self._machine, reader) else None
-        finally:
-            self._lists.put(key, cached, cached.size)
+
+def _finish(
+    query: _CachedQuery,
+    permissions: Permissions,
+    known: list[Any],
+    unread: bytes | None,
+    reader: ThrottledReader,
+) -> tuple[int, Any]:
+    """Answer from the `known` rows, and from the snapshot's rows from the name `unread` on."""
+    rest = () if unread is None else query.named_rows(reader, unread, None)
+    rows = chain(reader.through(known), map(itemgetter(1), rest))
+    if isinstance(query, KvList):  # a tree may be too large for the list that `select` builds
+        readable = Rows(query.readable(permissions, reader, rows))
+        value = list_or_pages(KvList, readable, reader)
+        return readable.index, value
+    index, chosen = query.select(permissions, reader, rows)
+    return index, list_or_pages(type(query), chosen, reader)

@@ -6,7 +6,7 @@ asks `registry.state.recent` for the changed names, and replaces their rows in t
 them. All other pages stay the same objects, and so keep their JSON.
 
 A version of a list never changes. Each read makes the version of its own moment from the latest
-one: on the event loop if that takes one slice, otherwise in the background (`long_reads`).
+one. It starts on the event loop, and continues in the background if needed (`long_reads`).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from abc import abstractmethod
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from heapq import merge
 from operator import itemgetter
 from typing import Any, ClassVar, Final
@@ -23,8 +24,8 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.server.long_reads import (
-    FirstSlice,
     LongReader,
+    ResumableRead,
     TakesLong,
     read_on_snapshot,
 )
@@ -98,7 +99,6 @@ class PagedCache(QueryCache):
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
-        self._first_slice = FirstSlice(machine.reader)
         self._generation = machine.generation
         self._lists = BoundedDict[str, _Version](BYTES_MAX)
 
@@ -133,20 +133,24 @@ class PagedCache(QueryCache):
         known = self._lists.get(key)
         changed = None if known is None else self._changed_names(known)
 
-        def read(reader: LongReader) -> tuple[_Version, tuple[int, Any]]:
+        def parts(reader: LongReader) -> Iterable[Any]:
+            """Return the rows of a new list, or the pages of an updated list."""
             if known is None or changed is None:
-                pages = list(_paged(self.rows(query, reader, None)))
-            else:
-                pages = _updated(known.pages, changed, lambda name: self.rows(query, reader, name))
+                return self.rows(query, reader, None)
+            return _updated(known.pages, changed, lambda name: self.rows(query, reader, name))
+
+        def finish(reader: LongReader, found: Iterable[Any]) -> tuple[_Version, tuple[int, Any]]:
+            pages = list(_paged(found) if changed is None else found)
             return _version(key, index, pages), self.answer(query, permissions, reader, pages)
 
-        self._first_slice.begin()
-        try:
-            version, found = read(self._first_slice)
-        except TakesLong:
-            version = None
-        if version is None:
-            version, found = await read_on_snapshot(machine.snapshot(), read)
+        read = ResumableRead(machine.reader, parts)
+        finished = None
+        if read.is_complete:
+            with suppress(TakesLong):
+                finished = finish(read.reader.first_slice, read.rows)
+        version, found = finished or await read_on_snapshot(
+            machine.snapshot(), lambda reader: finish(reader, read.resume(reader))
+        )
         latest = self._lists.get(key)
         if generation == machine.generation and (latest is None or latest.as_of <= index):
             self._lists.put(key, version, version.size)
@@ -168,8 +172,8 @@ def _version(key: str, index: int, pages: list[CachedPage]) -> _Version:
 
 def _updated(
     pages: list[CachedPage], changed: set[str], rows_of: Callable[[str], Iterable[NamedRow]]
-) -> list[CachedPage]:
-    """Return `pages` with the rows of the `changed` nodes or services read again by `rows_of`.
+) -> Iterator[CachedPage]:
+    """Yield `pages` with the rows of the `changed` nodes or services read again by `rows_of`.
 
     The rows of one node may span several pages.
     """
@@ -178,16 +182,15 @@ def _updated(
     added = defaultdict[int, list[str]](list)
     for name in sorted(changed):
         added[bisect_left(ends, name)].append(name)
-    result: list[CachedPage] = []
     for at, page in enumerate(pages):
         if at not in added and changed.isdisjoint(page.names[:1]):
-            result += [page] if page.names else []
+            if page.names:
+                yield page
             continue
         old = zip(page.names, split_page(page.piece), strict=True)
         kept = (row for row in old if row[0] not in changed)
         new = (row for name in added[at] for row in rows_of(name))
-        result += _paged(merge(kept, new, key=_name_of))
-    return result
+        yield from _paged(merge(kept, new, key=_name_of))
 
 
 def _paged(rows: Iterable[NamedRow]) -> Iterator[CachedPage]:

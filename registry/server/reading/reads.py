@@ -10,6 +10,7 @@ import asyncio
 import math
 import time
 from collections.abc import Coroutine, Iterable
+from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -27,14 +28,14 @@ from registry.server.acl.filtering import filtered
 from registry.server.acl.mixed import AclModeCheck
 from registry.server.cold_catalog import ColdCatalog
 from registry.server.consensus import Consensus
-from registry.server.long_reads import FirstSlice, TakesLong, answer_on_snapshot
+from registry.server.long_reads import FirstSlice, TakesLong, answer_listing, answer_on_snapshot
 from registry.server.peers.fair_calls import continue_in_turn
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
 from registry.server.reading.folder_listings import FolderListings
 from registry.server.reading.list_cache import ListCache
 from registry.server.reading.query_cache import QueryCache
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
-from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
+from registry.state.base import LAG_S, Listing, Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
@@ -366,6 +367,11 @@ class Reads:
                 return found
             if query.is_slow:
                 raise TakesLong
+            if isinstance(query, Listing):
+                rows = query.rows if permissions is None else partial(query.rows_as, permissions)
+                return await answer_listing(
+                    self._machine, type(query), rows, takes_pages=options.takes_pages
+                )
             if permissions is None:
                 return query.run(self._first_slice)
             return query.run_as(permissions, self._first_slice)

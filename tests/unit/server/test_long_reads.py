@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from itertools import pairwise
+from functools import partial
+from itertools import chain, pairwise
 
 import pytest
 
@@ -14,7 +15,12 @@ from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.runtime.background import Throttle
 from registry.server import long_reads
-from registry.server.long_reads import answer_on_snapshot
+from registry.server.long_reads import (
+    ResumableRead,
+    answer_on_snapshot,
+    list_or_pages,
+    read_on_snapshot,
+)
 from registry.server.peers import result_cursors
 from registry.server.peers.result_cursors import ResultCursors
 from registry.server.reading import paged_cache
@@ -25,8 +31,10 @@ from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import KvSet
+from registry.state.kv import ENTRIES, KvSet
 from registry.state.pages import PAGE_BYTES, Pages, encode_pages
+from registry.storage.store import Reader, prefix_stop
+from registry.storage.throttled import through
 from registry.testing.consensus import AlwaysLeader
 from registry.values.catalog import Check, Service
 from support.agents.servers import LocalCluster
@@ -39,6 +47,17 @@ ROWS = 100
 def every_read_is_long() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(long_reads, "FIRST_SLICE_S", -1.0)
+        patch.setattr(long_reads, "_LIST_ROWS_MAX", 3)
+        yield
+
+
+@contextmanager
+def every_read_is_suspended() -> Iterator[None]:
+    """Reads that yield rows move to the background after their first rows."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(long_reads, "FIRST_SLICE_S", 1000.0)
+        patch.setattr(long_reads, "_SUSPEND_SHARE", 0.0)
+        patch.setattr(long_reads, "_ROWS_PER_LOOK", 1)
         yield
 
 
@@ -81,7 +100,10 @@ async def test_a_long_read_returns_the_same_as_a_short_one(
     monkeypatch.setattr("registry.state.pages.PAGE_BYTES", 100)
     leader = await cluster.leader()
     for query in QUERIES:
+        with every_read_is_suspended():
+            resumed = await leader.server.read(query, ReadOptions())
         short = await leader.server.read(query, ReadOptions())
+        assert resumed == short
         assert not isinstance(short.value, Pages)
         with every_read_is_long():
             for member in cluster.members:
@@ -192,6 +214,44 @@ async def test_a_change_during_a_long_read_wakes_it() -> None:
             await asyncio.sleep(0)
             replica.apply(KvSet(key=b"new"))
     assert b"new" in read.result().value
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("limit", [None, 2, 7])
+async def test_a_suspended_read_continues_where_it_was(reverse: bool, limit: int | None) -> None:
+    replica = Replica()
+    replica.apply_all([KvSet(key=b"%d" % number) for number in range(10)])
+    produced = []
+
+    def produce(reader: Reader) -> Iterator[object]:
+        unstarted = reader.scan(ENTRIES, prefix_stop(ENTRIES))
+        pairs = reader.scan(ENTRIES, prefix_stop(ENTRIES), reverse=reverse, limit=limit)
+        for key, value in through(reader, chain(pairs, unstarted)):
+            produced.append(key)
+            yield key, value, reader.get(key)
+
+    expected = list(produce(replica.machine.reader))
+    produced.clear()
+    with every_read_is_suspended():
+        read = ResumableRead(replica.machine.reader, produce)
+    assert 0 < len(read.rows) <= 2
+    snapshot = replica.machine.snapshot()
+    replica.apply_all([KvSet(key=b"%d" % number, value=b"new") for number in range(20)])
+    assert await read_on_snapshot(snapshot, lambda reader: list(read.resume(reader))) == expected
+    assert len(produced) == len(expected)
+
+
+@pytest.mark.parametrize(
+    ("count", "size", "kind"),
+    [(1000, 100, list), (20, PAGE_BYTES, Pages), (5000, 5, Pages)],
+    ids=["a usual tree", "large rows", "many rows"],
+)
+async def test_only_a_large_list_becomes_pages(count: int, size: int, kind: type) -> None:
+    rows = [b"%0*d" % (size, number) for number in range(count)]
+    collect = partial(list_or_pages, KvKeys, iter(rows))
+    found = await read_on_snapshot(Replica().machine.snapshot(), collect)
+    assert type(found) is kind
+    assert (list(found.rows()) if isinstance(found, Pages) else found) == rows
 
 
 def pages_of(count: int) -> Pages:

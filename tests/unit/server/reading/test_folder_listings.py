@@ -32,8 +32,7 @@ async def long_listing(replica: Replica, query: KvKeys, permissions: Permissions
     ):
         listings = FolderListings(replica.machine)
         assert listings.covers(query, permissions)
-        index, pages = await listings.find(query, permissions)
-    return index, list(pages.rows())
+        return await listings.find(query, permissions)
 
 
 def any_change(rng: random.Random) -> Command:

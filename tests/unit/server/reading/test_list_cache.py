@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections import Counter
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -19,7 +20,7 @@ from registry.server.long_reads import FirstSlice, TakesLong
 from registry.server.reading import list_cache
 from registry.server.reading.list_cache import ListCache
 from registry.server.reading.reads import Reads
-from registry.state import kv, recent
+from registry.state import key_listings, kv, recent
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
@@ -124,8 +125,8 @@ async def test_answers_equal_those_of_the_store(
             try:
                 found = await lists.find(query, permissions or ALL_PERMISSIONS)
             except TakesLong:
-                seen["interrupted"] += 1
                 found = None
+            seen["interrupted"] += reader.looks < 0
             assert lists.size <= list_cache.BYTES_MAX
             if found is not None:
                 index, rows = query.run_as(permissions, store) if permissions else query.run(store)
@@ -163,10 +164,14 @@ async def test_the_next_read_continues_after_the_end_of_a_slice() -> None:
     replica = filled(200)
     lists = await after_first_read(replica, reader := CountedSlice(replica.machine.reader))
     reader.looks = 4
-    with pytest.raises(TakesLong):
-        await lists.find(KvList(), ALL_PERMISSIONS)
+    expected = KvList().run(replica.machine.reader)
+    with patch.object(key_listings, "decode_entry", wraps=kv.decode_entry) as decode:
+        assert await lists.find(KvList(), ALL_PERMISSIONS) == expected
+    assert reader.looks < 0
+    assert decode.call_count == 201  # only the row at the end of the slice is read twice
     reader.looks = 4
-    assert await lists.find(KvList(), ALL_PERMISSIONS) == KvList().run(replica.machine.reader)
+    assert await lists.find(KvList(), ALL_PERMISSIONS) == expected
+    assert reader.looks >= 0
 
 
 async def test_a_long_list_is_not_cached_until_it_is_short_again() -> None:
