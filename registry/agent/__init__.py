@@ -5,6 +5,7 @@ answers HTTP and DNS requests. A server agent also holds the replicated state; a
 its reads and writes to a server.
 
 Start with `process.main`. `build` creates the parts of an agent and connects them, and `node`
-starts and stops them. Front ends such as HTTP see only `facade`. `registry.config` reads the
+starts and stops them. Front ends such as HTTP see only `facade`, and read and write through a
+`caller`. `registry.config` reads the
 configuration, and `reloading` applies a new one.
 """

@@ -24,7 +24,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from registry.agent.acl.own_backend import OwnBackend
 from registry.agent.acl.resolver import PrefetchTokens, TokenResolver
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.acl.used_permissions import UsedPermissions
@@ -35,7 +34,15 @@ from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.encryption.fingerprints import LoadedFiles
 from registry.agent.extensions import agent_hook
-from registry.agent.facade import AgentFacade
+from registry.agent.facade import (
+    AccessControl,
+    AgentFacade,
+    CatalogSync,
+    ProcessControl,
+    Reloads,
+    Replica,
+    Servers,
+)
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import PREFIX, GossipEvents, concerns
 from registry.agent.identity import node_id, server_id
@@ -227,7 +234,6 @@ class AgentParts:
         )
         if data_dir and awaits_consul(config.data_dir):
             self.local.is_held.set()
-        self._own_backend = OwnBackend(role.backend, tokens) if config.acl.enabled else role.backend
         creators = (create for each in self._extensions for create in each.sync_steps)
         steps = [create(lambda: self.facade) for create in creators]
         if resolver is not None and not config.server:
@@ -235,13 +241,13 @@ class AgentParts:
         self.proof = AgentProof(config.node_name, uuid.uuid4().hex)
         self.sync = AntiEntropy(
             self.local,
-            self._own_backend,
+            role.backend,
             node_id,
             cluster_size=self._cluster_size,
             steps=steps,
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
-            own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
+            own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof), ""),
         )
         self.sync.flushed.subscribe(role.views.note_own_change)
         refusals = Refusals()
@@ -267,36 +273,27 @@ class AgentParts:
         )
         pools.user_events.subscribe(self._user_event)
         self.facade = facade = AgentFacade(
-            refusals=refusals,
-            failing_tasks=current_supervisor().failing,
             config=config,
             node_name=config.node_name,
             node_id=node_id,
-            datacenter=config.datacenter,
-            backend=role.backend_of_requests(config),
-            views=role.views,
             local=self.local,
-            sync_local=self.sync.flush,
-            is_in_outage=lambda: self.sync.is_outage,
             membership=pools,
             plugins=self._plugins,
-            reload=self._reload,
-            validate_files=self._validate_files,
-            leave=leave,
-            stop_for_successor=stop_for_successor,
-            flags=resources.startup.flags,
-            arguments=resources.startup.arguments,
-            take_over_log=role.take_over_log,
-            own_log_status=role.own_log_status,
+            servers=Servers(role.limited_backend, role.datacenters, role.views),
+            sync=CatalogSync(self.sync.flush, lambda: self.sync.is_outage, refusals),
+            replica=Replica(role.take_over_log, role.own_log_status, role.cache_validator),
+            process=ProcessControl(
+                leave=leave,
+                stop_for_successor=stop_for_successor,
+                flags=resources.startup.flags,
+                arguments=resources.startup.arguments,
+                log_tap=tap,
+                failing_tasks=current_supervisor().failing,
+            ),
+            reloads=Reloads(self._reload, self._validate_files),
+            acl=AccessControl(tokens, resolver, used_permissions, role.server_token),
             metrics=metrics,
             events=self._events,
-            log_tap=tap,
-            datacenters=role.datacenters,
-            tokens=tokens,
-            resolver=resolver,
-            used_permissions=used_permissions,
-            cache_validator=role.cache_validator,
-            server_token=role.server_token,
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
         http = front_ends.create_http(facade)
@@ -339,7 +336,7 @@ class AgentParts:
         yield partial(supervise, self._role.views.run)
         yield self.local.run  # it supervises its own tasks, and closes its files when it ends
         yield partial(supervise, self.sync.run, self.sync.task_failed)
-        for part in (self.watches, self.facade.results, self._reports, self.facade.resolver):
+        for part in (self.watches, self.facade.servers.results, self._reports, self._resolver):
             if part is not None:
                 yield partial(supervise, part.run)
 
@@ -361,7 +358,8 @@ class AgentParts:
 
     def _coordinates(self, config: AgentConfig) -> CoordinateSync:
         return CoordinateSync(
-            self._own_backend,
+            self._role.backend,
+            token=lambda: self.facade.acl.tokens.agent,
             node=config.node_name,
             datacenter=config.datacenter,
             own=self._role.pools.coordinate,
@@ -404,7 +402,7 @@ class AgentParts:
         # Read the certificate files before TLS reloads them, so that we never report the
         # fingerprint of a newer certificate than TLS uses.
         files = LoadedFiles(self.facade.config)
-        self._role.configure(self.facade)
+        self._role.configure(self.facade.config)
         self._files = files
         self.expiries.reloaded()
         for front_end in self.front_ends:
@@ -416,5 +414,4 @@ class AgentParts:
 
     def _plugins_changed(self) -> None:
         self._role.use_plugins(self._plugins)
-        self.facade.fields_changed()
         self._config_changed()

@@ -56,7 +56,6 @@ from registry.runtime.backoff import Backoff
 from registry.runtime.shares import CallBudget, current_caller
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within
-from registry.server.acl.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
 from registry.server.peers.call_timeouts import CallTimeouts
 from registry.server.peers.connection_rules import KEYS_NEED_KEY
@@ -227,9 +226,6 @@ class ClientBackend:
         return server
 
     # Backend
-
-    def acting_as(self, token: str) -> BoundBackend:
-        return BoundBackend(self, token)
 
     async def write(self, command: Command[T], token: str = "") -> T | Refused:
         self._count_leader_requests(1)

@@ -25,7 +25,7 @@ from registry.plugins.features import FeatureHook
 from registry.runtime.checksummed_files import read_checksummed
 
 if TYPE_CHECKING:  # the agent imports this module before it opens its ports
-    from registry.agent.facade import AgentFacade
+    from registry.agent.caller import Caller
     from registry.agent.snapshot_file import ConvertState
     from registry.values.consul_report import ConsulReport
 
@@ -86,7 +86,7 @@ class ConsulImport:
 
     # Snapshots
 
-    def converter_of(self, agent: AgentFacade) -> ConvertState:
+    def converter_of(self, caller: Caller) -> ConvertState:
         """Return a function that converts a Consul snapshot, or raises `SnapshotRefused`."""
         return lambda state, meta, throttle: _refuse_snapshot()
 

@@ -11,6 +11,7 @@ from registry.plugins.features import FeatureHook
 
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
     from registry.agent.api.actor import Actor
+    from registry.agent.caller import Caller
     from registry.agent.facade import AgentFacade
     from registry.agent.local.anti_entropy import SyncStep
     from registry.agent.lookups import InstanceLookup
@@ -44,7 +45,7 @@ class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     timeline: Callable[[Actor], Timeline] | None = None
     leases: Callable[[Actor], Leases] | None = None
     #: Functions that inspect the checks that an API client has written, and return warnings for it.
-    check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
+    check_warnings: Sequence[Callable[[Caller, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()
 

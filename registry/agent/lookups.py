@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.agent.reading import Found, read_kept, read_shared
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.catalog import InstanceHealth, Locality
@@ -40,11 +40,11 @@ class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
     read: ReadResult | None = None  # tells how stale the result is
 
 
-#: Finds the instances for a name. It reads with the token and in the datacenter of the facade.
+#: Finds the instances for a name. It reads with the token and in the datacenter of the caller.
 #: Raises the errors of `AgentFacade.read`, `Rejected` for an invalid name, and `Unavailable`.
-InstanceLookup = Callable[[AgentFacade, LookupRequest, ReadOptions], Awaitable[LookupResult]]
+InstanceLookup = Callable[[Caller, LookupRequest, ReadOptions], Awaitable[LookupResult]]
 
 
-async def read_for_lookup(agent: AgentFacade, query: Query[T], options: ReadOptions) -> Found[T]:
+async def read_for_lookup(caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
     """Read a query, from the cache if `options` allow stale data. Do not change the value."""
-    return await (read_kept if options.mode == "stale" else read_shared)(agent, query, options)
+    return await (read_kept if options.mode == "stale" else read_shared)(caller, query, options)

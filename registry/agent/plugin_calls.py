@@ -15,6 +15,7 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.agent.api.actor import plugin_token_denial
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.calls.base import Call, LeaderCall
 from registry.errors import NotFound, PermissionDenied
@@ -78,9 +79,8 @@ async def send_call(
     agent: AgentFacade, plugin: str, handler: CallHandler, request: bytes, token: str | None
 ) -> bytes:
     """Call a plugin's handler on a server. With `token` None, use the agent's token for plugins."""
-    caller = agent.backend.acting_as(
-        (agent.server_token or agent.tokens.plugins) if token is None else token
-    )
+    own = agent.acl.server_token or agent.acl.tokens.plugins
+    caller = Caller.of(agent, own if token is None else token)
     message = PluginMessage(plugin, handler.name, handler.needs, agent.node_name, request)
     kind = PluginLeaderCall if handler.where == "leader" else PluginCall
     try:

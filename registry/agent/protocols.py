@@ -19,16 +19,13 @@ T = TypeVar("T")
 
 
 class Backend(Protocol):
-    """Executes reads and writes of the replicated state, on this server or through RPC."""
+    """Executes reads and writes of the replicated state, on this server or through RPC.
 
-    def acting_as(self, token: str) -> Backend:
-        """Return a backend whose requests carry this token. Without a token they are anonymous.
+    Each request names its token; "" is anonymous. With access control, each request may raise
+    `PermissionDenied` or `TokenNotFound`.
+    """
 
-        With access control, each request may raise `PermissionDenied` or `TokenNotFound`.
-        """
-        ...
-
-    async def write(self, command: Command[T]) -> T | Refused:
+    async def write(self, command: Command[T], token: str) -> T | Refused:
         """Return the command's result after it is committed and applied.
 
         A `Refused` is returned, not raised. Raises `NoLeader`, `Overloaded`, `TooLarge`,
@@ -36,7 +33,7 @@ class Backend(Protocol):
         """
         ...
 
-    async def read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
+    async def read(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
         """Read with the requested consistency. Blocks until the index exceeds `options.min_index`.
 
         Raises `NoLeader`. Cancelling this call (the client disconnected) ends a blocking read at
@@ -44,7 +41,7 @@ class Backend(Protocol):
         """
         ...
 
-    async def ask(self, call: Call[T]) -> T:
+    async def ask(self, call: Call[T], token: str) -> T:
         """Return the answer of a server, or of the leader if only it can answer.
 
         Raises `NoLeader` if none answers, and the errors that the call's class documents.

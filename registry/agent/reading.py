@@ -4,7 +4,7 @@ Front ends call `read`, or `read_shared` if they do not modify the result. HTTP 
 `registry.http.reads`, which builds on this module. `views/DESIGN.md` follows a read to the store.
 
     options = ReadOptions(mode="stale", max_stale_ms=60_000)
-    result = await read(agent.acting_as(token), query, options, is_cached=True)
+    result = await read(Caller.of(agent, token), query, options, is_cached=True)
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from registry.acl.permissions import NO_PERMISSIONS
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.agent.result_cache import RECENT_S
 from registry.agent.views.freshness import Demand
 from registry.agent.views.renderings import FromView
@@ -50,7 +50,7 @@ class Found(NamedTuple, Generic[T_co]):
 
 
 async def read(
-    agent: AgentFacade, query: Query[T], options: ReadOptions, *, is_cached: bool = False
+    caller: Caller, query: Query[T], options: ReadOptions, *, is_cached: bool = False
 ) -> ReadResult[T]:
     """Return the result of a query, which blocks if `options.min_index` is set.
 
@@ -58,7 +58,7 @@ async def read(
     while the servers are down. `last_contact_ms` then has the result's age. If that age exceeds
     `options.max_stale_ms`, a server has to answer instead. Raises the errors of the backend.
     """
-    result, source = await read_shared(agent, query, options, is_cached=is_cached)
+    result, source = await read_shared(caller, query, options, is_cached=is_cached)
     if (source is None and not _shares_calls(query, options)) or type(result.value) is Refused:
         return result
     # The caller may be a plugin, which must not get the view's own lists and dictionaries.
@@ -75,7 +75,7 @@ async def _copy(kind: type[Query], value: object) -> object:
 
 
 async def read_shared(
-    agent: AgentFacade, query: Query[T], options: ReadOptions, *, is_cached: bool = False
+    caller: Caller, query: Query[T], options: ReadOptions, *, is_cached: bool = False
 ) -> Found[T]:
     """Like `read`, without a copy: other readers may have the same value, so do not change it."""
 
@@ -85,16 +85,16 @@ async def read_shared(
 
     async def from_server(options: ReadOptions) -> Found[T]:
         if not _shares_calls(query, options):
-            return Found(await agent.read(query, options))
+            return Found(await caller.read(query, options))
         options = replace(options, min_index=0)
-        name = encode_query(query), agent.datacenter, agent.token, options
-        return Found(await agent.views.calls.together(name, partial(agent.read, query, options)))
+        name = encode_query(query), caller.datacenter, caller.token, options
+        return Found(await caller.views.calls.together(name, partial(caller.read, query, options)))
 
-    return await answer(agent, query, options, is_cached, from_view, from_server)
+    return await answer(caller, query, options, is_cached, from_view, from_server)
 
 
 async def answer(
-    agent: AgentFacade,
+    caller: Caller,
     query: Query[V],
     options: ReadOptions,
     is_cached: bool,
@@ -108,14 +108,14 @@ async def answer(
     """
     if query.kept is None:
         return await from_server(options)
-    views = agent.views
-    token = agent.token
+    views = caller.views
+    token = caller.token
     outlasts = not is_cached and _outlasts_servers(query, options)
     if not (is_cached or outlasts):
-        found = await wait_while_current(agent, query, options) if options.min_index else options
+        found = await wait_while_current(caller, query, options) if options.min_index else options
         return await (from_view(found, True) if isinstance(found, View) else from_server(found))
-    if is_cached and not agent.is_home and isinstance(query, DiscoveryQuery):
-        return await _from_elsewhere(agent, query, options, from_view, from_server)
+    if is_cached and not caller.is_home and isinstance(query, DiscoveryQuery):
+        return await _from_elsewhere(caller, query, options, from_view, from_server)
     if not views.covers(query):
         return await from_server(options)
     if (view := views.find(query, token)) is None:
@@ -139,7 +139,7 @@ async def answer(
 
 
 async def _from_elsewhere(
-    agent: AgentFacade,
+    caller: Caller,
     query: Query[V],
     options: ReadOptions,
     from_view: Callable[[View[V], bool], Awaitable[T]],
@@ -147,7 +147,7 @@ async def _from_elsewhere(
 ) -> T:
     """Answer a cached read of another datacenter. In an outage there, use the last result."""
     at_once = replace(options, min_index=0, wait_ms=0, takes_pages=False)
-    last = (await read_kept(agent, query, at_once)).result
+    last = (await read_kept(caller, query, at_once)).result
     has_waited = last.index <= options.min_index and options.min_index > 0
     if has_waited:
         try:
@@ -157,8 +157,8 @@ async def _from_elsewhere(
                 raise  # our cached result is older than what the caller has seen
         # Pause, so that a watching client does not retry in a tight loop.
         await asyncio.sleep(min(RECENT_S, options.wait_ms / 1000))
-        last = (await read_kept(agent, query, at_once)).result
-    return await from_view(View(agent.views, query, agent.token, last), has_waited)
+        last = (await read_kept(caller, query, at_once)).result
+    return await from_view(View(caller.views, query, caller.token, last), has_waited)
 
 
 def _outlasts_servers(query: Query, options: ReadOptions) -> bool:
@@ -207,44 +207,46 @@ def _shares_calls(query: Query, options: ReadOptions) -> bool:
     return query.kept is not None and query.kept.outlasts_servers and not is_alone
 
 
-def has_view(agent: AgentFacade, query: Query) -> bool:
+def has_view(caller: Caller, query: Query) -> bool:
     """Whether the query has a view, so that a cached read counts as a hit."""
-    return agent.views.peek(query, agent.token) is not None
+    return caller.views.peek(query, caller.token) is not None
 
 
-async def read_kept(agent: AgentFacade, query: Query[T], options: ReadOptions) -> Found[T]:
+async def read_kept(caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
     """Like a cached `read_shared`, but uses `ResultCache` for a query that can have no view.
 
     That is a query for another datacenter, or one whose view was refused. Its last result is then
     still available in an outage.
     """
-    views = agent.views
-    is_refused = views.covers(query) and not views.is_cacheable(query, agent.token)
-    if agent.is_home and not is_refused:
-        return await read_shared(agent, query, options, is_cached=True)
-    fetch = partial(agent.read, query, replace(options, min_position=views.position))
-    result, age_s = await fetch_or_kept(agent, query, fetch, options)
+    views = caller.views
+    is_refused = views.covers(query) and not views.is_cacheable(query, caller.token)
+    if caller.is_home and not is_refused:
+        return await read_shared(caller, query, options, is_cached=True)
+    fetch = partial(caller.read, query, replace(options, min_position=views.position))
+    result, age_s = await fetch_or_kept(caller, query, fetch, options)
     return Found(with_age(result, age_s))
 
 
 async def fetch_or_kept(
-    agent: AgentFacade, key: object, fetch: Callable[[], Awaitable[T]], options: ReadOptions
+    caller: Caller, key: object, fetch: Callable[[], Awaitable[T]], options: ReadOptions
 ) -> tuple[T, float | None]:
     """Return the result of `fetch` and None, or a cached result and its age in seconds.
 
     See `ResultCache.recent`. A result is reused only for the same token and permissions.
     """
     permissions = None
-    if agent.resolver is not None:
+    if caller.resolver is not None:
         permissions = NO_PERMISSIONS  # bypasses the cache below
         with suppress(TokenNotFound):  # the read may not need the token
-            permissions = await agent.resolver.permissions(agent.token, for_cache_hit=True)
+            permissions = await caller.resolver.permissions(caller.token, for_cache_hit=True)
     if permissions is NO_PERMISSIONS:
         return await fetch(), None
-    name = agent.token, key, agent.datacenter, options
+    name = caller.token, key, caller.datacenter, options
     age_max_s = Demand.of(options).age_s_max
-    is_reserved = agent.token in agent.tokens.implicit()
-    return await agent.results.recent(name, fetch, age_max_s, permissions, is_reserved=is_reserved)
+    is_reserved = caller.token in caller.agent.acl.tokens.implicit()
+    return await caller.agent.servers.results.recent(
+        name, fetch, age_max_s, permissions, is_reserved=is_reserved
+    )
 
 
 def with_age(result: ReadResult[T], age_s: float | None) -> ReadResult[T]:

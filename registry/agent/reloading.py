@@ -199,7 +199,7 @@ class Reloader:
             all_parts = has_valid_settings and (is_renewal or not only_if_changed)
             await self._apply(new, all_parts=all_parts)
         except BaseException as error:
-            self._facade.has_failed_reload = True
+            self._facade.reloads.has_failed = True
             if isinstance(error, ConfigError):
                 self._report([FileFault(tuple(error.errors), "no edit is applied", ())])
             await self._configure_plugins(before)
@@ -216,9 +216,7 @@ class Reloader:
         self.loaded = new
         self._watch_files()
         await self._note_files(new)
-        if (pending := self._needing_restart()) != self._facade.pending_restart:
-            self._facade.pending_restart = pending
-            self._facade.fields_changed()
+        self._facade.reloads.pending_restart = pending = self._needing_restart()
         waiting = {item.text() for item in report.items if item.outcome == "needs restart"}
         for line in report.lines():
             logger.log(logging.WARNING if line in waiting else logging.INFO, "reload: %s", line)
@@ -233,7 +231,7 @@ class Reloader:
 
     def _report(self, faults: Sequence[FileFault]) -> None:
         """Tell the leader of the faulty files, and log the errors that are new."""
-        self._facade.has_failed_reload = bool(faults)
+        self._facade.reloads.has_failed = bool(faults)
         self._faults = faults
         self._tell_leader()
         errors = [str(error) for fault in faults for error in fault.errors]
@@ -351,11 +349,10 @@ class Reloader:
         self._sync.files_edited()
         if all_parts or new.config != old.config:
             config = facade.config = reloaded_config(facade.config, new.config)
-            facade.tokens.configure(config.acl)
-            facade.fields_changed()
+            facade.acl.tokens.configure(config.acl)
             facade.local.reconfigure(config)
             self._sync.reconfigure(config)
-            set_level(level_of(config.log_level), facade.log_tap)
+            set_level(level_of(config.log_level), facade.process.log_tap)
             telemetry = config.telemetry
             facade.metrics.set_filters(telemetry.prefix_filter, telemetry.filter_default)
             self._on_config()

@@ -23,7 +23,7 @@ from typing import IO, Any
 
 import msgspec
 
-from registry.agent.protocols import Backend
+from registry.agent.caller import Caller
 from registry.agent.storage_engine import has_rocksdb
 from registry.calls.cluster import FactsCall
 from registry.calls.dumps import DumpCall
@@ -75,11 +75,11 @@ class Content(msgspec.Struct):
     identity: ClusterIdentity = msgspec.field(default_factory=ClusterIdentity)
 
 
-async def keys_error(backend: Backend, needed: list[NeededKey]) -> str:
+async def keys_error(caller: Caller, needed: list[NeededKey]) -> str:
     """Return why a voting server could not decrypt a snapshot's secrets, or "" if all can."""
     if not needed:
         return ""
-    report = await backend.ask(KeyReportCall(of_snapshot=needed))
+    report = await caller.ask(KeyReportCall(of_snapshot=needed))
     return "; ".join(report.gaps())
 
 
@@ -89,14 +89,14 @@ def spool() -> IO[bytes]:
 
 
 async def save_archive(
-    backend: Backend, writer: WriteArchive | None = None, *, is_urgent: bool = False
+    caller: Caller, writer: WriteArchive | None = None, *, is_urgent: bool = False
 ) -> tuple[AsyncGenerator[bytes, None], int]:
     """Return the parts of a snapshot file of the leader's state, and the index of that state.
 
     The parts can be read on any event loop, or be dropped unread.
     """
-    servers = (await backend.ask(FactsCall())).configuration
-    dump = await backend.ask(DumpCall())
+    servers = (await caller.ask(FactsCall())).configuration
+    dump = await caller.ask(DumpCall())
     # Either the thread or the caller pops the dump from this list, and must then close it.
     unclaimed = [dump]
 

@@ -27,6 +27,7 @@ import msgspec
 from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous, team_of
 from registry.acl.permissions import Permissions
 from registry.agent.acl.revocation import while_permissions_last
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.http.operations import (
     FILTERED_HEADER,
@@ -76,7 +77,7 @@ async def read_and_render(
     request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
 ) -> ApiResponse:
     """The `Responder` that runs each query, and shares nothing with other requests."""
-    return await render(await request.agent.read(query, options))
+    return await render(await request.caller.read(query, options))
 
 
 async def _leave_unfinished(request: ApiRequest, response: ApiResponse) -> None:
@@ -86,12 +87,12 @@ async def _leave_unfinished(request: ApiRequest, response: ApiResponse) -> None:
 class ApiRequest(msgspec.Struct, frozen=True):
     """A request as a handler gets it.
 
-    `?dc=`, the read options and `?cached` are already resolved into `agent`, `options` and
-    `is_cached` (`registry.http.requests.targets`). So `agent` reads and writes in the requested
+    `?dc=`, the read options and `?cached` are already resolved into `caller`, `options` and
+    `is_cached` (`registry.http.requests.targets`). So `caller` reads and writes in the requested
     datacenter.
     """
 
-    agent: AgentFacade
+    caller: Caller
     method: str
     path: str  # percent-decoded, without the query string
     # the key, name or id in the path: the text after a route pattern that ends in "/"
@@ -115,9 +116,11 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: Records which keys, services and nodes the request accesses (`registry.http.subjects`). None
     #: if neither `block_endpoints` nor the audit log needs them.
     subjects: Subjects | None = None
-    #: The facade of this agent itself. Set only when `agent` has been replaced, to reach another
-    #: datacenter or to serve a plugin's cached read.
-    home: AgentFacade | None = None
+
+    @property
+    def agent(self) -> AgentFacade:
+        """The agent that has received the request."""
+        return self.caller.agent
 
     def shows_key(self, name: str | bytes) -> bool:
         """Whether `block_endpoints` allows this key to appear in a list of key names."""
@@ -134,7 +137,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     @property
     def token(self) -> str:
         """The token that the client sent, else the agent's default token, else ""."""
-        return self.agent.token
+        return self.caller.token
 
     @property
     def team(self) -> str:
@@ -145,7 +148,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
 
         Raises `PermissionDenied`, or `requires.denial` if that is set.
         """
-        permissions = await self.agent.permissions()
+        permissions = await self.caller.permissions()
         requires.validate(permissions, node=self.agent.node_name, argument=self.argument)
         return permissions
 
@@ -394,7 +397,7 @@ def authorized(handler: Handler, requires: Requires, path: tuple[Parameter, ...]
         if response.stream is not None:
             is_feed = response.is_feed or response.is_endless
             response.stream = while_permissions_last(
-                request.agent, permissions, response.stream, is_feed=is_feed
+                request.caller, permissions, response.stream, is_feed=is_feed
             )
         return response
 

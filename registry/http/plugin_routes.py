@@ -57,11 +57,8 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
             request = in_datacenter(request, DATACENTER.of(request))
         if given.cached and _may_be_cached(request):
             options = replace(request.options, mode="stale")
-            # Keep the original agent as `home`. The plugin's `request.state.api` is built from it,
-            # so calls other than cached reads check the token as usual.
-            agent = request.agent.for_cached_read()
-            home = request.home or request.agent
-            request = replace(request, agent=agent, home=home, options=options, is_cached=True)
+            caller = replace(request.caller, accepts_cached=True)
+            request = replace(request, caller=caller, options=options, is_cached=True)
         return await authorized(partial(_handle, given, requires, call), requires)(request)
 
     if isinstance(route, Mount):
@@ -85,7 +82,7 @@ async def _handle(
     if not takes_names(given.route):
         await _validate_path(requires, request)
     request.declare(subjects.of_permission(requires, request.argument))
-    own = request.agent.datacenter
+    own = request.caller.datacenter
     if given.other_datacenters == "refuse" and (DATACENTER.of(request) or own) != own:
         text = f"This route of plugin {given.record.name} serves only {own}"
         raise HttpError(400, f"{text}: ask an agent of the other datacenter")
@@ -97,14 +94,14 @@ async def _handle(
     state = {} if given.lifespan is None else given.lifespan.state
     if state is None:
         raise HttpError(503, f"the application of plugin {given.record.name} is not started")
-    caller = _Caller(request)
+    caller = _RouteCaller(request)
     before = note_write.set(caller.note_write)
     try:
         response = await call.response(
             given.serve,
             request,
             given.body_bytes_max,
-            auth=await request.agent.permissions(),
+            auth=await request.caller.permissions(),
             state={**state, "api": caller.api, "caller": caller, "context": context},
         )
     finally:
@@ -140,19 +137,20 @@ def _public_location(request: ApiRequest, url: str) -> str:
     return reference(request.headers, request.raw_target[0], own[1]) if own else url
 
 
-class _Caller:
+class _RouteCaller:
     """Implements `registry.hooks.RouteCaller`. Create it on the agent's event loop."""
 
     def __init__(self, request: ApiRequest) -> None:
         self._request = request
         self.token = request.token
-        self.datacenter = request.agent.datacenter
+        self.datacenter = request.caller.datacenter
         self.is_cached = request.is_cached
         self.has_written = False
         #: The age of the oldest cached result that the request has read, or None if it read none.
         self.age_ms: int | None = None
         actor = Actor(
-            agent=request.home or request.agent,
+            agent=request.agent,
+            accepts_stale=request.caller.accepts_stale,
             loop=asyncio.get_running_loop(),
             budget=None,
             caller=current_caller.get(),

@@ -159,7 +159,7 @@ async def ask(
         used = msgspec.structs.replace(used, min_index=0, wait_ms=0)
     is_cached = request.is_cached and options is None
     try:
-        return (await read_shared(request.agent, query, used, is_cached=is_cached)).result
+        return (await read_shared(request.caller, query, used, is_cached=is_cached)).result
     except NoPath as error:
         if options is not None:
             raise

@@ -36,7 +36,6 @@ from registry.errors import (
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.runtime.shares import CallBudget
-from registry.server.acl.bound import BoundBackend
 from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.members import ServerMember, server_of
 from registry.server.peers.server_list import ServerList
@@ -218,9 +217,6 @@ class RemoteBackend:
         waits_ms = int(call.takes_s * 1000)
         target = _RelayTarget(self._datacenter, self._relay, call.repeatable, waits_ms, call.need)
         return await call.send(with_token(target, token))
-
-    def acting_as(self, token: str) -> BoundBackend:
-        return BoundBackend(self, token)
 
     async def write(self, command: Command[T], token: str = "") -> T | Refused:
         return await self.ask(CommandCall(command=command), token)

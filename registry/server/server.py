@@ -12,7 +12,6 @@ from typing import Any
 
 from registry.runtime.tasks import task_group
 from registry.server.acl.authorizer import Authorizer
-from registry.server.acl.bound import BoundBackend
 from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
@@ -93,9 +92,6 @@ class Server:
     def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
         self.members.member_changed(member)
-
-    def acting_as(self, token: str) -> BoundBackend:
-        return BoundBackend(self, token)
 
     @property
     def has_others(self) -> bool:

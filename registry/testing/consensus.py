@@ -80,7 +80,7 @@ class AlwaysLeader:
 class InstantBackend:
     """Implements `registry.agent.protocols.Backend` on one state machine.
 
-    Each write takes the next index.
+    Each write takes the next index. There is no access control, so tokens are ignored.
     """
 
     def __init__(self, machine: StateMachine | None = None) -> None:
@@ -108,19 +108,15 @@ class InstantBackend:
             DumpCall: self._dump,
         }
 
-    def acting_as(self, token: str) -> InstantBackend:
-        """Return this backend: it has no access control."""
-        return self
-
-    async def write(self, command: Command[T]) -> T | Refused:
+    async def write(self, command: Command[T], token: str = "") -> T | Refused:
         stamped = command.stamped(int(time.time() * 1000))
         result: T | Refused = await self._consensus.submit(encode_command(stamped))
         return result
 
-    async def read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
+    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
         return await self._reads.read(query, options)
 
-    async def ask(self, call: Call[T]) -> T:
+    async def ask(self, call: Call[T], token: str = "") -> T:
         if type(call) not in self.answers:  # like a server without the feature
             raise Rejected(f"unknown RPC method {call.method!r}")
         answer: T = self.answers[type(call)](call)

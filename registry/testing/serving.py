@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import cache
 from typing import Any
 
 from registry import builtins
-from registry.agent.facade import AgentFacade
+from registry.agent.facade import (
+    AgentFacade,
+    CatalogSync,
+    ProcessControl,
+    Reloads,
+    Replica,
+    Servers,
+)
 from registry.agent.process.listening import ListenAddress
-from registry.agent.protocols import Backend
+from registry.agent.protocols import Backend, Datacenters
+from registry.agent.result_cache import ResultCache
 from registry.agent.views.view import Views
 from registry.calls.datacenters import DatacenterServers
 from registry.config.reload_plan import ReloadReport
@@ -21,6 +29,7 @@ from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
+from registry.server.reading.cache_validator import CacheValidator
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
 from registry.values.encryption.fingerprints import Fingerprints
@@ -81,7 +90,7 @@ class NoDatacenters:
 
 
 async def _nothing(*ignored: object) -> None:
-    """A no-op for the facade's `leave` and `sync_local`."""
+    """A no-op for the facade's callbacks."""
 
 
 async def _nothing_changed() -> ReloadReport:
@@ -107,6 +116,11 @@ def make_facade(
     config: AgentConfig | None = None,
     local: Any = None,
     plugins: Any = None,
+    views: Views | None = None,
+    results: ResultCache | None = None,
+    datacenters: Datacenters | None = None,
+    sync_local: Callable[..., Awaitable[None]] = _nothing,
+    cache_validator: CacheValidator | None = None,
     **more: Any,
 ) -> AgentFacade:
     """Return a facade of agent "node1" in dc1. Missing parts get the simplest implementation."""
@@ -115,17 +129,19 @@ def make_facade(
         config=config or AgentConfig(node_name="node1"),
         node_name="node1",
         node_id=NODE_ID,
-        datacenter="dc1",
-        backend=backend,
-        views=more.pop("views", None) or Views(backend),
         local=local,
-        sync_local=more.pop("sync_local", _nothing),
         membership=more.pop("membership", None) or OneMember(),
-        datacenters=more.pop("datacenters", None) or NoDatacenters(),
         plugins=plugins or shared_builtin_plugins(),
-        reload=more.pop("reload", _nothing_changed),
-        leave=more.pop("leave", _nothing),
-        take_over_log=more.pop("take_over_log", lambda force: _nothing()),
+        servers=Servers(
+            backend,
+            datacenters or NoDatacenters(),
+            views or Views(backend),
+            results or ResultCache(),
+        ),
+        sync=CatalogSync(sync_local),
+        replica=Replica(_nothing, cache_validator=cache_validator),
+        process=ProcessControl(more.pop("leave", _nothing)),
+        reloads=Reloads(more.pop("reload", _nothing_changed)),
         **more,
     )
 

@@ -12,6 +12,7 @@ import dns.asyncquery
 import dns.message
 import pytest
 
+from registry.agent.caller import Caller
 from registry.errors import PermissionDenied, TokenNotFound, Unavailable
 from registry.plugin_api import Api, Rule
 from registry.state.base import ReadOptions
@@ -111,7 +112,7 @@ async def test_spring_gets_its_configuration(tmp_path: Path) -> None:
         )
         assert await read() == {"a": 1}
         await stop_server()
-        await until(lambda: api._actor.agent.views.age_in_outage_s(ROOT))
+        await until(lambda: api._actor.agent.servers.views.age_in_outage_s(ROOT))
         assert await read() == {"a": 1}
 
 
@@ -132,11 +133,11 @@ async def test_lists_have_a_service_that_came_after_the_last_request(tmp_path: P
 
 async def views_have_caught_up(api: Any, token: str) -> None:
     """Wait until each view of the token on the client agent has what the server would answer."""
-    agent = api._actor.agent.acting_as(token)
+    caller = Caller.of(api._actor.agent, token)
 
     async def is_current() -> bool:
-        for view in [each for each in agent.views.table if each.token == token]:
-            latest = await agent.read(view.query, ReadOptions())
+        for view in [each for each in caller.views.table if each.token == token]:
+            latest = await caller.read(view.query, ReadOptions())
             if not view.use(view.result) or view.result.value != latest.value:
                 return False
         return True

@@ -254,7 +254,7 @@ async def tokens_follow_the_down_policy(cluster: Cluster) -> None:
 
 async def follow_without_lookups(agent: Agent) -> bool:
     """Return whether a stream would lose its permissions."""
-    resolver = agent.node._facade.resolver
+    resolver = agent.node._facade.acl.resolver
     assert resolver is not None
     permissions = await resolver.permissions("root")
     changed = asyncio.Event()

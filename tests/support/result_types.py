@@ -10,8 +10,9 @@ from typing import assert_type
 
 from registry.agent import reading
 from registry.agent.api.actor import Actor
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.api_objects.operator import VerdictObject
+from registry.calls.self_checks import AllFindingsCall
 from registry.cli.on_call import reading as on_call
 from registry.cli.on_call.out_of_service import read_drains
 from registry.cli.release.outcomes import Follower
@@ -78,17 +79,28 @@ class WrongCommand(Command[int], frozen=True):
         return ""
 
 
-async def reads_keep_the_type(agent: AgentFacade, query: KvGet, options: ReadOptions) -> None:
-    assert_type((await agent.read(query, options)).value, KvEntry | None)
-    assert_type((await reading.read(agent, query, options)).value, KvEntry | None)
-    assert_type((await reading.read_kept(agent, query, options)).result.value, KvEntry | None)
-    assert_type((await agent.views.open(query, "")).result.value, KvEntry | None)
+async def reads_keep_the_type(caller: Caller, query: KvGet, options: ReadOptions) -> None:
+    assert_type((await caller.read(query, options)).value, KvEntry | None)
+    assert_type((await reading.read(caller, query, options)).value, KvEntry | None)
+    assert_type((await reading.read_kept(caller, query, options)).result.value, KvEntry | None)
+    assert_type((await caller.views.open(query, "")).result.value, KvEntry | None)
+
+
+async def forgotten_token(request: ApiRequest, query: KvGet, command: SessionCreate) -> None:
+    agent = request.agent
+    await agent.write(command)  # type: ignore[attr-defined]
+    await agent.permissions()  # type: ignore[attr-defined]
+    await reading.read(agent, query, request.options)  # type: ignore[arg-type]
+    await agent.servers.backend.read(query, request.options)  # type: ignore[call-arg]
+    await agent.servers.backend.write(command)  # type: ignore[call-arg]
+    await agent.servers.backend.ask(AllFindingsCall())  # type: ignore[call-arg]
+    Caller.of(agent)  # type: ignore[call-arg]
 
 
 async def writes_keep_the_type(
     request: ApiRequest, state: ReplicatedState, command: SessionCreate
 ) -> None:
-    assert_type(await request.agent.write(command), Session | Refused)
+    assert_type(await request.caller.write(command), Session | Refused)
     assert_type(await state.propose(command), Session | Refused)
     assert_type(await write_or_try(request, command), Session | None)
 

@@ -211,7 +211,7 @@ class TokenResolver:
             return await self.permissions(token, for_cache_hit=for_cache_hit)
         try:
             async with asyncio.timeout(KNOWN_WAIT_S if self._may_extend(token) else None):
-                found = await self._backend.read(ResolveToken(secret=token), _STALE)
+                found = await self._backend.read(ResolveToken(secret=token), _STALE, "")
         except TimeoutError:
             return await self.permissions(token)
         except Overloaded:
@@ -426,12 +426,12 @@ class TokenResolver:
         wait_ms = int(max(0, min(WAIT_MS, self._left_ms(self._kept.get(token))))) + 1
         mode = "stale" if self._is_server else "default"
         options = ReadOptions(mode=mode, min_index=index, wait_ms=wait_ms)
-        found = await self._backend.read(query, options)
+        found = await self._backend.read(query, options, "")
         grant = found.value
         self._acl_index = max(self._acl_index, found.index)
         try:
             if self._is_server and grant is None:  # this server may not have a new token yet
-                grant = (await self._backend.read(query, ReadOptions())).value
+                grant = (await self._backend.read(query, ReadOptions(), "")).value
         finally:
             self._keep(token, grant)
         if found.value is not None and not found.known_leader:

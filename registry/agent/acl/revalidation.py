@@ -67,7 +67,7 @@ class Revalidation:
     async def _check(self, held: dict[bytes, Grant], index: int) -> int:
         proofs = tuple((grant.accessor, proof_of(digest, grant)) for digest, grant in held.items())
         options = ReadOptions(min_index=index, wait_ms=_WAIT_S * 1000)
-        found = await self._backend.read(OutdatedGrants(proofs=proofs), options)
+        found = await self._backend.read(OutdatedGrants(proofs=proofs), options, "")
         if found.value:
             digests = list(held)
             latest = self._held()

@@ -80,6 +80,10 @@ class AgentTokens:
         )
         return bool(own) and hmac.compare_digest(given, own)
 
+    def for_sync(self, own: str) -> str:
+        """Return the token that syncs a service or check, whose `own` token may be ""."""
+        return (own or self.default or self.agent) if self._acl.enabled else ""
+
     def implicit(self) -> list[str]:
         """Return the tokens used for DNS questions and for HTTP requests without a token."""
         return list(dict.fromkeys((self.dns, self.default)))

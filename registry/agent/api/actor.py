@@ -21,6 +21,7 @@ from registry.acl.permissions import (
 )
 from registry.agent import reading
 from registry.agent.api.arguments import name_bytes
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.errors import (
     CommandRefused,
@@ -72,6 +73,8 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     options: ReadOptions
     #: Whether `read` answers from the agent's cache instead of asking a server.
     is_cached: bool = False
+    #: See `Caller.accepts_stale`.
+    accepts_stale: bool = False
     #: Whether a read returns the cached object itself instead of a copy.
     is_shared: bool = False
     #: Called with the age of each cached result, in milliseconds.
@@ -82,20 +85,19 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_server(self) -> bool:
         """Whether calls use this server's own token, which is valid only in its datacenter."""
-        is_home = self.options.datacenter == self.agent.datacenter
-        return self.token is None and is_home and bool(self.agent.server_token)
+        is_home = self.options.datacenter == self.agent.config.datacenter
+        return self.token is None and is_home and bool(self.agent.acl.server_token)
 
     def current_token(self) -> str:
         if self.token is not None:
             return self.token
-        return self.agent.server_token if self.is_server else self.agent.tokens.plugins
+        return self.agent.acl.server_token if self.is_server else self.agent.acl.tokens.plugins
 
     async def token_permissions(self) -> Permissions:
         """Return the permissions of the token. Call it on the agent's event loop."""
         if self.is_server:
             return ALL_PERMISSIONS
-        agent = self.agent.acting_as(self.current_token())
-        permissions = await (agent.for_cached_read() if self.is_cached else agent).permissions()
+        permissions = await replace(self._at_home(), accepts_cached=self.is_cached).permissions()
         if (
             permissions is NO_PERMISSIONS and self.token is None
         ):  # the down policy denied everything, so ask the plugin to retry
@@ -166,14 +168,15 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
             if has_written.get():
                 note_write.get()()
 
-    def target(self) -> AgentFacade:
-        """Return the facade for the token and the datacenter. Call it on the agent's event loop."""
-        agent = self.agent.acting_as(self.current_token())
-        name = self.options.datacenter
-        there = agent if name == agent.datacenter else agent.elsewhere(name)
-        if there is None:
+    def target(self) -> Caller:
+        """Return the caller for the token and the datacenter. Call it on the agent's event loop."""
+        there = self._at_home().in_datacenter(self.options.datacenter)
+        if not there.has_path:
             raise NoPath
         return there
+
+    def _at_home(self) -> Caller:
+        return Caller.of(self.agent, self.current_token(), accepts_stale=self.accepts_stale)
 
     def prepared(self, command: C) -> C:
         """Return a validated copy with this actor as its origin. Raises `Rejected`."""
@@ -201,10 +204,10 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         options = self.options_for(index, wait_s)
 
         async def read() -> ReadResult[T | Refused]:
-            agent = self.target()
+            caller = self.target()
             if not self.is_shared:
-                return await reading.read(agent, valid, options, is_cached=is_cached)
-            return (await reading.read_shared(agent, valid, options, is_cached=is_cached)).result
+                return await reading.read(caller, valid, options, is_cached=is_cached)
+            return (await reading.read_shared(caller, valid, options, is_cached=is_cached)).result
 
         found = await self.run(read, blocks=bool(index))
         if is_cached and self.note_age is not None:

@@ -32,6 +32,7 @@ from registry.plugin_api import (
     Releases,
     Timeline,
 )
+from registry.runtime.shares import CallBudget
 from registry.state.base import ReadOptions, WriteOrigin
 
 T = TypeVar("T")
@@ -93,7 +94,7 @@ class AgentApi:
         origin = actor.origin
         is_cached = actor.is_cached
         if datacenter is not None:
-            options = replace(options, datacenter=datacenter or actor.agent.datacenter)
+            options = replace(options, datacenter=datacenter or actor.agent.config.datacenter)
         if consistency is not None:
             if consistency not in get_args(Consistency):
                 raise Rejected(f"unknown consistency {consistency!r}")
@@ -130,11 +131,11 @@ def _plugin_actor(agent: AgentFacade, plugin: str) -> Actor:
     return Actor(
         agent=agent,
         loop=asyncio.get_running_loop(),
-        budget=agent.plugin_budget,
+        budget=agent.part(CallBudget),
         caller=("plugins", plugin),
         token=None,
         declared=lambda: agent.plugins.declared_permissions(plugin),
         reaches=lambda subject, name: None,  # `block_endpoints` and audits do not apply to plugins
         origin=WriteOrigin(identity=f"plugin:{plugin}"),
-        options=ReadOptions(datacenter=agent.datacenter),
+        options=ReadOptions(datacenter=agent.config.datacenter),
     )

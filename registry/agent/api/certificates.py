@@ -27,9 +27,7 @@ class AgentCertificates(msgspec.Struct, frozen=True):
             result = await self._actor.fetch(GetAuthorityCertificate(), index, wait_s)
             if result.value is not None:
                 return with_value(result, result.value)
-            created = await self._actor.run(
-                lambda: self._actor.target().backend.ask(AuthorityCall())
-            )
+            created = await self._actor.run(lambda: self._actor.target().ask(AuthorityCall()))
             return with_value(result, created)
 
         return Read(run)
@@ -47,7 +45,7 @@ class AgentCertificates(msgspec.Struct, frozen=True):
         call = CertificateCall(
             node=node, public_key=public_key, dns_names=(*dns_names,), addresses=(*addresses,)
         )
-        issued = await self._actor.run(lambda: self._actor.target().backend.ask(call))
+        issued = await self._actor.run(lambda: self._actor.target().ask(call))
         return await asyncio.to_thread(_with_trust, issued, self._actor.agent.config)
 
 

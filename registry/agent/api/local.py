@@ -83,7 +83,7 @@ class AgentServices(msgspec.Struct, frozen=True):
             )
             for warning in warning_lines(map(of_warning, service_warnings(service))):
                 logger.warning("%s", warning)
-            await agent.sync_local(*checks)
+            await agent.sync.flush(*checks)
 
         try:
             await actor.run(add)
@@ -100,7 +100,7 @@ class AgentServices(msgspec.Struct, frozen=True):
             if agent.local.service(service_id) is None:
                 return False
             is_removed = await agent.local.remove_service(service_id, self._sync_token(), authorize)
-            await agent.sync_local()
+            await agent.sync.flush()
             return is_removed
 
         return await actor.run(remove)
@@ -116,7 +116,7 @@ class AgentServices(msgspec.Struct, frozen=True):
         async def update() -> None:
             permissions.validate_check_change(check_id)
             agent.local.update_ttl(check_id, status, str(output))
-            await agent.sync_local(
+            await agent.sync.flush(
                 agent.local.checks[agent.local.check_ids.of(check_id)].definition
             )
 

@@ -26,7 +26,7 @@ class AgentSnapshots(msgspec.Struct, frozen=True):
     async def save(self) -> AsyncGenerator[bytes, None]:
         self._actor.reaches("path", "/v1/snapshot")
         self._actor.require("acl", "", "write")
-        parts, _ = await self._actor.run(lambda: save_archive(self._actor.target().backend))
+        parts, _ = await self._actor.run(lambda: save_archive(self._actor.target()))
         async with aclosing(parts):
             async for part in parts:
                 yield part
@@ -43,4 +43,4 @@ class AgentSnapshots(msgspec.Struct, frozen=True):
         self._actor.reaches("path", "/v1/snapshot")
         self._actor.require("acl", "", "write")
         needed = decode(snapshot.needed_keys, list[NeededKey])
-        return await self._actor.run(lambda: keys_error(self._actor.target().backend, needed))
+        return await self._actor.run(lambda: keys_error(self._actor.target(), needed))

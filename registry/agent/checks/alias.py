@@ -140,8 +140,8 @@ class AliasRunner(BoundRunner):
         node = self.definition.alias_node or self.context.node_name
         options = ReadOptions(min_index=index, wait_ms=WAIT_MS, mode="stale")
         caller = self._caller()
-        backend = self.context.backend.acting_as(caller.token) if caller else self.context.backend
-        answer = await backend.read(NodeHealth(node=node), options)
+        token = caller.token if caller else ""
+        answer = await self.context.backend.read(NodeHealth(node=node), options, token)
         # Check that the node is visible: a hidden node shows no checks, and would seem to pass.
         if caller and not answer.value:
             (await caller.permissions()).validate("node", node, "read")

@@ -102,7 +102,7 @@ class AutoEncryptClient:
         hello = Hello(config.datacenter, config.node_name)
         with closing(await dial(server, hello, security=security)) as connection:
             validate_receiver(connection.peer, call.need)
-            return await call.send(with_token(connection, self.agent.tokens.agent))
+            return await call.send(with_token(connection, self.agent.acl.tokens.agent))
 
 
 def _store(path: Path, key: str, issued: IssuedCertificate) -> None:

@@ -31,6 +31,7 @@ class CoordinateSync(msgspec.Struct, frozen=True):
     """Writes this node's coordinate if the catalog has a different one."""
 
     backend: Backend
+    token: Callable[[], str]  # returns the current agent token
     node: str
     datacenter: str
     own: Callable[[], Coordinate]  # returns the current coordinate
@@ -75,10 +76,10 @@ class CoordinateSync(msgspec.Struct, frozen=True):
         if await self._known() == own:
             return True
         update = NodeCoordinate(node=self.node, coord=own)
-        await self.backend.write(UpdateCoordinates(updates=(update,)))
+        await self.backend.write(UpdateCoordinates(updates=(update,)), self.token())
         return await self._known() == own
 
     async def _known(self) -> Coordinate | None:
         options = ReadOptions(datacenter=self.datacenter)
-        found = await self.backend.read(GetCoordinates(node=self.node), options)
+        found = await self.backend.read(GetCoordinates(node=self.node), options, self.token())
         return next((each.coord for each in found.value if not each.segment), None)

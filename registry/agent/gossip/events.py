@@ -15,13 +15,11 @@ import logging
 import uuid
 from base64 import b64encode
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Protocol
 
 import msgspec
 
-from registry.agent.protocols import Backend
 from registry.calls.datacenters import FireCall
 from registry.errors import Rejected, TooLarge
 from registry.state.regexp import PatternError, compile_pattern
@@ -132,24 +130,8 @@ def _bytes(text: str) -> int:
     return len(text.encode("utf-8", "surrogateescape"))
 
 
-class Events(Protocol):
-    """User events of this agent: the last 256, newest last."""
-
-    async def fire(self, event: AgentEvent) -> AgentEvent:
-        """Send the event, and return it with its id. Raises `Rejected`, `TooLarge`."""
-        ...
-
-    def list(self, name: str = "") -> list[AgentEvent]:
-        """Return the stored events; all, or those with this name."""
-        ...
-
-    async def wait(self, timeout_s: float) -> bool:
-        """Wait for the next event. Returns False after `timeout_s`."""
-        ...
-
-
 class LocalEvents:
-    """Implements `Events` for a single agent.
+    """The user events of a single agent: the last 256, newest last.
 
     `wanted` returns whether the filters of an event match this node; other events are not stored.
     """
@@ -189,7 +171,7 @@ class LocalEvents:
 
 
 class GossipEvents(LocalEvents):
-    """`Events` over a gossip pool; `send` broadcasts a gossip event."""
+    """User events over a gossip pool; `send` broadcasts a gossip event."""
 
     def __init__(
         self, send: Callable[[str, bytes], None], wanted: Callable[[AgentEvent], bool]
@@ -229,27 +211,16 @@ class GossipEvents(LocalEvents):
             returned.set()
 
 
-class EventsElsewhere:
-    """`Events` for requests to another datacenter.
+async def fire_elsewhere(
+    ask: Callable[[FireCall], Awaitable[object]], event: AgentEvent
+) -> AgentEvent:
+    """Send the event to the datacenter that `ask` reaches, and return it with its id.
 
-    `fire` sends the event there. `list` returns the events that this agent has received.
+    Raises `Rejected`, `TooLarge`, `NoPath`.
     """
-
-    def __init__(self, seen: Events, there: Backend) -> None:
-        self._seen = seen
-        self._there = there
-
-    async def fire(self, event: AgentEvent) -> AgentEvent:
-        """Send the event, and return it with its id. Raises `Rejected`, `TooLarge`, `NoPath`."""
-        fired = _with_id(event)
-        await self._there.ask(FireCall(fired.name, encode_event(fired)))
-        return fired
-
-    def list(self, name: str = "") -> list[AgentEvent]:
-        return self._seen.list(name)
-
-    async def wait(self, timeout_s: float) -> bool:
-        return await self._seen.wait(timeout_s)
+    fired = _with_id(event)
+    await ask(FireCall(fired.name, encode_event(fired)))
+    return fired
 
 
 def concerns(event: AgentEvent, node: str, services: dict[str, list[str]]) -> bool:

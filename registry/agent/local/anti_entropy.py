@@ -30,7 +30,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from msgspec.structs import asdict, replace
 
@@ -53,7 +53,7 @@ from registry.errors import (
     Unavailable,
 )
 from registry.runtime.backoff import Backoff, retry_pause_s
-from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, FailCheck, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
@@ -74,6 +74,8 @@ from registry.values.steering import as_registered, is_drain
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
+
+T = TypeVar("T")
 
 CatalogWrite = Callable[[], Awaitable[None]]
 
@@ -467,14 +469,14 @@ class AntiEntropy:
         options = ReadOptions(datacenter=self._node.datacenter)
         known, checks = None, []  # if the read is denied, everything is written again
         with self._unless_denied("node", self._node.node):
-            known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
+            known = (await self._read(NodeServices(node=self._node.node), options)).value
             if self._is_outdated and not self.has_caught_up.is_set():
                 # Compare the checks in a later sync. A server that has just restarted holds back
                 # reads of checks until this sync ends, so reading now would wait for itself.
                 self._trigger_full_soon()
             else:
                 query = NodeChecks(node=self._node.node)
-                checks = (await self._backend.read(query, options)).value
+                checks = (await self._read(query, options)).value
         # No `await` from here to the end, so local changes cannot interleave.
         self._node_in_sync = known is not None and _same_node(self._node, known.node)
         services = known.services if known else ()
@@ -521,7 +523,7 @@ class AntiEntropy:
         checks = []
         options = ReadOptions(datacenter=self._node.datacenter)
         with self._unless_denied("node", self._node.node):
-            checks = (await self._backend.read(NodeChecks(node=self._node.node), options)).value
+            checks = (await self._read(NodeChecks(node=self._node.node), options)).value
         self._local.adopt_states({check.check_id: check for check in checks})
 
     def _removals(self) -> list[CatalogWrite]:
@@ -674,18 +676,20 @@ class AntiEntropy:
             self._denied.pop(("check", check.check_id), None)
             logger.debug("Synced check: check=%s", check.check_id)
 
+    async def _read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
+        return await self._backend.read(query, options, self._local.tokens.agent)
+
     async def _write(self, command: Command, token: str | None = None) -> None:
         """Write with the `token` of a service or check. None stands for the agent token."""
-        backend = self._backend
-        if token is not None and self._local.config.acl.enabled:
-            backend = backend.acting_as(token)
+        tokens = self._local.tokens
+        token = tokens.agent if token is None else tokens.for_sync(token)
         if self._is_stopped:
             raise Unavailable(STOPPED)
         command = replace(command, origin=command.origin or WriteOrigin(agent=self._node.node))
         try:
             async with asyncio.timeout(None) as write:
                 self._in_flight.add(write)
-                result = await backend.write(command)
+                result = await self._backend.write(command, token)
         except (OutcomeUnknown, asyncio.CancelledError):
             self._rechecks = RECHECKS
             raise

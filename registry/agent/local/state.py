@@ -131,7 +131,7 @@ class LocalState:
         metrics: Metrics | None = None,
     ) -> None:
         self.config = config
-        self._tokens = tokens or AgentTokens()
+        self.tokens = tokens or AgentTokens()
         self._resolver = resolver
         self.node_name = config.node_name
         self.dialer = Dialer(client_tls(config))
@@ -328,7 +328,7 @@ class LocalState:
     def token_of(self, record: LocalService | LocalCheck) -> str:
         """Return the token that writes a record to the catalog; "" if it has none of its own."""
         if record.source != FROM_API and not record.definition.token:
-            return self._tokens.config_file_service_registration
+            return self.tokens.config_file_service_registration
         return record.definition.token
 
     def reconfigure(self, config: AgentConfig) -> None:
@@ -747,7 +747,7 @@ class LocalState:
                     dialer=self._anonymous_dialer if check.source == FROM_PLUGIN else self.dialer,
                     scripts=self.scripts,
                     resolver=self._resolver,
-                    tokens=self._tokens,
+                    tokens=self.tokens,
                     is_from_file=check.source == FROM_FILE,
                     rng=self.rng,
                 )

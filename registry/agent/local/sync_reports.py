@@ -107,7 +107,7 @@ class SyncReports:
                 text = "the servers may have lost a drain or a weight: service=%s was=%s"
                 logger.warning(text, name, self.local.adjustments[name])
             return self.local.take_adjustments({})
-        found = await self.backend.ask(OwnRecordsCall(proof=self.proof))
+        found = await self.backend.ask(OwnRecordsCall(proof=self.proof), "")
         return self.local.take_adjustments(found.adjustments)
 
     async def _report(self, synced: Epoch) -> Epoch:
@@ -126,7 +126,7 @@ class SyncReports:
             refusal=self.refusal()[:TEXT_MAX],
         )
         async with task_group() as group:
-            asking = group.create_task(self.backend.ask(call))
+            asking = group.create_task(self.backend.ask(call, ""))
             news = group.create_task(self.sync.blocked_changed.wait())
             await asyncio.wait((asking, news), return_when=asyncio.FIRST_COMPLETED)
             asking.cancel()

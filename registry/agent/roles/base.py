@@ -29,6 +29,8 @@ class AgentRole:
     """
 
     backend: Backend
+    #: The backend of the front ends, to which the rate limits apply.
+    limited_backend: Backend
     views: Views
     datacenters: Datacenters
     security: RpcSecurity
@@ -47,10 +49,6 @@ class AgentRole:
         """Serve until cancelled. Raises errors after which the process must end."""
         raise NotImplementedError
 
-    def backend_of_requests(self, config: AgentConfig) -> Backend:
-        """Return the backend for the front ends, to which the rate limits apply."""
-        return self.backend
-
     def diagnose(self, cause: Exception) -> Exception:
         """Return the error to report if `cause` stops the agent."""
         return cause
@@ -66,10 +64,10 @@ class AgentRole:
     def use_plugins(self, plugins: Plugins) -> None:
         """Start using the plugins' current hooks, after a reload has changed them."""
 
-    def configure(self, agent: AgentFacade) -> None:
+    def configure(self, config: AgentConfig) -> None:
         """Apply reloaded settings, and read the certificate files again."""
         try:
-            self.security.rules = security_rules(agent.config)
+            self.security.rules = security_rules(config)
         except ConfigError as error:  # the files were valid when the reload began
             logger.error("could not renew the RPC certificate: error=%s", error)
 

@@ -69,7 +69,7 @@ class ClientRole(AgentRole):
         )
         self._connections.cluster = self._cluster.id
         self._connections.foreign_servers.subscribe(self._check_server)
-        self.backend = self.datacenters = ClientBackend(
+        self.backend = self.limited_backend = self.datacenters = ClientBackend(
             self._connections,
             hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
             rate=config.limits.rpc_rate,
@@ -177,9 +177,9 @@ class ClientRole(AgentRole):
                 "any client can change its services, fire events and stop it; set acl.enabled"
             )
 
-    def configure(self, agent: AgentFacade) -> None:
-        super().configure(agent)
-        limits = agent.config.limits
+    def configure(self, config: AgentConfig) -> None:
+        super().configure(config)
+        limits = config.limits
         self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
 
     async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:

@@ -23,10 +23,10 @@ from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.local.state import LocalState
 from registry.agent.plugin_calls import plugin_call_table
-from registry.agent.protocols import Backend
-from registry.agent.rate_limit import EXCEEDED, RateLimit, RequestLimits
+from registry.agent.rate_limit import RequestLimits
 from registry.agent.restart_note import RestartNote
 from registry.agent.roles.base import AgentRole
+from registry.agent.roles.limited_server import LimitedServer
 from registry.agent.roles.settings import secret_settings, server_settings
 from registry.agent.self_checks.runner import SelfChecks
 from registry.agent.storage_engine import open_with_own_engine, validate_engine_sizes
@@ -41,7 +41,7 @@ from registry.calls.self_checks import (
 )
 from registry.config.data_dir import BARRIER, awaits_consul, has_consul_log
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError, Overloaded, RegistryError
+from registry.errors import ConfigError, RegistryError
 from registry.hooks import ExternalLog
 from registry.membership.agent_tags import RESTART_GRACE_S_MAX, restart_grace_s
 from registry.membership.shell.pool import GossipPool
@@ -54,7 +54,6 @@ from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state
 from registry.raft.shell.reports import LogStatus
 from registry.rpc.security import RpcSecurity
 from registry.runtime.private_files import make_private_directory, remove_tree
-from registry.server.acl.bound import BoundBackend
 from registry.server.acl.observer import PermissionsObserver
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
@@ -84,6 +83,7 @@ STOP_HAND_OVER_S = 1.0
 class ServerRole(AgentRole):
     """A server agent: its store, its part in consensus, and its tasks as leader."""
 
+    limited_backend: LimitedServer
     views: LocalViews
 
     def __init__(
@@ -174,17 +174,18 @@ class ServerRole(AgentRole):
                     raise found from cause
             raise
         self.backend = self.server
+        self.limited_backend = LimitedServer(self.server, config, self._limits, metrics)
         self.datacenters = self.server.datacenters
         self.cache_validator = self.server.cache_validator
         if self.server.authorizer is not None:
             self.server_token = self.server.authorizer.server_tokens.own
         self.views = views = LocalViews(
-            self.backend_of_requests(config),
+            self.limited_backend,
             self.server.cache_validator,
             config.performance.view_cache_mb << 20,
             metrics,
             RestartAge(machine, self.server.driver),
-            implicit_tokens=lambda: agent().tokens.implicit(),
+            implicit_tokens=lambda: agent().acl.tokens.implicit(),
         )
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)
@@ -228,32 +229,17 @@ class ServerRole(AgentRole):
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))
 
-    def backend_of_requests(self, config: AgentConfig) -> Backend:
-        limit = RateLimit(config.limits.rpc_rate, config.limits.rpc_max_burst, time.monotonic)
-        count = self._metrics.counter("client.rpc").add
-
-        def admit(request: object, consistency: str) -> None:
-            count(1)
-            if limit.is_on and not limit.admits():
-                self._metrics.count("client.rpc.exceeded")
-                raise Overloaded(EXCEEDED)
-            if self._limits.is_on:
-                self.server.admit(request, consistency)
-
-        return BoundBackend(self.server, "", admit)
-
-    def configure(self, agent: AgentFacade) -> None:
-        super().configure(agent)
-        self._limits.configure(agent.config.limits.request_limits)
-        agent.backend = self.views.backend = self.backend_of_requests(agent.config)
-        agent.fields_changed()
-        self._foreign_tls.configure(agent.config)
+    def configure(self, config: AgentConfig) -> None:
+        super().configure(config)
+        self._limits.configure(config.limits.request_limits)
+        self.limited_backend.limit.configure(config.limits.rpc_rate, config.limits.rpc_max_burst)
+        self._foreign_tls.configure(config)
         if self._issuer is not None:
-            self._issuer.configure(agent.config)
-        self.server.autopilot.configured = configured_autopilot(agent.config)
+            self._issuer.configure(config)
+        self.server.autopilot.configured = configured_autopilot(config)
         self.server.driver.reopen_log()
         if (authorizer := self.server.authorizer) is not None:
-            authorizer.secrets.configure(secret_settings(agent.config, self._plugins))
+            authorizer.secrets.configure(secret_settings(config, self._plugins))
 
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership, then close client connections so that clients use other servers.

@@ -5,28 +5,30 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from registry.acl.permissions import NO_PERMISSIONS
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.calls.self_checks import AllFindingsCall, Findings
 from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.values.encryption.certificate_expiry import expiry_findings
 from registry.values.findings import LOG_ENGINE, SERVERS, Finding
 
 
-async def read_findings(agent: AgentFacade) -> list[Finding]:
-    """Return the findings that the facade's token may see. Raises `TokenNotFound`, `NoPath`."""
+async def read_findings(caller: Caller) -> list[Finding]:
+    """Return the findings that the caller's token may see. Raises `TokenNotFound`, `NoPath`."""
     permissions = NO_PERMISSIONS
-    if agent.is_home:
+    if caller.is_home:
         with suppress(Unavailable):
-            permissions = await agent.for_stale_read().permissions()
+            permissions = await replace(caller, accepts_stale=True).permissions()
     try:
-        found = await _ask_a_server(agent)
+        found = await _ask_a_server(caller)
     except (NoPath, PermissionDenied):
         raise
     except RegistryError as error:
         # An expired certificate may be why no server answers. Gossip still works then, and has the
         # expiry dates.
-        expiries = Findings(expiry_findings(agent.membership.members(), time.time()))
+        expiries = Findings(expiry_findings(caller.agent.membership.members(), time.time()))
         unknown = Finding(
             check=SERVERS,
             severity="unknown",
@@ -34,16 +36,16 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
             remedy="Ask a running server of this version.",
         )
         found = [*expiries.visible_to(permissions), unknown]
-    if agent.is_home and agent.tokens.is_recovery(agent.token):
+    if caller.is_home and caller.agent.acl.tokens.is_recovery(caller.token):
         # Servers do not know the recovery token, so add this server's log engine problem locally.
         # While the engine is unreachable, no other token can be verified.
-        found = await log_engine(agent) + found
+        found = await log_engine(caller) + found
     return found
 
 
-async def log_engine(agent: AgentFacade) -> list[Finding]:
-    log = agent.own_log_status()
-    name = agent.node_name
+async def log_engine(caller: Caller) -> list[Finding]:
+    log = caller.agent.replica.log_status()
+    name = caller.agent.node_name
     if not (log and log.is_on_engine and log.problem):
         return []
     what = "waits for its log in" if log.waiting else "cannot use the log engine"
@@ -52,7 +54,7 @@ async def log_engine(agent: AgentFacade) -> list[Finding]:
     return [Finding(check=LOG_ENGINE, severity="warning", text=text, remedy=remedy)]
 
 
-async def _ask_a_server(agent: AgentFacade) -> list[Finding]:
+async def _ask_a_server(caller: Caller) -> list[Finding]:
     with suppress(PermissionDenied):
-        return (await agent.backend.ask(AllFindingsCall(is_fresh=True))).found
-    return (await agent.backend.ask(AllFindingsCall())).found
+        return (await caller.ask(AllFindingsCall(is_fresh=True))).found
+    return (await caller.ask(AllFindingsCall())).found

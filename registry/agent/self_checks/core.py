@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Literal, cast
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.agent.process.startup import error_places
 from registry.agent.self_checks.asking import log_engine
 from registry.agent.self_checks.tls import rejected_certificate
@@ -32,19 +32,19 @@ DISK_PERCENT_MAX = 90
 DATACENTER_S = 1.5
 
 
-#: A check as the agent calls it. The facade acts with the server's token.
-RunCheck = Callable[[AgentFacade], Awaitable[Iterable[Finding]]]
+#: A check as the agent calls it. The caller has the server's token.
+RunCheck = Callable[[Caller], Awaitable[Iterable[Finding]]]
 
 
 def agent_check(
     *, name: str, run: RunCheck, where: Literal["leader", "server"] = "server"
 ) -> SelfCheck:
-    """Return a built-in self-check, which receives the agent in place of a plugin's context."""
+    """Return a built-in self-check, which receives a `Caller` in place of a plugin's context."""
     return SelfCheck(name=name, run=cast("Any", run), where=where)
 
 
 def core_checks(server: Server) -> list[SelfCheck]:
-    """Return the core's self-checks. Each `run` function receives the `AgentFacade`."""
+    """Return the core's self-checks."""
     return [
         agent_check(name="agents", run=partial(agents, server), where="leader"),
         agent_check(name="datacenters", run=partial(datacenters, server)),
@@ -54,7 +54,9 @@ def core_checks(server: Server) -> list[SelfCheck]:
         agent_check(name="keys", run=partial(several_keys, server)),
         agent_check(name=LOG_ENGINE, run=log_engine),
         agent_check(name=RESTART, run=restart),
-        agent_check(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
+        agent_check(
+            name="secrets", run=lambda it: undecryptable(server.key_trials, it.agent.node_name)
+        ),
         agent_check(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
         ),
@@ -64,7 +66,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
     ]
 
 
-async def datacenters(server: Server, agent: AgentFacade) -> list[Finding]:
+async def datacenters(server: Server, caller: Caller) -> list[Finding]:
     async def error_of(name: str) -> str | None:
         try:
             async with asyncio.timeout(DATACENTER_S):
@@ -73,11 +75,11 @@ async def datacenters(server: Server, agent: AgentFacade) -> list[Finding]:
             return str(error) or "no answer in time"
         return None if facts.leader_address else "it has no leader"
 
-    names = [it.name for it in await server.datacenters.known() if it.name != agent.datacenter]
+    names = [it.name for it in await server.datacenters.known() if it.name != caller.datacenter]
     return [
         Finding(
             severity="warning",
-            text=f"{agent.node_name} cannot use the datacenter {name}: {error}.",
+            text=f"{caller.agent.node_name} cannot use the datacenter {name}: {error}.",
             remedy="Run `registry status` there. Both need the other's CA and RPC port.",
         )
         for name, error in zip(names, await asyncio.gather(*map(error_of, names)), strict=True)
@@ -85,7 +87,8 @@ async def datacenters(server: Server, agent: AgentFacade) -> list[Finding]:
     ]
 
 
-async def disk(agent: AgentFacade) -> list[Finding]:
+async def disk(caller: Caller) -> list[Finding]:
+    agent = caller.agent
     if agent.config.dev_mode or not agent.config.data_dir:
         return []
     limit = os.environ.get(DISK_VARIABLE) or str(DISK_PERCENT_MAX)
@@ -102,19 +105,19 @@ async def disk(agent: AgentFacade) -> list[Finding]:
     return [finding] if percent >= int(limit) else []
 
 
-async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
+async def frozen(server: Server, caller: Caller) -> list[Finding]:
     freeze = server.machine.freeze
     state = "is frozen" if freeze.stage == "frozen" else "has handed over its data"
     finding = Finding(
         severity="critical",
-        text=f"The server {agent.node_name} {state}, and is not accepting writes.",
+        text=f"The server {caller.agent.node_name} {state}, and is not accepting writes.",
         remedy="Repeat `registry to-consul run` to finish the switch, or see `to-consul abort`.",
         is_public=True,
     )
     return [finding] if freeze.is_on else []
 
 
-async def several_keys(server: Server, agent: AgentFacade) -> list[Finding]:
+async def several_keys(server: Server, caller: Caller) -> list[Finding]:
     """Report if several keys are in use. This may be intended, or an unfinished key rotation."""
     security = server.network.rpc.security
     tls = security.rules.dialling
@@ -126,18 +129,19 @@ async def several_keys(server: Server, agent: AgentFacade) -> list[Finding]:
     several = ", ".join(f"{count} {name}" for name, count in counts.items() if count > 1)
     finding = Finding(
         severity="note",
-        text=f"{agent.node_name} accepts {several}.",
+        text=f"{caller.agent.node_name} accepts {several}.",
         remedy="That may be intended. If a `registry rotate` was interrupted, the old key stays "
         "valid until you repeat that command.",
     )
     return [finding] if several else []
 
 
-async def restart(agent: AgentFacade) -> list[Finding]:
-    if agent.config.dev_mode and not agent.has_failed_reload:
+async def restart(caller: Caller) -> list[Finding]:
+    agent = caller.agent
+    if agent.config.dev_mode and not agent.reloads.has_failed:
         return []
     try:
-        await asyncio.to_thread(agent.validate_files)
+        await asyncio.to_thread(agent.reloads.validate_files)
     except ConfigError as error:
         finding = Finding(
             severity="warning",
@@ -159,7 +163,7 @@ _REMEDIES = {
 }
 
 
-async def faulty_files(server: Server, agent: AgentFacade) -> list[Finding]:
+async def faulty_files(server: Server, caller: Caller) -> list[Finding]:
     """Report the faulty files, plugins and watches of all agents."""
     return [
         Finding(
@@ -174,9 +178,9 @@ async def faulty_files(server: Server, agent: AgentFacade) -> list[Finding]:
     ]
 
 
-async def failing_tasks(server: Server, agent: AgentFacade) -> list[Finding]:
+async def failing_tasks(server: Server, caller: Caller) -> list[Finding]:
     """Report this server's failing background tasks. The leader adds those of client agents."""
-    failing = [(agent.node_name, task) for task in agent.failing_tasks()]
+    failing = [(caller.agent.node_name, task) for task in caller.agent.process.failing_tasks()]
     if server.driver.is_leader:
         failing += sorted(
             (each.name, each.tags[FAILING_TAG])
@@ -195,7 +199,7 @@ async def failing_tasks(server: Server, agent: AgentFacade) -> list[Finding]:
     ]
 
 
-async def agents(server: Server, agent: AgentFacade) -> list[Finding]:
+async def agents(server: Server, caller: Caller) -> list[Finding]:
     """Report running agents that refuse requests or cannot reach the leader."""
     refusing = [
         Finding(

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import server_ports
 from registry.agent.self_checks.core import RunCheck, core_checks
@@ -79,16 +80,19 @@ class SelfChecks:
         node = request.decode(errors="replace").lower()
         agent = self._agent()
         if node in (self._server.driver.server_id, agent.node_name.lower()):
-            if agent.arguments is None or agent.config.dev_mode:
+            if agent.process.arguments is None or agent.config.dev_mode:
                 return encode(Trial())
             held = list(server_ports(agent.config))
-            work = partial(run_trial, agent.node_name, agent.arguments, held)
+            work = partial(run_trial, agent.node_name, agent.process.arguments, held)
             return encode(await self._flights.queued("trial", work))
         names = self._server.members.server_names()
         for peer in self._server.driver.configuration.servers:
             if node in (peer.id, names.get(peer.id, peer.id).lower()):
                 return await self._server.peers.ask(
-                    peer.id, trial_call(peer.id), limit_s=TRIAL_ANSWER_S, token=agent.server_token
+                    peer.id,
+                    trial_call(peer.id),
+                    limit_s=TRIAL_ANSWER_S,
+                    token=agent.acl.server_token,
                 )
         return encode(Trial())
 
@@ -109,7 +113,7 @@ class SelfChecks:
         names = self._server.members.server_names()
         ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
         answers = await self._server.peers.ask_each(
-            ids, call, limit_s=ANSWER_S, token=self._agent().server_token, here=here
+            ids, call, limit_s=ANSWER_S, token=self._agent().acl.server_token, here=here
         )
         return [(names.get(each, each), answer) for each, answer in answers.items()]
 
@@ -133,23 +137,22 @@ class SelfChecks:
         server = self._server
         agent = self._agent()
         # The rate limits of clients do not apply.
-        backend = server.acting_as(agent.server_token)
-        agent = agent.acting_as(agent.server_token).through(agent.datacenter, backend)
+        caller = replace(Caller.of(agent, agent.acl.server_token), backend=server)
         leads = server.driver.is_leader
         checks = (*self._core, *agent.plugins.self_checks())
         due = (each for each in checks if leads or each.where == "server")
-        results = await asyncio.gather(*(_run(each, agent) for each in due))
+        results = await asyncio.gather(*(_run(each, caller) for each in due))
         found = [each for result in results for each in result]
         settings = shared_settings(agent.config, server.network.rpc.security)
         settings |= plugin_settings(agent.plugins)
         return OwnFindings(found, settings, leads)
 
 
-async def _run(check: SelfCheck, agent: AgentFacade) -> list[Finding]:
-    name = agent.node_name
+async def _run(check: SelfCheck, caller: Caller) -> list[Finding]:
+    name = caller.agent.node_name
     try:
         async with asyncio.timeout(CHECK_S):
-            found = _worst_first(await cast("RunCheck", check.run)(agent))
+            found = _worst_first(await cast("RunCheck", check.run)(caller))
     except Exception as error:  # one check must not hide the others
         if not isinstance(error, RegistryError | OSError):
             logger.exception("a self-check failed: check=%s", check.name)

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from registry.agent.caller import Caller
 from registry.agent.encryption.rules import security_rules
-from registry.agent.facade import AgentFacade
 from registry.errors import ConfigError, RemoteProtocolError
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.security import SecurityRules
@@ -23,16 +23,18 @@ _REMEDY = "Keep it running. Correct its clock, or replace the certificate and re
 _ROUND_TRIPS_MAX = 3
 
 
-async def rejected_certificate(server: Server, agent: AgentFacade) -> list[Finding]:
+async def rejected_certificate(server: Server, caller: Caller) -> list[Finding]:
     rules = server.network.rpc.security.rules
-    name = agent.node_name
+    name = caller.agent.node_name
     if not rules.dials_only_tls:
         return []
     if error := await asyncio.to_thread(_handshake_error, rules):
         text = f"New connections with {name} fail: {error}."
         return [Finding(severity="critical", text=text, remedy=_REMEDY)]
     with suppress(ConfigError):  # the self-check `restart` reports invalid files
-        if error := await asyncio.to_thread(lambda: _handshake_error(security_rules(agent.config))):
+        if error := await asyncio.to_thread(
+            lambda: _handshake_error(security_rules(caller.agent.config))
+        ):
             text = f"Connections with {name} will fail after a reload or restart: {error}."
             return [Finding(severity="warning", text=text, remedy=_REMEDY)]
     return []

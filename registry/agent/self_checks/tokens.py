@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.runtime.wall_clock import now_ms
 from registry.server.server import Server
 from registry.state.acl.grants import Grant, ResolveToken
@@ -43,8 +43,8 @@ class TokenCheck:
         self._lasting: set[str] = set()
         self._version = (0, 0)
 
-    async def run(self, agent: AgentFacade) -> list[Finding]:
-        if not agent.config.acl.enabled:
+    async def run(self, caller: Caller) -> list[Finding]:
+        if not caller.agent.config.acl.enabled:
             return []
         await self._server.reads.admit(ReadOptions())
         by_node = self._server.syncs.tokens_by_node()
@@ -52,7 +52,7 @@ class TokenCheck:
         found = []
         absent = missing
         remote: dict[str, Grant] = {}
-        if agent.config.primary_datacenter != agent.datacenter:
+        if caller.agent.config.primary_datacenter != caller.datacenter:
             found = [_TOO_MANY] if len(missing) > ASKED_MAX else []
             asked = sorted(missing)[:ASKED_MAX]
             remote = await self._grants_in_primary(asked)

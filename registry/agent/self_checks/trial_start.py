@@ -18,7 +18,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart, run_process
 from registry.agent.plugin_calls import TRIAL_START, PluginCall, PluginMessage
@@ -53,10 +53,10 @@ def trial_call(node: str) -> PluginCall:
     return PluginCall(PluginMessage(*TRIAL_START, "", request))
 
 
-async def ask_for_trial(agent: AgentFacade, node: str) -> Trial:
+async def ask_for_trial(caller: Caller, node: str) -> Trial:
     """Return the trial of the server `node`. Raises `PermissionDenied`, `NoPath`."""
     try:
-        return decode(await agent.backend.ask(trial_call(node)), Trial)
+        return decode(await caller.ask(trial_call(node)), Trial)
     except (NoPath, PermissionDenied):
         raise
     except Rejected:  # a server of 0.9.0 does not know the call

@@ -71,21 +71,22 @@ class OwnChanges:
         return max(self.recent.get(fold(name), 0) for name in (*services, ANY_SERVICE))
 
     def read(
-        self, backend: Backend, query: Query[T], options: ReadOptions
+        self, backend: Backend, query: Query[T], options: ReadOptions, token: str
     ) -> Awaitable[ReadResult[T]]:
         """Read from a server. A stale read that does not block includes the recent changes."""
         is_stale = self.recent and options.mode == "stale" and not options.min_index
         if is_stale and self.changed_at_s(query):
-            return self._read_leader_first(backend, query, options)
-        return backend.read(query, options)
+            return self._read_leader_first(backend, query, options, token)
+        return backend.read(query, options, token)
 
     async def _read_leader_first(
-        self, backend: Backend, query: Query[T], options: ReadOptions
+        self, backend: Backend, query: Query[T], options: ReadOptions, token: str
     ) -> ReadResult[T]:
-        return await self.ask_leader(backend, query, options) or await backend.read(query, options)
+        of_leader = await self.ask_leader(backend, query, options, token)
+        return of_leader or await backend.read(query, options, token)
 
     async def ask_leader(
-        self, backend: Backend, query: Query[T], options: ReadOptions
+        self, backend: Backend, query: Query[T], options: ReadOptions, token: str
     ) -> ReadResult[T] | None:
         """Let the leader answer a stale read, so that it includes this agent's recent changes.
 
@@ -94,7 +95,7 @@ class OwnChanges:
         """
         try:
             async with asyncio.timeout(LEADER_WAIT_S):
-                result = await backend.read(query, replace(options, mode="default"))
+                result = await backend.read(query, replace(options, mode="default"), token)
         except (Unavailable, TimeoutError):
             self.recent.clear()
             return None

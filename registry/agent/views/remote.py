@@ -252,7 +252,7 @@ class RemoteViews(ViewCache[RemoteView]):
             # The leader answered, perhaps because our own server does not have the token yet. So
             # also require the index of the token.
             with suppress(RegistryError):
-                found = await self.backend.read(ResolveToken(secret=token), ReadOptions())
+                found = await self.backend.read(ResolveToken(secret=token), ReadOptions(), "")
                 return max(result.index, found.index)
         return result.index
 

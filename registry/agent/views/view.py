@@ -115,8 +115,9 @@ class View(Generic[T_co]):
     async def _compare_with_leader(self) -> View[T_co]:
         views = self._views
         began_s = time.monotonic()
-        backend = views.backend.acting_as(self.token)
-        latest = await views.own_changes.ask_leader(backend, self.query, ReadOptions())
+        latest = await views.own_changes.ask_leader(
+            views.backend, self.query, ReadOptions(), self.token
+        )
         if latest is None:
             return self
         is_equal = latest.value == self.result.value
@@ -210,7 +211,7 @@ class Views:
             wait_ms=WAIT_MS,
             takes_pages=True,
         )
-        result = await self.backend.acting_as(token).read(query, options)
+        result = await self.backend.read(query, options, token)
         if isinstance(result.value, Pages):
             return replace(result, value=await in_background(result.value.read_all))
         return result

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.agent.views.freshness import CURRENT, Demand
 from registry.agent.views.view import View, Views
 from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
@@ -26,7 +26,7 @@ _ROUND_PAUSE_S: Final = 0.02
 
 
 async def wait_while_current(
-    agent: AgentFacade, query: Query[T], options: ReadOptions
+    caller: Caller, query: Query[T], options: ReadOptions
 ) -> View[T] | ReadOptions:
     """On a client agent, let a blocking read wait on a view while that view is current.
 
@@ -34,10 +34,10 @@ async def wait_while_current(
     Other reads only wait on the view, and then get the options with which to ask a server. The wait
     also ends early if the view loses contact with the servers, or is behind the caller's index.
     """
-    if agent.config.server or not _may_wait(query, options):
+    if caller.agent.config.server or not _may_wait(query, options):
         return options
-    views = agent.views
-    token = agent.token
+    views = caller.views
+    token = caller.token
     wait = _Wait(options)
     if (view := views.find(query, token)) is None:
         # Open a view only if there is room. A watcher can wait at a server instead, and must not

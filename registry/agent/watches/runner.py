@@ -76,8 +76,8 @@ class Watches:
         self.failing: list[WatchDefinition] = []
         self.failing_changed = Publisher[None]()
         self._handled = HandledEvents(data_dir)
-        self._default_token = facade.tokens.default
-        facade.tokens.listeners.append(self._use_default_token)
+        self._default_token = facade.acl.tokens.default
+        facade.acl.tokens.listeners.append(self._use_default_token)
 
     def replace(self, prepared: Iterable[Watch]) -> None:
         """Run the watches from `prepare`. Only new watches call their handler right away."""
@@ -115,9 +115,9 @@ class Watches:
 
     def _use_default_token(self) -> None:
         """Restart the watches without a token of their own if the default token has changed."""
-        if self._default_token == self._facade.tokens.default:
+        if self._default_token == self._facade.acl.tokens.default:
             return
-        self._default_token = self._facade.tokens.default
+        self._default_token = self._facade.acl.tokens.default
         self._start(
             {
                 name: watch if watch.definition.token else copy(watch)

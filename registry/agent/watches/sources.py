@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.agent import reading
 from registry.agent.acl.revocation import until_permissions_change
+from registry.agent.caller import Caller
 from registry.agent.clock import pause
 from registry.agent.facade import AgentFacade
 from registry.agent.watches.permissions import hidden_data_error
@@ -56,37 +57,36 @@ _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
 
 def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
     """Yield the results; a value may equal the previous one. Raises `RegistryError`."""
-    facade = facade.acting_as(watch.token or facade.tokens.default)
+    caller = Caller.of(facade, watch.token or facade.acl.tokens.default)
     if watch.type == "agent_service":
-        return _local_service(facade, watch.service_id)
-    if (name := watch.datacenter.lower()) not in ("", facade.datacenter):
-        if (there := facade.elsewhere(name)) is None:
-            raise NoPath
-        facade = there
+        return _local_service(caller, watch.service_id)
+    caller = caller.in_datacenter(watch.datacenter.lower() or caller.datacenter)
+    if not caller.has_path:
+        raise NoPath
     if watch.type == "event":
-        return _events(facade, watch)
-    return _blocking_reads(facade, watch)
+        return _events(caller, watch)
+    return _blocking_reads(caller, watch)
 
 
-async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Results:
+async def _blocking_reads(caller: Caller, watch: WatchDefinition) -> Results:
     query = _QUERIES[watch.type](watch)
     mode = "stale" if watch.stale else "default"
-    options = ReadOptions(datacenter=facade.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
+    options = ReadOptions(datacenter=caller.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
     index = 0
-    permissions = await _known_permissions(facade)
+    permissions = await _known_permissions(caller)
     is_limited = False
     while True:
         blocking = replace(options, min_index=index)
         if is_limited:  # a new permission reveals data, but does not end a blocking read
-            result = await _read_while_permissions_last(facade, permissions, query, blocking)
+            result = await _read_while_permissions_last(caller, permissions, query, blocking)
         else:
-            result = await reading.read(facade, query, blocking)
+            result = await reading.read(caller, query, blocking)
         if result is None:
-            await pause(facade.local.clock, NEW_PERMISSIONS_PAUSE_S)
-            permissions = await _known_permissions(facade)
-            result = await reading.read(facade, query, options)
+            await pause(caller.agent.local.clock, NEW_PERMISSIONS_PAUSE_S)
+            permissions = await _known_permissions(caller)
+            result = await reading.read(caller, query, options)
         hidden = ""
-        if facade.is_home or result.filtered:  # another datacenter may grant more
+        if caller.is_home or result.filtered:  # another datacenter may grant more
             hidden = hidden_data_error(watch, permissions, is_filtered=bool(result.filtered))
         is_limited = bool(hidden or result.filtered)
         value = result.value
@@ -99,46 +99,46 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
 
 
 async def _read_while_permissions_last(
-    facade: AgentFacade, permissions: Permissions, query: Query[T], options: ReadOptions
+    caller: Caller, permissions: Permissions, query: Query[T], options: ReadOptions
 ) -> ReadResult[T] | None:
     """Return the result of a blocking read, or None if the token's permissions change first."""
     result = None
-    async with until_permissions_change(facade, permissions):
-        result = await reading.read(facade, query, options)
+    async with until_permissions_change(caller, permissions):
+        result = await reading.read(caller, query, options)
     return result
 
 
-async def _known_permissions(facade: AgentFacade) -> Permissions:
+async def _known_permissions(caller: Caller) -> Permissions:
     """Return the token's permissions, or `NO_PERMISSIONS` if unknown: a read may still succeed."""
     try:
-        return await facade.for_stale_read().for_cached_read().permissions()
+        return await replace(caller, accepts_stale=True, accepts_cached=True).permissions()
     except RegistryError:
         return NO_PERMISSIONS
 
 
-async def _events(facade: AgentFacade, watch: WatchDefinition) -> Results:
+async def _events(caller: Caller, watch: WatchDefinition) -> Results:
     """Yield the stored user events with the watch's name, or all, whenever there is a new one."""
     seen = None
-    events = facade.events
+    events = caller.agent.events
     while True:
-        permissions = await facade.permissions()
+        permissions = await caller.permissions()
         listed = events.list(watch.name)
         found = [each for each in listed if permissions.allows("event", each.name, "read")]
         last = event_index(found[-1].id) if found else 0
         hidden = hidden_data_error(watch, permissions, is_filtered=len(found) < len(listed))
         if (last, hidden) == seen:
-            async with until_permissions_change(facade, permissions):
+            async with until_permissions_change(caller, permissions):
                 await events.wait(WAIT_S)
         else:
             yield last, [event.to_api() for event in found], hidden
             seen = (last, hidden)
 
 
-async def _local_service(facade: AgentFacade, service_id: str) -> Results:
+async def _local_service(caller: Caller, service_id: str) -> Results:
     """Yield a service of this agent; waits while it is not registered."""
     seen = None
     indexes = count(1)
-    local = facade.local
+    local = caller.agent.local
     while True:
         service = local.service(service_id)
         if service is None or service.definition is seen:
@@ -146,5 +146,5 @@ async def _local_service(facade: AgentFacade, service_id: str) -> Results:
                 await waiter.event.wait()
         else:
             seen = service.definition
-            (await facade.permissions()).validate("service", seen.name, "read")
-            yield next(indexes), (service, facade.datacenter), ""
+            (await caller.permissions()).validate("service", seen.name, "read")
+            yield next(indexes), (service, caller.datacenter), ""

@@ -7,7 +7,7 @@ import time
 
 import msgspec
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.errors import RegistryError
 from registry.features.acl.calls import AclReplicationCall
 from registry.features.acl.state.auth_methods import AclAuthMethod
@@ -24,10 +24,13 @@ METHODS_MAX = 32
 PROBE_S, PASSED_S = 1.5, 60.0
 
 
-async def replication(agent: AgentFacade) -> list[Finding]:
-    if not agent.config.acl.enabled or agent.config.primary_datacenter == agent.datacenter:
+async def replication(caller: Caller) -> list[Finding]:
+    if (
+        not caller.agent.config.acl.enabled
+        or caller.agent.config.primary_datacenter == caller.datacenter
+    ):
         return []
-    error = (await agent.backend.ask(AclReplicationCall())).last_error_message
+    error = (await caller.ask(AclReplicationCall())).last_error_message
     finding = Finding(
         severity="warning",
         text=f"ACL replication fails, so grants and revocations do not arrive: {error}.",
@@ -41,13 +44,14 @@ class LoginCheck:
     def __init__(self) -> None:
         self._passed_until_s = BoundedDict[AclAuthMethod, float](METHODS_MAX)
 
-    async def run(self, agent: AgentFacade) -> list[Finding]:
+    async def run(self, caller: Caller) -> list[Finding]:
+        agent = caller.agent
         acl = agent.config.acl
-        is_primary = agent.config.primary_datacenter == agent.datacenter
+        is_primary = agent.config.primary_datacenter == caller.datacenter
         if not (acl.enabled and (is_primary or acl.enable_token_replication)):
             return []
-        methods = (await agent.backend.read(ListAuthMethods(), ReadOptions())).value[:METHODS_MAX]
-        errors = await asyncio.gather(*(self._error(agent, each) for each in methods))
+        methods = (await caller.read(ListAuthMethods(), ReadOptions())).value[:METHODS_MAX]
+        errors = await asyncio.gather(*(self._error(caller, each) for each in methods))
         return [
             Finding(
                 severity="warning",
@@ -59,13 +63,15 @@ class LoginCheck:
             if error
         ]
 
-    async def _error(self, agent: AgentFacade, listed: AclAuthMethod) -> str | None:
-        kind = next((it for it in agent.plugins.login_types() if it.name == listed.type), None)
+    async def _error(self, caller: Caller, listed: AclAuthMethod) -> str | None:
+        kind = next(
+            (it for it in caller.agent.plugins.login_types() if it.name == listed.type), None
+        )
         if kind is None:
             return f"the leader lacks the login type {listed.type}"
         if kind.probe is None or time.monotonic() < self._passed_until_s.get(listed, 0.0):
             return None
-        method = (await agent.backend.read(GetAuthMethod(name=listed.name), ReadOptions())).value
+        method = (await caller.read(GetAuthMethod(name=listed.name), ReadOptions())).value
         try:
             if method:  # the method may have been deleted meanwhile
                 await asyncio.wait_for(kind.probe(msgspec.json.decode(method.config)), PROBE_S)

@@ -18,20 +18,20 @@ PAUSE_S, RETRY_S = 0.1, 1.0
 
 async def report_usage(agent: AgentFacade) -> None:
     """Send usage reports until cancelled. Each report is sent with the token that it is about."""
-    uses = agent.used_permissions
+    uses = agent.acl.used_permissions
     assert uses is not None, "the configuration asks for the use of permissions"
     while True:
         for token, used in (await uses.take()).items():
             for start in range(0, len(used), REPORTED_MAX):
                 report = ReportUsageCall(tuple(used[start : start + REPORTED_MAX]))
-                await _send(uses.backend.acting_as(token), report)
+                await _send(uses.backend, report, token)
         await asyncio.sleep(PAUSE_S)
 
 
-async def _send(backend: Backend, report: ReportUsageCall) -> None:
+async def _send(backend: Backend, report: ReportUsageCall, token: str) -> None:
     while True:
         try:
-            return await backend.ask(report)
+            return await backend.ask(report, token)
         except Unavailable:
             await asyncio.sleep(RETRY_S)
         except RegistryError as error:  # for example, the token was deleted meanwhile

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.config.values import AUDIT_STAGES
 from registry.errors import ConfigError, RegistryError, TokenNotFound, TooLarge
@@ -69,7 +70,7 @@ class AuditLog:
                 reason = f"cannot write {sink.path}: {error.strerror}"
                 raise ConfigError(reason, field=f"audit.sink[{name}].path") from error
             metrics = self._agent.metrics
-            refusals = self._agent.refusals
+            refusals = self._agent.sync.refusals
             self._sinks += (AuditWriter(sink.name or name, sink, file, metrics, refusals),)
 
     async def close(self) -> None:
@@ -93,7 +94,7 @@ class AuditLog:
             query = NO_PARAMETERS  # the handler will reject the query too
         token = sent_token(query, incoming)
         # Resolved first, because the request may delete its own token.
-        auth = await self._auth(token or incoming.default_token(self._agent))
+        auth = await self._auth(token or incoming.default_token(self._agent.acl.tokens))
         request = self._request(incoming, path, match, query)
         event = {"id": str(uuid.uuid4()), "auth": auth, "request": request}
 
@@ -157,7 +158,7 @@ class AuditLog:
             return {"accessor_id": ""}
         try:
             async with asyncio.timeout(ACCESSOR_TIMEOUT_S):
-                permissions = await self._agent.acting_as(token).permissions()
+                permissions = await Caller.of(self._agent, token).permissions()
         except TokenNotFound:
             return _UNKNOWN
         except (RegistryError, TimeoutError):

@@ -35,7 +35,7 @@ async def panels(request: ApiRequest) -> list[PanelObject]:
     Empty if this agent does not serve the UI. Panels that the token can never see are left out.
     """
     found = _panels(request.agent) if serves_ui(request.agent.config) else ()
-    permissions = await request.agent.permissions()
+    permissions = await request.caller.permissions()
     return [
         shown for shown, panel in found if _may_show(panel, permissions, request.agent.node_name)
     ]
@@ -76,7 +76,9 @@ async def _page(request: ApiRequest) -> ApiResponse:
         # Make the links relative, so that they work behind a proxy with a path prefix.
         base = _base(agent.config)
         shown = [replace(each, path=each.path.removeprefix(base)) for each, _ in found]
-        html = panel_page.listed(agent.node_name, agent.datacenter, shown, agent.plugins.report())
+        html = panel_page.listed(
+            agent.node_name, request.caller.datacenter, shown, agent.plugins.report()
+        )
         return _html_response(html, panel_page.LIST_POLICY)
     for each, panel in found:
         if request.argument == f"{each.plugin}/{panel.slug}":

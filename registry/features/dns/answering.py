@@ -24,6 +24,7 @@ from dns.rdataclass import RdataClass
 from dns.rdatatype import PTR, RdataType
 from msgspec.structs import replace
 
+from registry.agent.caller import Caller
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult, read_for_lookup
@@ -110,7 +111,9 @@ class _LimitedUses:
 class Answerer:
     """Answers DNS packets from the state that one agent can read."""
 
-    def __init__(self, agent: AgentFacade) -> None:
+    def __init__(self, agent: AgentFacade, caller: Caller | None = None) -> None:
+        """Lookups use the backend of `caller`, if it is given, and always the DNS token."""
+        self._caller = caller or Caller.of(agent, "")
         """Raise `ConfigError` if a configured domain name is invalid."""
         self._rng = random.Random()
         self._log_limiter = LogLimiter(period_s=1.0)
@@ -179,7 +182,7 @@ class Answerer:
         return answer
 
     def _find_kept(self, request: DnsRequest) -> tuple[Reply, FromView] | None:
-        kept = self._replies.find((request.name.lower(), request.rdtype, self.agent.tokens.dns))
+        kept = self._replies.find((request.name.lower(), request.rdtype, self.agent.acl.tokens.dns))
         if kept and kept[0].is_sample:
             return kept if messages.records_max(request, self.rules) < kept[0].draws_max else None
         return kept
@@ -313,34 +316,33 @@ class Answerer:
             return await self._recurse(
                 partial(recursors.resolve_alias, step.name, step.rdtype, rules)
             )
-        is_local = step.datacenter in ("", rules.datacenter)
-        here = self.agent.acting_as(self.agent.tokens.dns)
-        agent = here if is_local else here.elsewhere(step.datacenter)
-        if agent is None:
+        here = replace(self._caller, token=self.agent.acl.tokens.dns)
+        caller = here.in_datacenter(step.datacenter or here.datacenter)
+        if not caller.has_path:
             raise NoPath
         async with asyncio.timeout(LIMIT_S):
             if isinstance(step, Read):
-                reads.append(await self._read(agent, step, reads))
+                reads.append(await self._read(caller, step, reads))
                 return reads[-1].result.value
             # There is no lookup if the feature that provides it is disabled.
             if (lookup := self._lookups.get(step.kind)) is None:
                 return LookupResult()
-            found = await lookup(agent, step.request, self._options)
+            found = await lookup(caller, step.request, self._options)
             self._count_stale(found.read)
             return found
 
-    async def _read(self, agent: AgentFacade, step: Read, earlier: list[Found]) -> Found:
-        asked = read_for_lookup(agent, step.query, self._options)
+    async def _read(self, caller: Caller, step: Read, earlier: list[Found]) -> Found:
+        asked = read_for_lookup(caller, step.query, self._options)
         if step.is_optional:
             return await unless_away(earlier[-1].result, asked) or _UNANSWERED
         found = await asked
         self._count_stale(found.result)
-        is_missing = found.result.value is None and agent.datacenter == self.agent.datacenter
+        is_missing = found.result.value is None and caller.is_home
         if is_missing and self._is_own_node(step.query):
             # Our own node is not in the catalog, probably because the agent has not synced yet.
             # Sync and read again, or resolvers would cache an NXDOMAIN for this node.
-            await self.agent.sync_local()
-            return Found(await read(agent, step.query, ReadOptions()))
+            await self.agent.sync.flush()
+            return Found(await read(caller, step.query, ReadOptions()))
         return found
 
     def _count_stale(self, result: ReadResult | None) -> None:

@@ -184,16 +184,16 @@ async def _denials(
     request: ApiRequest, lookup: Lookup, service: str
 ) -> Callable[[InstanceHealth], list[str]]:
     """Return a function that names the permission that the DNS token lacks for an instance."""
-    agent = request.agent.acting_as(request.agent.tokens.dns)
-    if not agent.config.acl.enabled:
+    if not request.agent.config.acl.enabled:
         return _no_denials
-    as_dns = msgspec.structs.replace(request, agent=agent)
+    caller = msgspec.structs.replace(request.caller, token=request.agent.acl.tokens.dns)
+    as_dns = msgspec.structs.replace(request, caller=caller)
     read = await ask(as_dns, health_query(lookup), request.options)
     if read.filtered is Filtered.NO:
         return _no_denials
     visible = {(each.node.node, each.service.id) for each in read.value}
-    reads_service = (await agent.permissions()).enforced.would_allow("service", service, "read")
-    is_local = agent.is_home  # another datacenter may have other policies
+    reads_service = (await caller.permissions()).enforced.would_allow("service", service, "read")
+    is_local = caller.is_home  # another datacenter may have other policies
 
     def denials(each: InstanceHealth) -> list[str]:
         if (each.node.node, each.service.id) in visible:

@@ -20,6 +20,7 @@ from contextlib import contextmanager, suppress
 import msgspec
 
 from registry.acl.denials import explained
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.events import AgentEvent
 from registry.agent.outbound.processes import CannotStart, run_process
@@ -159,7 +160,9 @@ class RemoteExec:
         index = 0
         while True:
             options = ReadOptions(
-                datacenter=self._agent.datacenter, min_index=index, wait_ms=int(WAIT_SECONDS * 1000)
+                datacenter=self._agent.config.datacenter,
+                min_index=index,
+                wait_ms=int(WAIT_SECONDS * 1000),
             )
             try:
                 result = await self._own().read(KvGet(key=key.encode()), options)
@@ -170,12 +173,12 @@ class RemoteExec:
                 return
             index = result.index
 
-    def _own(self) -> AgentFacade:
-        return self._agent.acting_as(self._agent.tokens.agent)
+    def _own(self) -> Caller:
+        return Caller.of(self._agent, self._agent.acl.tokens.agent)
 
     async def _job(self, key: str) -> RemoteCommand | None:
         """Read the job in consistent mode, because a follower may not have the new key yet."""
-        options = ReadOptions(datacenter=self._agent.datacenter, mode="consistent")
+        options = ReadOptions(datacenter=self._agent.config.datacenter, mode="consistent")
         entry = (await self._own().read(KvGet(key=key.encode()), options)).value
         if entry is None:
             return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.api_objects.diagnostics import ExternalCheck
 from registry.errors import RegistryError
 from registry.features.external_checks.calls import ExternalChecksCall
@@ -29,14 +29,14 @@ async def external_checks(request: ApiRequest) -> list[ExternalCheck]:
     request.declare(
         subjects.of_service(service) if service else subjects.of_paths("/v1/health/state/any")
     )
-    return await request.agent.backend.ask(ExternalChecksCall(service=service))
+    return await request.caller.ask(ExternalChecksCall(service=service))
 
 
-async def check_warnings(agent: AgentFacade, checks: Sequence[Check]) -> list[str]:
+async def check_warnings(caller: Caller, checks: Sequence[Check]) -> list[str]:
     """Return a warning for each of the newly written checks that no prober runs."""
     keys = tuple((each.node, each.check_id) for each in checks if has_kind(each.definition))
     try:
-        found = await agent.backend.ask(ExternalChecksCall(checks=keys)) if keys else []
+        found = await caller.ask(ExternalChecksCall(checks=keys)) if keys else []
     except RegistryError as error:  # the write has succeeded, so do not fail
         return [f"the checks may not be run: {error}"]
     return [f'check "{each.check_id[:128]}" is not run: {each.problem}' for each in found]

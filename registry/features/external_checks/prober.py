@@ -9,6 +9,7 @@ from functools import partial
 from itertools import islice
 from weakref import WeakValueDictionary
 
+from registry.agent.caller import Caller
 from registry.agent.checks.base import CheckContext
 from registry.agent.checks.grpc import GrpcRunner
 from registry.agent.checks.http import HttpRunner
@@ -94,7 +95,7 @@ class _Prober:
             cursor=self._cursor,
             results=tuple(results.items()),
         )
-        work = await agent.backend.acting_as(agent.tokens.agent).ask(call)
+        work = await Caller.of(agent, agent.acl.tokens.agent).ask(call)
         if work.is_reset:
             self._reset()
         self._cursor = work.cursor

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.features.external_checks.calls import ExternalChecksCall
 from registry.values.findings import Finding
 
 
-async def checks_not_run(agent: AgentFacade) -> list[Finding]:
+async def checks_not_run(caller: Caller) -> list[Finding]:
     return [
         Finding(
             severity="warning",
@@ -17,5 +17,5 @@ async def checks_not_run(agent: AgentFacade) -> list[Finding]:
             service=each.service,
             is_public=True,
         )
-        for each in await agent.backend.ask(ExternalChecksCall())
+        for each in await caller.ask(ExternalChecksCall())
     ]

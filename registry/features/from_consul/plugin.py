@@ -22,6 +22,7 @@ from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
+    from registry.agent.caller import Caller
     from registry.agent.facade import AgentFacade
     from registry.agent.snapshot_file import ConvertState
     from registry.values.consul_report import ConsulReport
@@ -115,10 +116,10 @@ class _Import(ConsulImport):
             findings += preview_move(loaded, plugins)
         return findings
 
-    def converter_of(self, agent: AgentFacade) -> ConvertState:
+    def converter_of(self, caller: Caller) -> ConvertState:
         from registry.features.from_consul.snapshot.dump import converter_of
 
-        return converter_of(agent)
+        return converter_of(caller)
 
     def convert_offline(
         self, state: IO[bytes], meta: dict[str, Any], login_types: Callable[[], Sequence[LoginType]]

@@ -52,8 +52,8 @@ async def register_lease(request: ApiRequest) -> bool:
         status=given.get("status") or PASSING,
         notes=given.get("notes", ""),
     )
-    command = RegisterLease(lease=lease, datacenter=agent.datacenter)
-    return bool(await agent.part(LeaseRelay).hold(agent, with_origin(request, command)))
+    command = RegisterLease(lease=lease, datacenter=request.caller.datacenter)
+    return bool(await agent.part(LeaseRelay).hold(request.caller, with_origin(request, command)))
 
 
 def _ms(nanoseconds: int) -> int:
@@ -68,7 +68,7 @@ def _ms(nanoseconds: int) -> int:
 async def renew_lease(request: ApiRequest) -> bool:
     """Restart the TTL of a lease. An expired lease can be renewed until its instance is removed."""
     command = RenewLease(service=_SERVICE.of(request), id=_ID.of(request))
-    if not await request.agent.part(LeaseRelay).hold(request.agent, command):
+    if not await request.agent.part(LeaseRelay).hold(request.caller, command):
         raise _UNKNOWN.error()
     return True
 
@@ -79,4 +79,4 @@ async def deregister_lease(request: ApiRequest) -> bool:
     request.declare(subjects.of_paths("/v1/catalog/deregister"))
     command = DeregisterLease(service=_SERVICE.of(request), id=_ID.of(request))
     agent = request.agent
-    return await agent.part(LeaseRelay).deregister(agent, with_origin(request, command))
+    return await agent.part(LeaseRelay).deregister(request.caller, with_origin(request, command))

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.local.anti_entropy import WRITES_AT_ONCE
 from registry.errors import CommandRefused, RegistryError, Rejected, Unavailable
@@ -63,40 +64,37 @@ class _Entry(msgspec.Struct, kw_only=True):
 
 
 class LeaseRelay:
-    """Sends and remembers the leases of one agent.
-
-    The `agent` argument of its methods carries the caller's token and datacenter.
-    """
+    """Sends and remembers the leases of one agent."""
 
     def __init__(self) -> None:
         self._entries: dict[Key, _Entry] = {}
         self._order = FairOrder[Key]()
 
-    async def hold(self, agent: AgentFacade, command: RegisterLease | RenewLease) -> Lease | None:
+    async def hold(self, caller: Caller, command: RegisterLease | RenewLease) -> Lease | None:
         """Register or renew a lease, and return it.
 
         Returns None if the holder must register again. Raises `CommandRefused`.
         """
-        if entry := self._own_entry(agent, command.key):
+        if entry := self._own_entry(caller, command.key):
             entry.heard_s = time.monotonic()  # the holder is alive, even if the write fails
-        receipt = await agent.write(command)
+        receipt = await caller.write(command)
         if isinstance(receipt, Refused):
             raise CommandRefused(receipt.reason, receipt.kind)
-        if agent.is_home and not self._knows_more(command, receipt):
+        if caller.is_home and not self._knows_more(command, receipt):
             if receipt.lease:
-                self._remember(command.key, receipt.lease, agent.token, receipt.data_id)
+                self._remember(command.key, receipt.lease, caller.token, receipt.data_id)
             elif entry:
                 self._forget(command.key)
         return receipt.lease if receipt.is_confirmed else None
 
-    async def deregister(self, agent: AgentFacade, command: DeregisterLease) -> bool:
+    async def deregister(self, caller: Caller, command: DeregisterLease) -> bool:
         key = key_of(command.service, command.id)
-        if self._own_entry(agent, key):
+        if self._own_entry(caller, key):
             self._forget(key)  # never restore this lease, even if the write fails
-        was_there = await agent.write(command)
+        was_there = await caller.write(command)
         if isinstance(was_there, Refused):
             raise CommandRefused(was_there.reason, was_there.kind)
-        if was_there and agent.is_home:
+        if was_there and caller.is_home:
             self._forget(key)
         return was_there
 
@@ -107,7 +105,7 @@ class LeaseRelay:
             self._forget(key)
         if not self._entries:
             return
-        history = await agent.backend.ask(HistoryCall())
+        history = await Caller.of(agent, "").ask(HistoryCall())
         now = time.monotonic()
         lost = _in_turns(each for each in self._entries.items() if each[1].is_lost(history, now))
         async with task_group() as group:
@@ -118,9 +116,11 @@ class LeaseRelay:
         for key, entry in lost:
             if self._entries.get(key) is not entry:
                 continue
-            command = RegisterLease(lease=_decode(entry.encoded), datacenter=agent.datacenter)
+            command = RegisterLease(
+                lease=_decode(entry.encoded), datacenter=agent.config.datacenter
+            )
             try:
-                receipt = await agent.acting_as(entry.token).write(command)
+                receipt = await Caller.of(agent, entry.token).write(command)
             except Rejected:
                 continue  # the servers may have lost the lease's token too; the next sync retries
             if isinstance(receipt, Receipt) and receipt.lease:
@@ -128,9 +128,9 @@ class LeaseRelay:
                 entry.index = receipt.lease.modify_index
                 entry.confirmed_s = time.monotonic()
 
-    def _own_entry(self, agent: AgentFacade, key: Key) -> _Entry | None:
+    def _own_entry(self, caller: Caller, key: Key) -> _Entry | None:
         entry = self._entries.get(key)
-        return entry if entry and entry.token == agent.token and agent.is_home else None
+        return entry if entry and entry.token == caller.token and caller.is_home else None
 
     def _knows_more(self, command: RegisterLease | RenewLease, receipt: Receipt) -> bool:
         """Whether a renewal's answer shows that the servers have lost a registration we know."""

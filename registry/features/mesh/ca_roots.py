@@ -54,7 +54,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
         auto = request.agent.config.auto_encrypt
         if not (auto.tls or auto.allow_tls):
             raise _NOT_IN_USE.error()
-        created = await request.agent.backend.ask(AuthorityCall())
+        created = await request.caller.ask(AuthorityCall())
     meta = await ask(request, query)
     certificate = meta.value or created  # a stale read may lack the new authority
     if _PEM.of(request):

@@ -269,7 +269,7 @@ async def create(request: ApiRequest) -> CreatedObject:
         raise _HAS_ID.error()
     if error := query_error(query):
         # Report a denial before other errors.
-        validate_query_write(await request.agent.permissions(), query)
+        validate_query_write(await request.caller.permissions(), query)
         raise HttpError(500, error)
     query_id = await write(request, CreateQuery(query=query))
     warn_unless_in_dns("" if query.template.type else query.name)
@@ -420,16 +420,15 @@ async def _run(
     request: ApiRequest, query: ExecuteQuery, options: ReadOptions, client: str
 ) -> tuple[QueryResult[Execution | Refused | None], Headers]:
     """Execute a query, from the cache with `?cached`. Return the result and the cache headers."""
-    agent = request.agent
     if not request.is_cached:
-        return await execute(agent, query, options, client), []
+        return await execute(request.caller, query, options, client), []
     limits = parse_cache_control(CACHE_CONTROL.of(request))
-    is_hit = has_view(agent, shared_form(query))
-    kept = await execute(agent, query, options, client, is_cached=True)
+    is_hit = has_view(request.caller, shared_form(query))
+    kept = await execute(request.caller, query, options, client, is_cached=True)
     age_s = kept.meta.last_contact_ms // 1000
     if age_s >= limits.usual_s:
         try:
-            return await execute(agent, query, options, client), cache_headers(None)
+            return await execute(request.caller, query, options, client), cache_headers(None)
         except Unavailable:
             if age_s >= limits.if_error_s:
                 raise

@@ -19,8 +19,7 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered, is_anonymous
 from registry.agent import reading
-from registry.agent.facade import AgentFacade
-from registry.agent.protocols import Backend
+from registry.agent.caller import Caller
 from registry.calls.base import LeaderCall
 from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.features.queries.access import HIDDEN_TOKEN, without_token
@@ -47,7 +46,7 @@ class QueryResult(msgspec.Struct, Generic[T_co], frozen=True):
 
 
 async def execute(
-    agent: AgentFacade,
+    caller: Caller,
     query: ExecuteQuery,
     options: ReadOptions,
     client: str,
@@ -63,8 +62,8 @@ async def execute(
     """
     read = reading.read_kept if is_cached else reading.read_shared
     first = shared_form(query) if is_cached else query
-    meta, _ = await read(agent, first, options)
-    ran = QueryResult(meta, agent.datacenter)
+    meta, _ = await read(caller, first, options)
+    ran = QueryResult(meta, caller.datacenter)
     found = meta.value
     if not isinstance(found, Execution):
         return ran
@@ -72,17 +71,17 @@ async def execute(
         failover = found.query.service.failover
         if not (failover.nearest_n or failover.named_datacenters()):
             return ran
-        here = QueryResult(meta.with_value(found), agent.datacenter)
-        return await (_kept_failover if is_cached else _failover)(agent, first, options, here)
+        here = QueryResult(meta.with_value(found), caller.datacenter)
+        return await (_kept_failover if is_cached else _failover)(caller, first, options, here)
     near = query.near or found.query.service.near
     if near == "_ip" and client:
-        owners = await reading.unless_away(meta, read(agent, FindAddress(address=client), options))
+        owners = await reading.unless_away(meta, read(caller, FindAddress(address=client), options))
         if owners and (nodes := owners.result.value.nodes):
             query = replace(query, agent_node=nodes[0])
     if near in ("_agent", "_ip") and query != first:
-        nearest = await reading.unless_away(meta, read(agent, query, options))
+        nearest = await reading.unless_away(meta, read(caller, query, options))
         if nearest and nearest.result.value:  # its cached result may still be None
-            return QueryResult(nearest.result, agent.datacenter)
+            return QueryResult(nearest.result, caller.datacenter)
     return ran
 
 
@@ -100,7 +99,7 @@ class _NoAnswer(Unavailable):
 
 
 async def _kept_failover(
-    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, here: QueryResult[Execution]
+    caller: Caller, query: ExecuteQuery, options: ReadOptions, here: QueryResult[Execution]
 ) -> QueryResult[Execution]:
     """Fail over, and fall back on the cached result if datacenters do not answer.
 
@@ -109,7 +108,7 @@ async def _kept_failover(
     """
 
     async def fetch() -> QueryResult[Execution]:
-        ran = await _failover(agent, query, options, here)
+        ran = await _failover(caller, query, options, here)
         if not ran.failovers:
             raise NoPath
         if ran.has_failed and not (ran.is_denied or ran.meta.value.instances):
@@ -118,7 +117,7 @@ async def _kept_failover(
 
     key = query, here.meta.value.query
     try:
-        ran, age_s = await reading.fetch_or_kept(agent, key, fetch, options)
+        ran, age_s = await reading.fetch_or_kept(caller, key, fetch, options)
     except NoPath:
         return here
     except _NoAnswer as error:
@@ -127,25 +126,25 @@ async def _kept_failover(
 
 
 async def _failover(
-    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, ran: QueryResult[Execution]
+    caller: Caller, query: ExecuteQuery, options: ReadOptions, ran: QueryResult[Execution]
 ) -> QueryResult[Execution]:
     definition = ran.meta.value.query
     there = RunQuery(query=definition, connect=query.connect)
     failovers = 0
     has_failed = False
     is_denied = False
-    others = await _alternatives(agent, definition.service.failover, definition.name)
-    for datacenter, backend in others.items():
+    others = await _alternatives(caller, definition.service.failover, definition.name)
+    for datacenter, remote in others.items():
         failovers += 1
         try:
             if definition.token == HIDDEN_TOKEN:
                 call = FailoverCall(query=query, datacenter=datacenter, mode=options.mode)
-                found = await agent.backend.ask(call)
-                is_told = found.is_filtered and not is_anonymous(agent.token)
+                found = await caller.ask(call)
+                is_told = found.is_filtered and not is_anonymous(caller.token)
                 filtered = Filtered.YES if is_told else Filtered.NO
                 meta = replace(ran.meta, value=found, filtered=filtered)
             else:
-                meta = await backend.read(there, replace(options, datacenter=datacenter))
+                meta = await remote.read(there, replace(options, datacenter=datacenter))
             filtered = max(ran.meta.filtered, meta.filtered)
             ran = QueryResult(replace(meta, filtered=filtered), datacenter)
         except RegistryError as error:
@@ -164,13 +163,11 @@ async def _failover(
     return replace(ran, failovers=failovers, has_failed=has_failed, is_denied=is_denied)
 
 
-async def _alternatives(
-    agent: AgentFacade, failover: Failover, query_name: str
-) -> dict[str, Backend]:
-    """Return the backends of the failover datacenters, in order."""
-    names = [each.name for each in await agent.datacenters.known()]
-    paths = {name: agent.datacenters.path(name) for name in names if name != agent.datacenter}
-    others = {name: path.acting_as(agent.token) for name, path in paths.items() if path is not None}
+async def _alternatives(caller: Caller, failover: Failover, query_name: str) -> dict[str, Caller]:
+    """Return the caller in each failover datacenter, in order."""
+    names = [each.name for each in await caller.agent.servers.datacenters.known()]
+    callers = (caller.in_datacenter(name) for name in names if name != caller.datacenter)
+    others = {each.datacenter: each for each in callers if each.has_path}
     chosen = dict(islice(others.items(), failover.nearest_n))
     for name in map(str.lower, failover.named_datacenters()):
         if name in others:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from registry.agent import reading
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.agent.lookups import LookupRequest, LookupResult, read_for_lookup
 from registry.errors import Rejected, Unavailable
 from registry.features.queries.execution import execute
@@ -13,17 +13,17 @@ from registry.values.text.durations import parse_duration
 
 
 async def find_instances(
-    agent: AgentFacade, request: LookupRequest, options: ReadOptions
+    caller: Caller, request: LookupRequest, options: ReadOptions
 ) -> LookupResult:
-    query = ExecuteQuery(name=request.name, agent_node=agent.node_name)
-    ran = await execute(agent, query, options, request.client, is_cached=options.mode == "stale")
+    query = ExecuteQuery(name=request.name, agent_node=caller.agent.node_name)
+    ran = await execute(caller, query, options, request.client, is_cached=options.mode == "stale")
     found = ran.meta.value
     if isinstance(found, Refused):
         raise Rejected(found.reason)
     if found is None or not found.instances:
         if ran.has_failed:
             raise Unavailable("a failover datacenter of the query does not answer")
-        further = read_for_lookup(agent, HasQueriesBelow(name=request.name), options)
+        further = read_for_lookup(caller, HasQueriesBelow(name=request.name), options)
         below = await reading.unless_away(ran.meta, further)
         return LookupResult(read=ran.meta, has_names_below=bool(below and below.result.value))
     is_sorted = bool(found.query.service.near) and not ran.failovers

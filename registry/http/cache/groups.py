@@ -96,7 +96,7 @@ class GroupWait:
         options = self._options
         pretty = PRETTY.of(request) if PRETTY.name in request.query.names else None
         gzip = accepts_gzip(request.headers.get("accept-encoding", ""))
-        target = request.agent.datacenter, request.token, options.mode, options.max_stale_ms
+        target = request.caller.datacenter, request.token, options.mode, options.max_stale_ms
         return encode_query(query), index, target, pretty, gzip, self._variant
 
     async def _join(
@@ -107,7 +107,7 @@ class GroupWait:
     ) -> R:
         """Wait for the group's shared read. Each waiting request counts as one blocking read."""
         agent = self._request.agent
-        server = agent.cache_validator if agent.is_home else None
+        server = agent.replica.cache_validator if self._request.caller.is_home else None
         reads = server.reads if server and server.reads.may_answer(self._options) else None
         work = partial(self._next_change, query, index, render, reads)
         left_s = max(0, self._deadline_s - time.monotonic())
@@ -127,7 +127,7 @@ class GroupWait:
         with _Blocking(reads, -1):
             while True:
                 began_s = time.monotonic()
-                result = (await read_shared(request.agent, query, options)).result
+                result = (await read_shared(request.caller, query, options)).result
                 is_early = (time.monotonic() - began_s) * 1000 < 0.99 * _GROUP_WAIT_MS
                 if result.index > index or is_early:
                     break

@@ -63,8 +63,8 @@ class ResponseCache:
     """Caches responses and merges identical reads. A client agent caches only results of views."""
 
     def __init__(self, agent: AgentFacade) -> None:
-        self._datacenter = agent.datacenter
-        self._validator = agent.cache_validator
+        self._datacenter = agent.config.datacenter
+        self._validator = agent.replica.cache_validator
         self._table = ResponseTable(agent.config.performance.response_cache_mb << 20)
         self._shared = SingleFlight()
         #: The number of blocking reads for each cache key and index.
@@ -77,7 +77,7 @@ class ResponseCache:
         #: Returns the cached response for a key if it is still valid, and marks it as recently
         #: used.
         self.find = self._table.find
-        self._own_changes = agent.views.own_changes.changes
+        self._own_changes = agent.servers.views.own_changes.changes
         if self._validator is not None:
             self._validator.machine.topics.indexes.append(self._table.by_topic)
             self._own_changes.subscribe(self._drop_all)
@@ -105,11 +105,10 @@ class ResponseCache:
         self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]:
         """Return the rendered result of `query`, from the cache if possible. A `Responder`."""
-        agent = request.agent
-        if query.kept is None or agent.datacenter != self._datacenter:
+        if query.kept is None or request.caller.datacenter != self._datacenter:
             return read_and_render(request, query, options, render)
         path, _ = request.raw_target
-        key = cache_key(path, request.query.unblocked, agent.token, request.headers)
+        key = cache_key(path, request.query.unblocked, request.token, request.headers)
         if not options.min_index and self._table.is_first_use(key):
             self._misses += 1
             return read_and_render(request, query, options, render)
@@ -181,14 +180,16 @@ class ResponseCache:
     async def _read_and_store(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
         """Run the query, and cache its response if possible."""
         validator = self._validator
-        agent = read.request.agent
-        if validator is None or (permissions := validator.permissions_of(agent.token)) is None:
+        if (
+            validator is None
+            or (permissions := validator.permissions_of(read.request.token)) is None
+        ):
             return await _read_uncached(read, options)
         self._misses += 1
         index: int | None = validator.machine.applied_index
         entry = self._table.add(read.key, invalidation_topics(read.query, validator.machine.reader))
         try:
-            result = await agent.read(read.query, options)
+            result = await read.request.caller.read(read.query, options)
             is_usual = result.known_leader and result.mode == options.mode
             if not is_usual:
                 self._table.drop(entry)
@@ -205,7 +206,7 @@ class ResponseCache:
         source = FromState(
             validator,
             Demand.of(options),
-            agent.token,
+            read.request.token,
             ref(permissions),
             index,
             response,
@@ -256,7 +257,7 @@ class ResponseCache:
 
 
 async def _read_uncached(read: _Read[T], options: ReadOptions) -> CachedResponse:
-    return await _rendered(read, await read.request.agent.read(read.query, options))
+    return await _rendered(read, await read.request.caller.read(read.query, options))
 
 
 async def _rendered(read: _Read[T], result: ReadResult[T]) -> CachedResponse:

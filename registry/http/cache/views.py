@@ -39,9 +39,8 @@ class ViewResponder:
         As in Consul, the header says HIT unless the read created the view or waited for a change. A
         new view that starts with an old result also counts as a HIT, so that the client sees `Age`.
         """
-        agent = request.agent
         is_cached = request.is_cached
-        before = agent.views.peek(query, agent.token) if is_cached else None
+        before = request.caller.views.peek(query, request.token) if is_cached else None
         miss = partial(_as_miss, render) if is_cached else render
 
         def from_view(view: View[T], has_waited: bool) -> Awaitable[ApiResponse]:
@@ -54,7 +53,7 @@ class ViewResponder:
         def from_server(options: ReadOptions) -> Awaitable[ApiResponse]:
             return self._read(request, query, options, miss)
 
-        return answer(agent, query, options, is_cached, from_view, from_server)
+        return answer(request.caller, query, options, is_cached, from_view, from_server)
 
 
 async def _as_miss(render: Render[T], result: ReadResult[T]) -> ApiResponse:

@@ -27,6 +27,8 @@ import msgspec
 from starlette.types import Receive
 
 from registry.acl.denials import explained
+from registry.agent.acl.tokens import AgentTokens
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
 from registry.errors import PermissionDenied, TooLarge, WaitedTooLong
@@ -111,9 +113,9 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     is_relayed: bool = False
     is_from_agent: bool = False
 
-    def default_token(self, agent: AgentFacade) -> str:
+    def default_token(self, tokens: AgentTokens) -> str:
         """Return the token that counts if the client has sent none."""
-        return "" if self.is_relayed else agent.tokens.default
+        return "" if self.is_relayed else tokens.default
 
     async def read_body(self, limit: int | None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
@@ -196,7 +198,7 @@ class RequestPipeline:
         self._timer = lru_cache(TIMERS_MAX)(partial(request_timer, agent))
         self.install(router)
         self.configure(agent)
-        agent.tokens.listeners.append(self._renew_cache)
+        agent.acl.tokens.listeners.append(self._renew_cache)
         agent.metrics.collectors.append(self._set_gauges)
 
     def install(self, router: Router) -> None:
@@ -210,9 +212,10 @@ class RequestPipeline:
         """Apply the agent's configuration. Called again after a reload."""
         config = agent.config
         self.agent = agent
+        self._anonymous = Caller.of(agent, "")
         self._has_acl = config.acl.enabled
         self._pretty_by_default = config.dev_mode
-        self._usual_options = ReadOptions(datacenter=agent.datacenter)
+        self._usual_options = ReadOptions(datacenter=agent.config.datacenter)
         self._filter_unprintable = not config.disable_http_unprintable_char_filter
         blocked = config.http_config.block_endpoints
         self._blocked = {*blocked, *map(unquote, blocked)}  # the setting may have escaped paths
@@ -261,10 +264,10 @@ class RequestPipeline:
         """Return the finished response from the cache, or None if the request needs `respond`."""
         if (cache := self._response_cache) is None or method != "GET":
             return None
-        token = self.agent.token
+        token = ""
         if self._has_acl:
             try:
-                token = _token_in(parse_query(query), headers) or self.agent.tokens.default
+                token = _token_in(parse_query(query), headers) or self.agent.acl.tokens.default
             except (TooLarge, ValueError):
                 return None
         # Cache keys never contain `index` or `wait`, so a blocking read finds nothing.
@@ -382,11 +385,12 @@ class RequestPipeline:
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
         agent = self.agent
         endpoint = match.endpoint
+        caller = self._anonymous
         if self._has_acl:
             token = _token_in(query, headers, endpoint.token_sources)
-            agent = agent.acting_as(token or incoming.default_token(agent))
-            if STALE.name in query.names and method == "GET":
-                agent = agent.for_stale_read()
+            is_stale = STALE.name in query.names and method == "GET"
+            token = token or incoming.default_token(agent.acl.tokens)
+            caller = Caller.of(agent, token, accepts_stale=is_stale)
         is_known_host = self._allowed_hosts.is_known(headers)
         blocked = self._blocked
         responder = self._responder
@@ -397,7 +401,7 @@ class RequestPipeline:
             responder = ViewResponder(None).respond
         has_subjects = blocked or incoming.declared is not None
         request = ApiRequest(
-            agent,
+            caller,
             method,
             path,
             match.argument,

@@ -84,7 +84,7 @@ def _with_times(check: LocalCheck, node: str) -> AgentCheckObject:
 async def checks(request: ApiRequest) -> ApiResponse:
     """Return the checks of this agent by id."""
     local = request.agent.local
-    permissions = FilteringPermissions(await request.agent.permissions())
+    permissions = FilteringPermissions(await request.caller.permissions())
     found = (local.checks[key] for key in sorted(local.checks))
     readable = filter(LocalPermissions(local, permissions).shows, found)
     objects = [_with_times(check, local.node_name) for check in readable]
@@ -191,4 +191,4 @@ async def _report(request: ApiRequest, status: str, output: str) -> None:
         # Today's Consul answers 404, but older Spring clients register again only after a 500.
         raise _UNKNOWN.error(request.argument) from None
     local.update_ttl(request.argument, status, output)
-    await request.agent.sync_local(local.checks[local.check_ids.of(request.argument)].definition)
+    await request.agent.sync.flush(local.checks[local.check_ids.of(request.argument)].definition)

@@ -143,7 +143,7 @@ async def self_(request: ApiRequest) -> SelfObject:
     coordinate = agent.membership.coordinate()
     return {
         "Config": {
-            "Datacenter": agent.datacenter,
+            "Datacenter": request.caller.datacenter,
             "PrimaryDatacenter": agent.config.primary_datacenter,
             "NodeName": agent.node_name,
             "NodeID": agent.node_id,
@@ -200,7 +200,7 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
     }
     if wan := agent.membership.statistics(wan=True):
         blocks["serf_wan"] = wan
-    for name, values in agent.backend.statistics().items():
+    for name, values in agent.servers.backend.statistics().items():
         blocks[name] = {**blocks.get(name, {}), **values}
     if agent.config.acl.enabled:
         blocks["consul"]["acl"] = (
@@ -237,7 +237,7 @@ async def members(request: ApiRequest) -> ApiResponse:
     if _SEGMENT.of(request) not in ("", "_all"):
         raise (_WAN_SEGMENT if wan else _NO_SEGMENTS).error()
     fits = await filter_of(request, MemberObject)
-    permissions = FilteringPermissions(await request.agent.permissions())
+    permissions = FilteringPermissions(await request.caller.permissions())
     found = request.agent.membership.members(wan=wan)
     rendered = [
         member for member in found if permissions.allows("node", _node_of(member, wan), "read")
@@ -315,7 +315,7 @@ _RESTART = QueryFlag(
 @routes.put("/v1/agent/leave", _RESTART, AGENT_WRITE)
 async def leave(request: ApiRequest) -> None:
     """Leave the gossip pool and stop the agent."""
-    await request.agent.leave(_RESTART.of(request))
+    await request.agent.process.leave(_RESTART.of(request))
 
 
 _FORCE = QueryFlag(
@@ -329,7 +329,7 @@ _NO_TAKEOVER = ErrorResponse(400, "cannot take over: …")
 async def take_over(request: ApiRequest) -> None:
     """Take over the cluster's log in an external log engine from the former servers."""
     try:
-        await request.agent.take_over_log(_FORCE.of(request))
+        await request.agent.replica.take_over_log(_FORCE.of(request))
     except (Rejected, EngineUnavailable) as error:
         raise _NO_TAKEOVER.error(getattr(error, "reason", str(error))) from error
 
@@ -344,7 +344,7 @@ async def take_over(request: ApiRequest) -> None:
 async def reload(request: ApiRequest) -> ApiResponse:
     """Read the configuration files again."""
     try:
-        report = await request.agent.reload()
+        report = await request.agent.reloads.reload()
     except ConfigError as error:
         raise HttpError(500, str(error)) from error
     return (
@@ -373,7 +373,7 @@ async def watches(request: ApiRequest) -> ApiResponse:
     `Result` is `waiting` (for the first data), `running`, `ok`, `failed` or `retrying`. A watch is
     left out if the token may not read the key, service or event that the watch names.
     """
-    permissions = FilteringPermissions(await request.agent.permissions())
+    permissions = FilteringPermissions(await request.caller.permissions())
     visible = [
         (watch, status)
         for watch, status in request.agent.part(WatchList).entries
@@ -420,11 +420,13 @@ async def set_token(request: ApiRequest) -> None:
     """Replace one of the agent's own tokens."""
     if not request.agent.config.acl.enabled:
         raise ACL_DISABLED.error()
-    (await request.agent.permissions()).enforced.validate("agent", request.agent.node_name, "write")
+    (await request.caller.permissions()).enforced.validate(
+        "agent", request.agent.node_name, "write"
+    )
     given = await read_body(request, fields(token=text), "api.AgentToken")
     if (kind := _TOKEN_KINDS.get(request.argument)) is None:
         raise _UNKNOWN_KIND.error(_KIND.of(request))
-    await request.agent.tokens.set(kind, given.get("token", ""))
+    await request.agent.acl.tokens.set(kind, given.get("token", ""))
 
 
 # The live log
@@ -441,14 +443,16 @@ async def monitor(request: ApiRequest) -> ApiResponse:
     except ValueError as error:
         raise HttpError(400, f"Bad request: {error}") from error
     is_bare = not await _reads_all_names(request)
-    lines = _lines(request.agent.log_tap, level, as_json=_LOG_JSON.of(request), is_bare=is_bare)
+    lines = _lines(
+        request.agent.process.log_tap, level, as_json=_LOG_JSON.of(request), is_bare=is_bare
+    )
     return ApiResponse(200, content_type=TEXT_TYPE, stream=lines, is_feed=True)
 
 
 async def _reads_all_names(request: ApiRequest) -> bool:
-    if request.agent.tokens.is_recovery(request.token):
+    if request.agent.acl.tokens.is_recovery(request.token):
         return True  # the recovery token needs the full log for repairs
-    permissions = await request.agent.permissions()
+    permissions = await request.caller.permissions()
     named = ("key", "service", "node", "session", "event", "query")
     return permissions.allows("acl", "", "read") and all(
         permissions.allows(each, "", READ_ALL) for each in named

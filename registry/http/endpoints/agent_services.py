@@ -194,7 +194,7 @@ def content_hash(shown: AgentServiceObject) -> str:
 
 
 async def local_permissions(request: ApiRequest) -> LocalPermissions:
-    return LocalPermissions(request.agent.local, await request.agent.permissions())
+    return LocalPermissions(request.agent.local, await request.caller.permissions())
 
 
 def sync_token(request: ApiRequest) -> str:
@@ -205,8 +205,8 @@ def sync_token(request: ApiRequest) -> str:
     agent = request.agent
     if not agent.config.acl.enabled:
         return ""
-    token = agent.token or "anonymous"
-    return "" if token == agent.tokens.default else token
+    token = request.token or "anonymous"
+    return "" if token == agent.acl.tokens.default else token
 
 
 def sync_origin(request: ApiRequest) -> WriteOrigin | None:
@@ -230,9 +230,9 @@ def sync_origin(request: ApiRequest) -> WriteOrigin | None:
 )
 async def services(request: ApiRequest) -> ApiResponse:
     """Return the services of this agent by id."""
-    permissions = FilteringPermissions(await request.agent.permissions())
+    permissions = FilteringPermissions(await request.caller.permissions())
     found = request.agent.local.services
-    objects = [agent_service_object(found[key], request.agent.datacenter) for key in sorted(found)]
+    objects = [agent_service_object(found[key], request.caller.datacenter) for key in sorted(found)]
     objects = [shown for shown in objects if permissions.allows("service", shown.service, "read")]
     fits = await filter_of(request, NodeServiceObject)
     response = json_response({shown.id: shown for shown in apply_filter(fits, objects)})
@@ -255,12 +255,12 @@ async def service(request: ApiRequest) -> ApiResponse:
     known_hash = _HASH.of(request)
     deadline = time.monotonic() + blocking_ms(request, WAIT.of(request)) / 1000
     while True:
-        permissions = await request.agent.permissions()
+        permissions = await request.caller.permissions()
         with local.waiting_for_service(request.argument) as waiter:
             if (found := local.service(request.argument)) is None:
                 raise _UNKNOWN.error(request.argument)
             LocalPermissions(local, permissions).validate_service(request.argument, "read")
-            shown = agent_service_object(found, request.agent.datacenter)
+            shown = agent_service_object(found, request.caller.datacenter)
             found_hash = content_hash(shown)
             left = deadline - time.monotonic()
             if found_hash != known_hash or left <= 0:
@@ -271,7 +271,7 @@ async def service(request: ApiRequest) -> ApiResponse:
             with suppress(TimeoutError):  # the next iteration returns the unchanged service
                 async with (
                     asyncio.timeout(left),
-                    until_permissions_change(request.agent, permissions),
+                    until_permissions_change(request.caller, permissions),
                 ):
                     await waiter.event.wait()
 
@@ -293,7 +293,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     if not service_id:
         raise _NO_ID.error()
     local = request.agent.local
-    permissions = FilteringPermissions(await request.agent.permissions())
+    permissions = FilteringPermissions(await request.caller.permissions())
     found = local.service(service_id)
     if found is None:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
@@ -321,9 +321,9 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
     if not name:
         raise _NO_NAME.error()
     local = request.agent.local
-    permissions = FilteringPermissions(await request.agent.permissions())
+    permissions = FilteringPermissions(await request.caller.permissions())
     # Check each instance's own name below, because ACL rules are case-sensitive.
-    allowed = await request.agent.permissions()
+    allowed = await request.caller.permissions()
     named = (each for each in local.services.values() if fold(each.definition.name) == fold(name))
     found = [each for each in named if allowed.allows("service", each.definition.name, "read")]
     if not found:
@@ -444,7 +444,7 @@ async def _read_definition(request: ApiRequest) -> ServiceDefinition:
     # Check the token before parsing a large registration. This is impossible if a plugin's
     # transform might rename the service.
     if not transforms and (name := _name_if_large(body)) is not None:
-        (await request.agent.permissions()).validate("service", name, "write")
+        (await request.caller.permissions()).validate("service", name, "write")
     definition = read_definition(request, body, read_service, validate_service)
     if transforms:
         check_types = request.agent.plugins.check_types()

@@ -106,7 +106,7 @@ async def get_settings(request: ApiRequest) -> ApiResponse:
     """
     at_once = replace(request.options, min_index=0, wait_ms=0)
     record = (await ask(request, GetAutopilot(), at_once)).value
-    facts = await request.agent.backend.ask(FactsCall())
+    facts = await request.caller.ask(FactsCall())
     configured = facts.autopilot or configured_autopilot(request.agent.config)
     settings = settings_in_force(configured, record)
     rendered = {}
@@ -181,7 +181,7 @@ def _read_setting(name: str, value: Any, field: msgspec.structs.FieldInfo) -> An
 )
 async def autopilot_health(request: ApiRequest) -> ApiResponse:
     """Return the health of the servers."""
-    report = await request.agent.backend.ask(AutopilotCall())
+    report = await request.caller.ask(AutopilotCall())
     body = AutopilotHealthObject.of(report, servers=list(map(server_health, report.servers)))
     return json_response(body, status=200 if report.healthy else 429)
 
@@ -192,7 +192,7 @@ async def autopilot_state(request: ApiRequest) -> AutopilotStateObject:
 
     `BrieflyLate` marks a server that is unhealthy only because of a delay of less than 3 s.
     """
-    report = await request.agent.backend.ask(AutopilotCall())
+    report = await request.caller.ask(AutopilotCall())
     return {
         "Healthy": report.healthy,
         "FailureTolerance": report.failure_tolerance,

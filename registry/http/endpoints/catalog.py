@@ -136,9 +136,9 @@ async def deregister(request: ApiRequest) -> bool:
 async def datacenters(request: ApiRequest) -> ApiResponse:
     """List the known datacenters, the nearest first."""
     # `?dc=` is ignored: every datacenter gives the same list.
-    fetch = request.agent.datacenters.known
+    fetch = request.agent.servers.datacenters.known
     known, headers = await fetch_or_cached(request, request.pattern, fetch)
-    response = json_response([each.name for each in known] or [request.agent.datacenter])
+    response = json_response([each.name for each in known] or [request.caller.datacenter])
     response.headers += headers
     return response
 

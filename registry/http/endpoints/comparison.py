@@ -27,7 +27,7 @@ async def last_comparison(request: ApiRequest) -> ComparisonObject:
     A server stays "different" until a comparison finds it equal, or it leaves the cluster.
     """
     validate_datacenter(request)
-    return _report(await request.agent.backend.ask(ReportCall()))
+    return _report(await request.caller.ask(ReportCall()))
 
 
 @routes.put("/v1/operator/compare", DATACENTER, _ID)
@@ -38,7 +38,7 @@ async def compare(request: ApiRequest) -> ComparisonObject:
     earlier comparisons. Then repeat the request with `id`.
     """
     validate_datacenter(request)
-    return _report(await request.agent.backend.ask(CompareCall(id=_ID.of(request))))
+    return _report(await request.caller.ask(CompareCall(id=_ID.of(request))))
 
 
 def _report(report: ComparisonReport) -> ComparisonObject:

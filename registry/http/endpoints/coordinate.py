@@ -132,7 +132,7 @@ def _render(request: ApiRequest, found: list[NodeCoordinate]) -> list[NodeCoordi
 async def datacenters(request: ApiRequest) -> list[AreaObject]:
     """List the coordinates of the servers of each datacenter."""
     agent = request.agent
-    if there := await agent.datacenters.known():
+    if there := await agent.servers.datacenters.known():
         return [_area(each.name, each.servers) for each in there]
     known = await ask(request, ListCoordinates(), ReadOptions())
     placed = {each.node: each for each in known.value if not each.segment}
@@ -141,7 +141,7 @@ async def datacenters(request: ApiRequest) -> list[AreaObject]:
         for member in agent.membership.members()
         if member.tags.get("role") == "consul"
     ]
-    return [_area(agent.datacenter, servers)]
+    return [_area(request.caller.datacenter, servers)]
 
 
 def _area(name: str, servers: Iterable[NodeCoordinate]) -> AreaObject:

@@ -9,7 +9,7 @@ import msgspec
 
 from registry.acl.filtering import FilteringPermissions
 from registry.agent.acl.revocation import until_permissions_change
-from registry.agent.gossip.events import AgentEvent
+from registry.agent.gossip.events import AgentEvent, fire_elsewhere
 from registry.api_objects.base import ApiObject
 from registry.errors import TooLarge
 from registry.http.api import (
@@ -97,7 +97,10 @@ async def fire(request: ApiRequest) -> EventObject:
         payload=await request.body(),
     )
     try:
-        fired = await request.agent.events.fire(event)
+        if request.caller.is_home:
+            fired = await request.agent.events.fire(event)
+        else:
+            fired = await fire_elsewhere(request.caller.ask, event)
     except TooLarge as error:
         raise HttpError(500, _UNSENT.format(error)) from error
     return msgspec.convert(fired.to_api(), EventObject)
@@ -117,7 +120,7 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     deadline = time.monotonic() + request.options.wait_ms / 1000
     has_waited = False
     while True:
-        permissions = await request.agent.permissions()
+        permissions = await request.caller.permissions()
         filtering = FilteringPermissions(permissions)
         # If the token may not read this name, this call marks the response as filtered, whether or
         # not such an event exists.
@@ -134,6 +137,6 @@ async def list_events(request: ApiRequest) -> ApiResponse:
             response.headers.append(("X-Consul-Index", str(index)))
             response.headers += filter_headers(request, filtering, "event")
             return response
-        async with until_permissions_change(request.agent, permissions):
+        async with until_permissions_change(request.caller, permissions):
             await events.wait(left)
         has_waited = True

@@ -59,7 +59,7 @@ async def list_keys(request: ApiRequest) -> list[PoolKeysObject]:
     return [
         PoolKeysObject.of(
             pool,
-            datacenter=request.agent.datacenter,
+            datacenter=request.caller.datacenter,
             segment="",
             keys=dict(sorted(pool.keys.items())),
             primary_keys=dict(sorted(pool.primary_keys.items())),
@@ -135,11 +135,13 @@ async def _run_in_pools(request: ApiRequest, operation: KeyOperation, key: bytes
         reason = "local-only can only be set for list requests"
         raise HttpError(400, f"Bad request: Invalid use of local-only: {reason}")
     pools = await agent.membership.keys(
-        operation, key, relay_factor=relay_factor, token=agent.token
+        operation, key, relay_factor=relay_factor, token=request.token
     )
     if not pools:
         raise _NO_KEYS.error()
-    if failures := [failure for pool in pools for failure in _pool_errors(pool, agent.datacenter)]:
+    if failures := [
+        failure for pool in pools for failure in _pool_errors(pool, request.caller.datacenter)
+    ]:
         raise HttpError(500, listed(failures))
     return pools
 

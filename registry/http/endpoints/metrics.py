@@ -8,7 +8,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
-from registry.agent.facade import AgentFacade
+from registry.agent.caller import Caller
 from registry.agent.telemetry.metrics import INTERVAL_S, Hides, Metrics
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render, render_process
 from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes, json_response
@@ -57,12 +57,12 @@ async def metrics(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     if not _wants_prometheus(request):
         await agent.metrics.refresh()
-        hides = await _hidden(agent)
+        hides = await _hidden(request.caller)
         await _before_rendering()
         return json_response(agent.metrics.summary(hides))
     if agent.config.telemetry.prometheus_retention_time_ns <= 0:
         raise _NO_PROMETHEUS.error()
-    return await _prometheus_response(agent)
+    return await _prometheus_response(request.caller)
 
 
 def _wants_prometheus(request: ApiRequest) -> bool:
@@ -78,18 +78,18 @@ def _wants_prometheus(request: ApiRequest) -> bool:
 async def prometheus_metrics(request: ApiRequest) -> ApiResponse:
     """Return the metrics since the start for Prometheus. This needs no configuration."""
     request.declare(of_paths(_PATH))
-    return await _prometheus_response(request.agent)
+    return await _prometheus_response(request.caller)
 
 
-async def _hidden(agent: AgentFacade) -> Hides:
+async def _hidden(caller: Caller) -> Hides:
     """Return a predicate on a gauge's labels: whether they name a service hidden from the token."""
-    permissions = await agent.permissions()
+    permissions = await caller.permissions()
     return lambda it: "service" in it and hides_name(permissions, "service", it["service"])
 
 
-async def _prometheus_response(agent: AgentFacade) -> ApiResponse:
-    metrics = agent.metrics
-    hides = await _hidden(agent)
+async def _prometheus_response(caller: Caller) -> ApiResponse:
+    metrics = caller.agent.metrics
+    hides = await _hidden(caller)
     process, _ = await asyncio.gather(asyncio.to_thread(_process_text), metrics.refresh())
     await _before_rendering()
     return ApiResponse(200, (render(metrics, hides) + process).encode(), CONTENT_TYPE)
@@ -109,7 +109,7 @@ def _process_text() -> str:
 @routes.get(f"{_PATH}/stream", SuccessResponse(MetricsObject), _AGENT_READ)
 async def stream_metrics(request: ApiRequest) -> ApiResponse:
     """Send the metrics of each interval as one line when it ends, until the client disconnects."""
-    intervals = _intervals(request.agent.metrics, await _hidden(request.agent))
+    intervals = _intervals(request.agent.metrics, await _hidden(request.caller))
     return ApiResponse(200, content_type=JSON_TYPE, stream=intervals, is_feed=True)
 
 

@@ -49,7 +49,7 @@ async def validate_right_agent(request: ApiRequest, kind: Literal["service", "ch
         deregistered[key] = time.monotonic()
         return
     is_repeated = time.monotonic() < deregistered.get(key, -math.inf) + REPEAT_S
-    if is_repeated or not wanted or agent.is_in_outage():
+    if is_repeated or not wanted or agent.sync.is_in_outage():
         return
     query = FindHolder(asked_at=agent.node_name, id=wanted, is_check=kind == "check")
     with suppress(Unavailable, TimeoutError):

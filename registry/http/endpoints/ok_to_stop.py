@@ -49,29 +49,29 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     node = _NODE.of(request)
     validate_datacenter(request)
-    members = agent.membership.members() if agent.is_home else []
+    members = agent.membership.members() if request.caller.is_home else []
     names = {node.lower(), *(each.name.lower() for each in members if _is_named(each, node))}
     # The findings and the trial are slow, so they come before the time-sensitive report.
-    findings = await read_findings(agent)
+    findings = await read_findings(request.caller)
     # A dead server cannot be tried, and may stop.
     is_silent = any(it.check == SERVERS and it.node.lower() in names for it in findings)
     is_client = any(_is_named(each, node) and not server_of(each) for each in members)
-    trial = Trial() if is_silent or is_client else await ask_for_trial(agent, node)
+    trial = Trial() if is_silent or is_client else await ask_for_trial(request.caller, node)
     if trial.has_passed or trial.objection:  # the running server may lack a new plugin
         findings = [it for it in findings if it.check != RESTART or it.node.lower() not in names]
     try:
-        report = await agent.backend.ask(AutopilotCall(with_readiness=True))
+        report = await request.caller.ask(AutopilotCall(with_readiness=True))
     except NoPath:
         raise
     except Unavailable as error:
         verdict = Verdict(False, (f"The cluster accepts no writes now: {error}",))
         try:
-            (await agent.permissions()).validate("operator", "", "read")
+            (await request.caller.permissions()).validate("operator", "", "read")
         except Unavailable:
             members = []  # show no names, because no server can check the token
     else:
         if (found := _verdict(report, findings, members, node)) is None:
-            raise (_UNKNOWN if agent.is_home else _UNKNOWN_THERE).error(node)
+            raise (_UNKNOWN if request.caller.is_home else _UNKNOWN_THERE).error(node)
         verdict = found
     if trial.objection:
         verdict = Verdict(False, (trial.objection, *verdict.reasons), verdict.warnings)

@@ -73,9 +73,9 @@ class FreezeObject(TypedDict):
 @routes.get("/v1/operator/raft/configuration", *READ, SuccessResponse(RaftConfigurationObject))
 async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     """List the servers that take part in consensus."""
-    facts = await request.agent.backend.ask(FactsCall())
+    facts = await request.caller.ask(FactsCall())
     # Check the token here. `FactsCall` never denies access, it only omits the configuration.
-    (await request.agent.permissions()).validate("operator", "", "read")
+    (await request.caller.permissions()).validate("operator", "", "read")
     # Consul shows 0 for the configuration with which a cluster starts; here that is entry 1.
     index = facts.configuration_index
     return {"Servers": facts.configuration, "Index": index if index > 1 else 0}
@@ -90,12 +90,12 @@ async def remove_peer(request: ApiRequest) -> None:
     if not given.is_in(request):
         choice = "either ?id with the server's ID or ?address with IP:port of peer to remove"
         raise HttpError(400, f"Bad request: Must specify {choice}")
-    facts = await request.agent.backend.ask(FactsCall())
+    facts = await request.caller.ask(FactsCall())
     found = [server for server in facts.configuration if server[field] == given.of(request)]
     if not found:
         async with denial_first(request, "operator", "", "write"):
             raise _NO_PEER[given].error(given.of(request))
-    await request.agent.backend.ask(RemoveCall(server_id=found[0]["ID"]))
+    await request.caller.ask(RemoveCall(server_id=found[0]["ID"]))
 
 
 @routes.post(
@@ -108,20 +108,21 @@ async def remove_peer(request: ApiRequest) -> None:
 )
 async def transfer_leader(request: ApiRequest) -> TransferObject:
     """Transfer leadership to another server."""
-    await request.agent.backend.ask(TransferCall(server_id=_NEW_LEADER.of(request)))
+    await request.caller.ask(TransferCall(server_id=_NEW_LEADER.of(request)))
     return {"Success": True}  # the old leader has stepped down by now
 
 
 @routes.get("/v1/operator/log", *READ)
 async def log_status(request: ApiRequest) -> LogStatusObject:
     """Return the log engine and its state as one server sees it, also without a leader."""
+    agent = request.agent
     # A server that is not serving can verify only the recovery token.
-    is_recovery = request.agent.tokens.is_recovery(request.token) and not DATACENTER.is_in(request)
-    if is_recovery and (own := request.agent.own_log_status()):
+    is_recovery = agent.acl.tokens.is_recovery(request.token) and not DATACENTER.is_in(request)
+    if is_recovery and (own := agent.replica.log_status()):
         return log_object(own)
-    facts = await request.agent.backend.ask(FactsCall())
+    facts = await request.caller.ask(FactsCall())
     if facts.log.serving:  # if not serving, `FactsCall` has returned only public facts
-        (await request.agent.permissions()).validate("operator", "", "read")
+        (await request.caller.permissions()).validate("operator", "", "read")
     return log_object(facts.log)
 
 
@@ -137,7 +138,7 @@ async def migrate(request: ApiRequest) -> MigrationObject:
     """Move the replicated log to another engine. A repeated request changes nothing."""
     to = _TO.of(request)
     try:
-        report = await request.agent.backend.ask(MigrateCall(to=to))
+        report = await request.caller.ask(MigrateCall(to=to))
     except NotFound as error:
         reason = "a server's version has no log engines, so upgrade all servers first"
         raise HttpError(400, f"cannot migrate to {to}: {reason}") from error
@@ -169,7 +170,7 @@ async def set_freeze(request: ApiRequest) -> FreezeObject:
     if (stage := _STAGE.of(request)) not in get_args(Stage):
         raise _NO_STAGE.error()
     command = SetFreeze(stage=stage, cas_index=_CAS.of(request))
-    return _freeze(accepted(await request.agent.write(command)))
+    return _freeze(accepted(await request.caller.write(command)))
 
 
 def _freeze(freeze: Freeze) -> FreezeObject:
@@ -189,7 +190,7 @@ async def usage(request: ApiRequest) -> ReadResponse[UsageResponseObject]:
     query = CountUsage(is_whole=True)
     meta = await ask(request, query)
     body: UsageResponseObject = {
-        "Usage": {request.agent.datacenter: _usage(meta.value)},
+        "Usage": {request.caller.datacenter: _usage(meta.value)},
         "LastContact": meta.last_contact_ms * MILLISECOND,
         "KnownLeader": meta.known_leader,
     }

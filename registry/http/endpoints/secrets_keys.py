@@ -23,7 +23,7 @@ _UNDECRYPTABLE = ErrorResponse(500, 'cannot decrypt "…": …')
 async def secrets_keys(request: ApiRequest) -> SecretsKeysObject:
     """List the keys that the stored secrets need, and make each server try them."""
     validate_datacenter(request)
-    report = await request.agent.backend.ask(KeyReportCall())
+    report = await request.caller.ask(KeyReportCall())
     return SecretsKeysObject(
         list(map(NeededKeyObject.of, report.needed)), list(map(ServerKeysObject.of, report.servers))
     )

@@ -30,4 +30,4 @@ async def findings(request: ApiRequest) -> list[FindingObject]:
     may not see are summed up in one finding.
     """
     validate_datacenter(request)
-    return list(map(FindingObject.of, await read_findings(request.agent)))
+    return list(map(FindingObject.of, await read_findings(request.caller)))

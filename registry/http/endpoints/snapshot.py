@@ -81,7 +81,7 @@ _BUFFER_BYTES = 1 << 20
 @routes.get("/v1/snapshot", DATACENTER, STALE, SAVED)
 async def save(request: ApiRequest) -> ApiResponse:
     """Return a snapshot of the replicated state."""
-    return file_response(*await save_archive(request.agent.backend))
+    return file_response(*await save_archive(request.caller))
 
 
 def file_response(parts: AsyncIterator[bytes], index: int) -> ApiResponse:
@@ -101,9 +101,9 @@ async def restore(request: ApiRequest) -> ApiResponse:
     if _STALE.of(request):
         raise _STALE_RESTORE.error()
     # The leader checks the token too. Checking here keeps strangers from filling this agent's disk.
-    (await request.agent.permissions()).validate("acl", "", "write")
+    (await request.caller.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
-    convert = consul_import(request.agent.plugins).converter_of(request.agent)
+    convert = consul_import(request.agent.plugins).converter_of(request.caller)
     archive = spool()
     content = Content()
     try:
@@ -120,7 +120,7 @@ async def restore(request: ApiRequest) -> ApiResponse:
         await close_in_thread(archive)
     try:
         needed = [] if _WITHOUT_KEYS.of(request) else content.keys.needed
-        if gap := await keys_error(request.agent.backend, needed):
+        if gap := await keys_error(request.caller, needed):
             raise _NO_KEY.error(f"{gap}. {_KEY_REMEDY}")
         if not _WITHOUT_SPACE.of(request) and (lack := await _space_error(request, state)):
             raise _NO_SPACE.error(f"{lack}. {_SPACE_REMEDY}")
@@ -135,13 +135,13 @@ async def _space_error(request: ApiRequest, state: IO[bytes]) -> str:
     state_bytes = state.seek(0, io.SEEK_END)
     state.seek(0)
     try:
-        return "; ".join(await request.agent.backend.ask(RestoreSpaceCall(state_bytes)))
+        return "; ".join(await request.caller.ask(RestoreSpaceCall(state_bytes)))
     except ServerTooOld:
         return ""
 
 
 async def _write_step(request: ApiRequest, command: Command[T]) -> T | Refused:
-    return await request.agent.write(replace(command, origin=origin_of(request, "")))
+    return await request.caller.write(replace(command, origin=origin_of(request, "")))
 
 
 async def _receive(request: ApiRequest, file: IO[bytes]) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from registry.calls.cluster import FactsCall, ReadyCall
 from registry.errors import Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
@@ -14,13 +16,13 @@ routes = Routes()
 @routes.get("/v1/status/leader", *READ)
 async def leader(request: ApiRequest) -> str:
     """Return the address of the leader, or an empty text."""
-    return (await request.agent.backend.acting_as("").ask(FactsCall())).leader_address
+    return (await replace(request.caller, token="").ask(FactsCall())).leader_address
 
 
 @routes.get("/v1/status/peers", *READ)
 async def peers(request: ApiRequest) -> list[str]:
     """List the addresses of the servers that take part in consensus."""
-    return (await request.agent.backend.acting_as("").ask(FactsCall())).peer_addresses
+    return (await replace(request.caller, token="").ask(FactsCall())).peer_addresses
 
 
 @routes.get(
@@ -36,7 +38,7 @@ async def ready(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     call = ReadyCall(server_id=agent.node_id if agent.config.server else "")
     try:
-        problem = await agent.backend.acting_as("").ask(call)
+        problem = await replace(request.caller, token="").ask(call)
     except Unavailable:  # hide the error: it may name hosts, and the caller has no token
         problem = "cannot reach a leader"
     if problem:

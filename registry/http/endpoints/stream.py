@@ -178,7 +178,6 @@ class _Follower:
         self, request: ApiRequest, topics: list[FollowedTopic | FollowedFeed], seen: Changed
     ) -> None:
         self._request = request
-        self._agent = request.agent
         self._shared = request.shared
         self._options = msgspec.structs.replace(request.options, takes_pages=True)
         #: Streams share a read only if they have the same read options and token.

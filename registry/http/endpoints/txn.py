@@ -275,7 +275,7 @@ def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
     replace = msgspec.structs.replace
     if isinstance(operation, NodeOperation):
         node = operation.node
-        datacenter = node.datacenter or request.agent.datacenter
+        datacenter = node.datacenter or request.caller.datacenter
         return replace(operation, node=replace(node, datacenter=datacenter))
     if not isinstance(operation, KvOperation):
         return operation

@@ -59,8 +59,8 @@ async def fetch_or_cached(
     agent = request.agent
     if not request.is_cached:
         return await fetch(), []
-    if request.home is not None and request.home.datacenter != agent.datacenter:
+    if not request.caller.is_home:
         return await fetch(), cache_headers(None)
     limits = parse_cache_control(CACHE_CONTROL.of(request))
-    value, age_s = await agent.results.get(key, fetch, limits, is_reserved=True)
+    value, age_s = await agent.servers.results.get(key, fetch, limits, is_reserved=True)
     return value, cache_headers(age_s)

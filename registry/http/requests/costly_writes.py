@@ -47,8 +47,8 @@ async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaita
     If it raises `WaitedTooLong`, the write was not started.
     """
     size = min(len(body), _FIRST_BYTES * min(1 + (len(body) >> 16), 6))
-    is_remote = request.agent.datacenter != (request.home or request.agent).datacenter
-    return await _in_turn(request, _RemoteWrites if is_remote else _LongWrites, size, work)
+    slots = _LongWrites if request.caller.is_home else _RemoteWrites
+    return await _in_turn(request, slots, size, work)
 
 
 async def change_local(
@@ -62,24 +62,24 @@ async def change_local(
 
     async def work() -> bool:
         await change()
-        if agent.is_in_outage():
+        if agent.sync.is_in_outage():
             return False  # free the slot first, so that the next change need not wait for servers
         try:
-            await agent.sync_local(*checks)
+            await agent.sync.flush(*checks)
         except asyncio.CancelledError:
             with suppress(TimeoutError):
-                await asyncio.wait_for(agent.sync_local(), _LATE_SYNC_S)
-                if not agent.is_in_outage():
+                await asyncio.wait_for(agent.sync.flush(), _LATE_SYNC_S)
+                if not agent.sync.is_in_outage():
                     agent.part(_LocalChanges).queue.shed()
             raise
         return True
 
     if not await _in_turn(request, _LocalChanges, 1, work):
-        await agent.sync_local(*checks)
+        await agent.sync.flush(*checks)
 
 
 def _in_turn(
     request: ApiRequest, slots: type[Slots], size: int, work: Callable[[], Awaitable[T]]
 ) -> Awaitable[T]:
-    kind = request.pattern, request.agent.token
+    kind = request.pattern, request.token
     return request.agent.part(slots).run(current_caller.get(), kind, size, work)

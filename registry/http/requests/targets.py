@@ -1,7 +1,7 @@
 """The target of a request: its datacenter, its read options and `?cached`.
 
 The pipeline resolves the target from the parameters that the operation declares, before the handler
-runs. The handler only gets the agent of that datacenter, so it cannot use another by mistake.
+runs. The handler only gets the caller in that datacenter, so it cannot use another by mistake.
 
 Errors come in this order: namespaces, consistency, blocking, the handler's own parameters and
 body. An unknown datacenter fails last, with the first read or write.
@@ -14,13 +14,12 @@ import math
 import random
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager
-from typing import Any, NoReturn, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from registry.agent.extensions import agent_hook
 from registry.config.definition_rules import fits_dns
-from registry.errors import NoPath
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import Operation, Parameter
 from registry.http.requests.caching import parse_cache_control
@@ -97,10 +96,9 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
         request = in_datacenter(request, DATACENTER.of(request))
     elif KNOWN_DATACENTER in declared:
         there = in_datacenter(request, KNOWN_DATACENTER.of(request))
-        request = request if isinstance(there.agent.backend, _Unreachable) else there
+        request = there if there.caller.has_path else request
     options = parse_options(request, declared)
-    is_known = not isinstance(request.agent.backend, _Unreachable)
-    is_cached = is_known and CACHED in declared and _is_cached(request)
+    is_cached = request.caller.has_path and CACHED in declared and _is_cached(request)
     return replace(request, options=options, is_cached=is_cached)
 
 
@@ -134,38 +132,20 @@ def _validate_no_namespace(request: ApiRequest) -> None:
 # The datacenter
 
 
-class _Unreachable:
-    """The backend for an unknown datacenter: every read and write fails."""
-
-    async def _fail(self, *args: Any, **kwargs: Any) -> NoReturn:
-        raise NoPath
-
-    read = write = ask = _fail
-
-    def acting_as(self, token: str) -> _Unreachable:
-        return self
-
-    def statistics(self) -> dict[str, dict[str, str]]:
-        return {}
-
-
 def in_datacenter(request: ApiRequest, name: str) -> ApiRequest:
-    """Return the request with the agent of another datacenter; "" keeps the current one.
+    """Return the request with its caller in another datacenter; "" keeps the current one.
 
     Names are lower-case; other spellings are unknown.
     """
-    if not name or name == request.agent.datacenter:
+    if not name or name == request.caller.datacenter:
         return request
-    there = home = request.home or request.agent
-    if name != home.datacenter:
-        there = home.elsewhere(name) or home.through(name, _Unreachable())
     options = replace(request.options, datacenter=name)
-    return replace(request, agent=there, home=home, options=options)
+    return replace(request, caller=request.caller.in_datacenter(name), options=options)
 
 
 def validate_datacenter(request: ApiRequest) -> None:
     """Raise `HttpError` 500 for an unknown datacenter now, not with the first read or write."""
-    if isinstance(request.agent.backend, _Unreachable):
+    if not request.caller.has_path:
         raise NO_PATH.error()
 
 
@@ -177,7 +157,7 @@ def parse_options(request: ApiRequest, declared: tuple[Parameter, ...] = READ) -
     mode, max_stale_ns = _consistency(request) if CONSISTENT in declared else ("default", 0)
     wait_ns, index = (WAIT.of(request), INDEX.of(request)) if INDEX in declared else (0, 0)
     return ReadOptions(
-        datacenter=request.agent.datacenter,
+        datacenter=request.caller.datacenter,
         mode=mode,
         max_stale_ms=max_stale_ns // 1_000_000 if max_stale_ns > 0 else None,
         min_index=index or 0,
@@ -223,7 +203,7 @@ async def write(request: ApiRequest, command: Command[T]) -> T:
     """Run a command in the request's datacenter. Raise `HttpError` if it is rejected."""
     if command.origin is None and isinstance(command, AclCommand):
         command = replace(command, origin=origin_of(request, ""))
-    result = await request.agent.write(command)
+    result = await request.caller.write(command)
     if isinstance(result, Refused):
         raise to_error(result)
     return result
@@ -241,7 +221,7 @@ async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[
     texts = []
     for extension in agent.plugins.from_features(agent_hook, agent.config):
         for warnings_of in extension.check_warnings:
-            texts += await warnings_of(agent, defined)
+            texts += await warnings_of(request.caller, defined)
     return [
         ("X-Registry-Warning", text.encode("unicode_escape").decode()[:_WARNING_LENGTH_MAX].strip())
         for text in texts[:_WARNINGS_MAX]
@@ -256,7 +236,7 @@ def write_or_try(request: ApiRequest, command: Command[T]) -> Awaitable[T | None
 
 async def _try(request: ApiRequest, command: Command[T]) -> T | None:
     origin = replace(command.origin or WriteOrigin(), is_dry_run=True)
-    result = await request.agent.write(replace(command, origin=origin))
+    result = await request.caller.write(replace(command, origin=origin))
     return None if result == WOULD_SUCCEED else accepted(result)
 
 
@@ -271,7 +251,7 @@ async def denial_first(
     try:
         yield
     except HttpError:
-        (await request.agent.permissions()).validate(resource, name, access)
+        (await request.caller.permissions()).validate(resource, name, access)
         raise
 
 

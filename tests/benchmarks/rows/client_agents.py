@@ -75,8 +75,9 @@ class _ClientAgent(Subscriber):
     def steps(self) -> list[_Step]:
         """What the agent and its programs do in `_SECONDS`."""
         name = self._member.name
-        own = self._backend.acting_as(MASTER)
-        coordinates = CoordinateSync(own, name, "dc1", Coordinate, 15, 64, lambda: 1)
+        coordinates = CoordinateSync(
+            self._backend, lambda: MASTER, name, "dc1", Coordinate, 15, 64, lambda: 1
+        )
         return [
             coordinates.send,
             partial(self._read, NodeServices(node=name), MASTER),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import dns.name
@@ -48,12 +49,12 @@ _LOOKUPS = queries.registry_agent.function(AgentConfig()).lookups
 
 
 @dataclass(slots=True)
-class _Agent:
-    """The part of an `AgentFacade` that lookups without failover use."""
+class _Caller:
+    """The part of a `Caller` that lookups without failover use."""
 
     replica: Replica
     datacenter: str
-    node_name: str = "n1"
+    agent = SimpleNamespace(node_name="n1")
     token: str = ""
     views: None = None  # reads in the default mode use none
 
@@ -61,10 +62,10 @@ class _Agent:
         return ReadResult(index=1, value=self.replica.ask(query))
 
 
-def _find(step: Find, agent: Any) -> LookupResult:
+def _find(step: Find, caller: Any) -> LookupResult:
     """Run a lookup without an event loop, because its reads never wait."""
     try:
-        next(_LOOKUPS[step.kind](agent, step.request, ReadOptions()).__await__())
+        next(_LOOKUPS[step.kind](caller, step.request, ReadOptions()).__await__())
     except StopIteration as end:
         found: LookupResult = end.value
         return found
@@ -116,7 +117,7 @@ class DnsCore:
         replica = self.elsewhere.get(step.datacenter, self.replica)
         if isinstance(step, Read):
             return replica.ask(step.query)
-        return _find(step, _Agent(replica, step.datacenter or "dc1"))
+        return _find(step, _Caller(replica, step.datacenter or "dc1"))
 
     def answer(self, name: str, rdtype: str = "A", **more: Any) -> list[str]:
         """Return the answer section, or the error as a list, such as ["NXDOMAIN"]."""

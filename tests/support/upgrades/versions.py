@@ -53,13 +53,13 @@ from registry.state.kv import NextCommand, NextQuery
 @routes.put("/v1/next")
 async def next_command(request: ApiRequest) -> ApiResponse:
     """Set a key."""
-    await request.agent.write(NextCommand(key=b"next"))
+    await request.caller.write(NextCommand(key=b"next"))
     return json_response(True)
 
 @routes.get("/v1/next")
 async def next_query(request: ApiRequest) -> ApiResponse:
     """Return whether the key is set."""
-    found = await request.agent.read(NextQuery(key=b"next"), ReadOptions())
+    found = await request.caller.read(NextQuery(key=b"next"), ReadOptions())
     return json_response(found.value is not None)
 '''
 

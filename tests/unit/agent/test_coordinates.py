@@ -15,7 +15,7 @@ from registry.values.coordinates import Coordinate
 class CountingBackend(InstantBackend):
     writes = 0
 
-    async def write(self, command: Command) -> object:
+    async def write(self, command: Command, token: str = "") -> object:
         self.writes += 1
         return await super().write(command)
 
@@ -23,6 +23,7 @@ class CountingBackend(InstantBackend):
 def sync_of(backend: InstantBackend, places: list[Coordinate], *, size: int = 1) -> CoordinateSync:
     return CoordinateSync(
         backend,
+        token=str,
         node="node1",
         datacenter="dc1",
         own=lambda: places[0],

@@ -15,6 +15,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from registry.agent.caller import Caller
 from registry.agent.self_checks import core, runner, tokens
 from registry.agent.self_checks.settings import differences, shared_settings
 from registry.agent.telemetry import server_gauges
@@ -235,8 +236,8 @@ async def test_another_datacenter_judges_the_rights_of_a_global_dns_token() -> N
             "blind": {"dns": await primary.token(operator="read")},
             "fine": {"dns": await primary.token(service=":read", node=":read")},
         }
-        backend = primary.agent.node._facade.backend
-        server = Mock(machine=InstantBackend().machine, read=backend.read)
+        caller = Caller.of(primary.agent.node._facade, "")
+        server = Mock(machine=InstantBackend().machine, read=caller.read)
         server.reads.admit = lambda _: asyncio.sleep(0)
         server.syncs.tokens_by_node = lambda: of_nodes
         server.authorizer.compile = lambda it: ResolvedToken(permissions_of(it, "deny", "dc2"))

@@ -7,11 +7,13 @@ import io
 import threading
 from unittest.mock import Mock
 
+from registry.agent.caller import Caller
 from registry.agent.snapshot_file import save_archive
 from registry.calls.dumps import DumpCall
 from registry.runtime.background import WORKERS, in_background
 from registry.state.backup.dump import StateDump
 from registry.testing.consensus import InstantBackend
+from registry.testing.serving import make_facade
 from support.timing.waiting import until
 
 
@@ -23,7 +25,7 @@ async def test_the_dump_is_closed_if_the_caller_is_cancelled_before_a_thread_is_
     async with asyncio.TaskGroup() as group:
         for _ in range(WORKERS):
             group.create_task(in_background(lambda _: may_end.wait(20)))
-        saving = group.create_task(save_archive(backend))
+        saving = group.create_task(save_archive(Caller.of(make_facade(backend=backend), "")))
         await until(lambda: opened.called)
         saving.cancel()
         await asyncio.wait([saving])
@@ -36,5 +38,5 @@ async def test_a_file_that_nobody_begins_to_read_is_closed() -> None:
     backend = InstantBackend()
     file = io.BytesIO(b"archive")
     backend.answers[DumpCall] = Mock(return_value=StateDump(1, 1, iter(()), Mock()))
-    await save_archive(backend, lambda *_: file)
+    await save_archive(Caller.of(make_facade(backend=backend), ""), lambda *_: file)
     assert file.closed

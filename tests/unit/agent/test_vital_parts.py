@@ -72,7 +72,7 @@ async def test_a_decoding_error_does_not_stop_a_large_and_sound_server(
     monkeypatch.setattr(damage, "SEARCH_S", -1.0)
     plant(monkeypatch, COMPARISON, msgspec.DecodeError("planted")).set()
     async with agent_in_process() as agent:
-        await until(agent.node._facade.failing_tasks)
+        await until(agent.node._facade.process.failing_tasks)
         assert (await agent.http.put("/v1/kv/a")).json() is True
 
 
@@ -85,7 +85,7 @@ async def test_an_event_that_hits_a_bug_costs_only_that_event() -> None:
         with patch.object(events, "RETURN_S", 0):
             with patch.object(events, "decode_event", side_effect=KeyError("planted")):
                 await agent.http.put("/v1/event/fire/first")
-                await until(agent.node._facade.failing_tasks)
+                await until(agent.node._facade.process.failing_tasks)
             await agent.http.put("/v1/event/fire/second")
         await until(names)
         assert await names() == ["second"]
@@ -96,7 +96,7 @@ async def test_a_bug_in_a_ttl_check_is_named_and_fails_the_check() -> None:
     with patch.object(TtlRunner, "follow", side_effect=KeyError("planted")):
         async with agent_in_process() as agent:
             await agent.http.put("/v1/agent/check/register", json=check)
-            await until(agent.node._facade.failing_tasks)
+            await until(agent.node._facade.process.failing_tasks)
             assert (await agent.http.get("/v1/agent/checks")).json()["c"]["Status"] == "critical"
 
 
@@ -124,4 +124,4 @@ async def test_a_plugin_is_named_while_its_task_keeps_failing(
         findings = await agent.http.get("/v1/operator/findings")
         assert ("plugin mine (" in findings.text) == is_named
         monkeypatch.setattr(supervisor, "RECOVERY_S", 0)  # this also ends the failures
-        await until(lambda: not agent.node._facade.failing_tasks())
+        await until(lambda: not agent.node._facade.process.failing_tasks())

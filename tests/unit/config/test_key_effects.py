@@ -17,6 +17,7 @@ from unittest.mock import create_autospec
 
 import pytest
 
+from registry.agent.caller import Caller
 from registry.agent.gossip.pool_settings import agent_tags
 from registry.agent.process import logs, main
 from registry.agent.process.listening import ListenAddress, open_socket
@@ -117,9 +118,7 @@ async def test_the_request_rate_of_a_client_agent_is_limited() -> None:
     limit.take()
     with pytest.raises(Overloaded):
         limit.take()
-    role.configure(
-        make_facade(config=AgentConfig(limits=LimitsConfig(rpc_rate=0.0, rpc_max_burst=1)))
-    )
+    role.configure(AgentConfig(limits=LimitsConfig(rpc_rate=0.0, rpc_max_burst=1)))
     limit.take()
     with pytest.raises(Overloaded):
         limit.take()
@@ -180,7 +179,7 @@ def test_the_time_limit_of_a_blocking_read(query: dict[str, str], wait_ms: int) 
         return b""
 
     given = Parameters([(name, value.encode()) for name, value in query.items()])
-    request = ApiRequest(facade, "GET", "/v1/kv/a", "", given, {}, no_body)
+    request = ApiRequest(Caller.of(facade, ""), "GET", "/v1/kv/a", "", given, {}, no_body)
     found = parse_options(request).wait_ms
     assert wait_ms <= found <= wait_ms * 17 / 16 + 1
 

@@ -54,7 +54,7 @@ class PagingBackend(InstantBackend):
     pages = False
     given = 0
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         if not self.pages:
             return await super().read(query, options)
         whole = msgspec.structs.replace(options, takes_pages=False)

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from registry.agent.caller import Caller
 from registry.agent.result_cache import AgeLimits
 from registry.config.values import AgentConfig
 from registry.http.api import ApiRequest, HttpError
@@ -33,8 +34,10 @@ def request(
     given_headers = {name.replace("_", "-"): value for name, value in headers.items()}
     facade = make_facade(config=config)
     given = parse_query(query)
-    usual = ReadOptions(datacenter=facade.datacenter)
-    return ApiRequest(facade, "GET", path, "", given, given_headers, no_body, options=usual)
+    usual = ReadOptions(datacenter=facade.config.datacenter)
+    return ApiRequest(
+        Caller.of(facade, ""), "GET", path, "", given, given_headers, no_body, options=usual
+    )
 
 
 def read_options(request: ApiRequest) -> ReadOptions:

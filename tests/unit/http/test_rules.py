@@ -374,10 +374,10 @@ async def test_the_front_page_and_the_robots_file(client: httpx.AsyncClient) -> 
 class UnknownDatacenter(InstantBackend):
     """A datacenter that the agent seems to know, but whose reads raise `NoPath`."""
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         raise NoPath
 
-    async def ask(self, call: Call[Any]) -> Any:
+    async def ask(self, call: Call[Any], token: str = "") -> Any:
         raise NoPath
 
 

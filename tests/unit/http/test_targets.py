@@ -21,7 +21,7 @@ routes = Routes()
 @routes.put("/careless", DATACENTER)
 async def careless(request: ApiRequest) -> None:
     """Write without looking at any parameter."""
-    await request.agent.write(KvSet(key=b"k", value=b"v"))
+    await request.caller.write(KvSet(key=b"k", value=b"v"))
 
 
 @routes.get("/frozen")
@@ -35,7 +35,7 @@ async def frozen(request: ApiRequest) -> bool:
 class CountingBackend(InstantBackend):
     writes = 0
 
-    async def write(self, command: Command) -> Any:
+    async def write(self, command: Command, token: str = "") -> Any:
         self.writes += 1
         return await super().write(command)
 

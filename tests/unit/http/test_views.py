@@ -13,6 +13,7 @@ import httpx
 import pytest
 
 from registry.agent import reading
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.views.local import LocalViews
 from registry.agent.views.remote import RemoteView, RemoteViews
@@ -352,7 +353,7 @@ async def test_a_watch_of_the_agent_shares_the_view(scene: Scene) -> None:
 async def test_a_plugin_cannot_change_a_view(scene: Scene) -> None:
     view = await scene.view()
     options = ReadOptions(mode="stale", min_index=1, wait_ms=1)
-    found = await reading.read(scene.agent, view.query, options)
+    found = await reading.read(Caller.of(scene.agent, ""), view.query, options)
     assert (found.value, scene.calls) == (view.result.value, [])
     found.value[0].service.meta.clear()
     assert view.result.value[0].service.meta == {"a": "b"}

@@ -66,14 +66,14 @@ async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
         given = read_fields(body, _BOOTSTRAP_FIELDS, "BootstrapRequest")
     except BodyError as error:
         raise UNDECODABLE.error(error) from None
-    token = await request.agent.backend.ask(AclBootstrapCall(**given))
+    token = await request.caller.ask(AclBootstrapCall(**given))
     return BootstrapTokenObject.of(token_object(token), id=token.secret_id)
 
 
 @routes.get("/v1/acl/replication", DATACENTER)
 async def replication(request: ApiRequest) -> AclReplicationObject:
     """Return the state of the replication from the primary datacenter."""
-    status = await request.agent.backend.ask(AclReplicationCall())
+    status = await request.caller.ask(AclReplicationCall())
     success = time_text(status.last_success_ms)
     error = time_text(status.last_error_ms)
     return AclReplicationObject.of(status, last_success_ms=success, last_error_ms=error)
@@ -82,4 +82,4 @@ async def replication(request: ApiRequest) -> AclReplicationObject:
 @routes.get("/v1/internal/acl/agent-tokens", DATACENTER)
 async def agent_tokens(request: ApiRequest) -> TokensInUse:
     """List the accessors of the tokens that live agents use. It needs `acl:read`."""
-    return await request.agent.backend.ask(AgentTokensCall())
+    return await request.caller.ask(AgentTokensCall())

@@ -98,7 +98,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     def explanation(throttle: Throttle) -> ExplanationObject:
         default = caller.default_policy
         subject = (
-            caller if grant is None else permissions_of(grant, default, request.agent.datacenter)
+            caller if grant is None else permissions_of(grant, default, request.caller.datacenter)
         )
         permissions = Permissions(
             (*subject.rules, *added), subject.default_policy, subject.accessor
@@ -151,7 +151,7 @@ async def suggest(request: ApiRequest) -> SuggestionObject:
     `Complete` is false if a server has an `Error`. This also works for a deleted token.
     """
     accessor = _ACCESSOR.of(request).lower()
-    records = await request.agent.backend.ask(GatherUsageCall(accessor, request.token))
+    records = await request.caller.ask(GatherUsageCall(accessor, request.token))
     used = {
         Permission(*permission) for each in records if each.usage for permission in each.usage.needs
     }

@@ -208,7 +208,7 @@ async def delete_binding_rule(request: ApiRequest) -> bool:
 async def login(request: ApiRequest) -> TokenObject:
     """Exchange a bearer token for an ACL token. This needs no permission."""
     given = await read_body(request, _LOGIN_FIELDS, "ACLLoginParams", BAD_LOGIN)
-    return token_object(await request.agent.backend.ask(LoginCall(**given)))
+    return token_object(await request.caller.ask(LoginCall(**given)))
 
 
 @routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, DENIED)

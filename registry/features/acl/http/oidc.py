@@ -59,7 +59,7 @@ async def list_oidc_methods(request: ApiRequest) -> ReadResponse[list[OidcMethod
 async def oidc_auth_url(request: ApiRequest) -> AuthUrlObject:
     """Start a login, and return the provider's URL to open in a browser."""
     given = await read_body(request, _START_FIELDS, "ACLOIDCAuthURLParams", BAD_LOGIN)
-    return AuthUrlObject(await request.agent.backend.ask(OidcAuthUrlCall(**given)))
+    return AuthUrlObject(await request.caller.ask(OidcAuthUrlCall(**given)))
 
 
 @routes.post(
@@ -76,4 +76,4 @@ async def oidc_callback(request: ApiRequest) -> TokenObject:
     `Issuer` is the parameter `iss` of that redirect; send it if there is one.
     """
     given = await read_body(request, _CALLBACK_FIELDS, "ACLOIDCCallbackParams", BAD_LOGIN)
-    return token_object(await request.agent.backend.ask(OidcCallbackCall(**given)))
+    return token_object(await request.caller.ask(OidcCallbackCall(**given)))

@@ -45,7 +45,7 @@ _RULES: Final = Body(TEXT, media=TEXT_MEDIA, required=False, errors=(_BAD_RULES,
 @routes.post("/v1/acl/rules/translate", _RULES, PLAIN_TEXT, is_namespaced=True, has_secret_ids=True)
 async def translate(request: ApiRequest) -> ApiResponse:
     """Rewrite legacy rules in the syntax of policies."""
-    (await request.agent.permissions()).validate("acl", "", "read")
+    (await request.caller.permissions()).validate("acl", "", "read")
     return await _translation((await request.body(RULES_LENGTH_MAX)).decode("utf-8", "replace"))
 
 
@@ -91,7 +91,7 @@ async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
         requests = STRICT_BODY.read(_REQUESTS, given, "Requests")
     except BodyError as error:
         raise UNDECODABLE.error(error) from None
-    permissions = await request.agent.permissions()
+    permissions = await request.caller.permissions()
     return [AuthorizationObject.of(each, allow=_allows(permissions, each)) for each in requests]
 
 

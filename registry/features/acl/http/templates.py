@@ -47,7 +47,7 @@ def _object(name: str) -> TemplateObject:
 
 
 async def _requested_name(request: ApiRequest) -> str:
-    (await request.agent.permissions()).validate("acl", "", "read")
+    (await request.caller.permissions()).validate("acl", "", "read")
     name: str = _NAME.of(request)
     if name not in TEMPLATES:
         raise _UNKNOWN.error(name)
@@ -57,7 +57,7 @@ async def _requested_name(request: ApiRequest) -> str:
 @routes.get("/v1/acl/templated-policies")
 async def list_templates(request: ApiRequest) -> dict[str, TemplateObject]:
     """List the templates of policies, by name."""
-    (await request.agent.permissions()).validate("acl", "", "read")
+    (await request.caller.permissions()).validate("acl", "", "read")
     return {name: _object(name) for name in TEMPLATES}
 
 

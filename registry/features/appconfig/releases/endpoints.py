@@ -126,7 +126,7 @@ async def _listed(
 async def _body(request: ApiRequest, kind: type[T]) -> T:
     # The servers check permissions. This early check only keeps an unauthorized client from making
     # the agent compress megabytes.
-    validate_any(await request.agent.permissions())
+    validate_any(await request.caller.permissions())
     raw = await request.body(2 * BYTES_MAX)
     return await in_background(lambda _: _decoded(raw, kind))
 

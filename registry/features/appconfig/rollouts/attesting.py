@@ -12,7 +12,7 @@ import logging
 import random
 from typing import Final
 
-from registry.agent.acl.own_backend import OwnBackend
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.local.fresh_results import demand_passes
 from registry.errors import RegistryError, Unavailable
@@ -70,7 +70,7 @@ class Attester:
         while True:
             options = ReadOptions(min_index=index, wait_ms=_WATCH_MS)
             try:
-                result = await self._agent.acting_as("").read(query, options)
+                result = await Caller.of(self._agent, "").read(query, options)
             except RegistryError as error:
                 backoff = _OUTAGE if isinstance(error, Unavailable) else _REFUSAL
                 await asyncio.sleep(backoff.pause_s(failures, self._rng))
@@ -118,14 +118,12 @@ class Attester:
 
     async def _send(self, token: str, service: str, due: list[_Request]) -> bool:
         agent = self._agent
-        backend = self._agent.backend
-        if agent.config.acl.enabled:
-            backend = OwnBackend(backend, agent.tokens).acting_as(token)
+        caller = Caller.of(agent, agent.acl.tokens.for_sync(token))
         for at in range(0, len(due), CONFIRMED_AT_ONCE):
             part = tuple(due[at : at + CONFIRMED_AT_ONCE])
             command = ConfirmChecks(node=agent.node_name, service=service, instances=part)
             try:
-                await backend.write(command)
+                await caller.write(command)
             # Not a warning, because the service's sync already logs the failure.
             except RegistryError as error:
                 logger.debug("cannot confirm checks: service=%s error=%s", service, error)

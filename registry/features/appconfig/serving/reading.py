@@ -106,7 +106,7 @@ async def read_configuration(
     agent = request.agent
     options = request.options
     renderer = agent.part(Renderer)
-    reports = reports and bool(selection.instance) and not form.is_masked and agent.is_home
+    reports = reports and bool(selection.instance) and not form.is_masked and request.caller.is_home
 
     def is_news(reading: Reading) -> bool:
         result = reading.result
@@ -154,7 +154,7 @@ def _narrower(
     request: ApiRequest, selection: Selection, query: ReadSources, served: Served
 ) -> ReadSources | None:
     """Return the query for the release that a rollout gives this instance; None if `query` fits."""
-    if not (selection.instance and served.pinned and request.agent.is_home):
+    if not (selection.instance and served.pinned and request.caller.is_home):
         return None
     node = known_node(request.agent, selection)
     wanted = place_hash(node, selection.instance)

@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.reading import read
 from registry.errors import Overloaded, PermissionDenied, RegistryError, Unavailable
@@ -191,7 +192,7 @@ class Outbox:
         app, profiles, instance, node = selection
         key = (sender := (request.token, app)), instance, node, False
         if key not in self._entries:
-            await request.agent.permissions()  # rejects an unknown token before it takes up space
+            await request.caller.permissions()  # rejects an unknown token before it takes up space
         listed = ",".join(profiles)
         if fetch := self._entries.get((sender, instance, node, True)):
             self._drop(fetch.key)
@@ -292,7 +293,7 @@ class Outbox:
             for entry in entries:
                 del due[entry]
             try:
-                is_done = await self._send(agent.acting_as(token), app, entries)
+                is_done = await self._send(Caller.of(agent, token), app, entries)
                 if not is_done and failures >= _REFUSALS_MAX:
                     self._fail(entries, Unavailable("the servers refuse the report: try again"))
             except Exception as error:  # a client's bad report must not stop the agent
@@ -311,7 +312,7 @@ class Outbox:
             elif self._entries.get(entry.key) is entry:
                 self._drop(entry.key)
 
-    async def _send(self, agent: AgentFacade, app: str, entries: list[_Entry]) -> bool:
+    async def _send(self, caller: Caller, app: str, entries: list[_Entry]) -> bool:
         """Send the entries.
 
         Return False if a write was refused, so that some must be sent again.
@@ -319,18 +320,20 @@ class Outbox:
         needs_check = not all(each.is_news for each in entries)
         batch = [(each, each.take()) for each in entries]
         if needs_check:
-            batch = await self._check(agent, app, batch)
+            batch = await self._check(caller, app, batch)
         async with task_group() as group:
             writes = [
-                group.create_task(self._write(agent, app, batch[at : at + STORED_AT_ONCE]))
+                group.create_task(self._write(caller, app, batch[at : at + STORED_AT_ONCE]))
                 for at in range(0, len(batch), STORED_AT_ONCE)
             ]
         return all(each.result() for each in writes)
 
-    async def _check(self, agent: AgentFacade, app: str, batch: _Batch) -> _Batch:
+    async def _check(self, caller: Caller, app: str, batch: _Batch) -> _Batch:
         """Ask the servers which notices have to be written, and return these with their nodes."""
-        query = CheckReports(app=app, node=agent.node_name, notices=tuple(it for _, it in batch))
-        result = await read(agent, query, ReadOptions())
+        query = CheckReports(
+            app=app, node=caller.agent.node_name, notices=tuple(it for _, it in batch)
+        )
+        result = await read(caller, query, ReadOptions())
         news = []
         for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
             # Do not advance `checked_index` if `take` filled in the node from an earlier check: the
@@ -341,7 +344,7 @@ class Outbox:
             entry.found_node = node
             # Tie the report to this node, so that an instance elsewhere with the same id does not
             # inherit it.
-            if node == agent.node_name:
+            if node == caller.agent.node_name:
                 entry.notice = replace(entry.notice, node=node, is_loopback=False)
             if entry.bucket not in self._indexes:
                 self._has_new_buckets.set()
@@ -354,10 +357,10 @@ class Outbox:
                 entry.answer(outcome)
         return news
 
-    async def _write(self, agent: AgentFacade, app: str, batch: _Batch) -> bool:
+    async def _write(self, caller: Caller, app: str, batch: _Batch) -> bool:
         command = StoreReports.of(app, *[notice for _, notice in batch])
         try:
-            is_stored = await agent.write(command) is None
+            is_stored = await caller.write(command) is None
         except PermissionDenied:  # the next `CheckReports` finds out which reports are denied
             is_stored = False
         for entry, notice in batch:
@@ -378,18 +381,18 @@ class Outbox:
             self._expire()
             self._indexes = {each: self._indexes.get(each, 0) for each in self._buckets}
             async with task_group() as group:
-                following = group.create_task(self._follow(agent.acting_as("")))
+                following = group.create_task(self._follow(Caller.of(agent, "")))
                 await is_set_within(self._has_new_buckets, KEPT_S if self._entries else None)
                 await asyncio.sleep(LINGER_S)
                 following.cancel()
 
-    async def _follow(self, agent: AgentFacade) -> None:
+    async def _follow(self, caller: Caller) -> None:
         query = WatchInstances(buckets=tuple(self._indexes))
         index = 0
         failures = 0
         while query.buckets:
             try:
-                result = await read(agent, query, ReadOptions(min_index=index, wait_ms=_WATCH_MS))
+                result = await read(caller, query, ReadOptions(min_index=index, wait_ms=_WATCH_MS))
             except RegistryError:
                 failures += 1
                 await asyncio.sleep(retry_pause_s(failures, self._rng))

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Literal, cast
 
+from msgspec.structs import replace
+
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.api_objects.base import ApiObject
 from registry.calls.cluster import FactsCall
@@ -63,7 +65,7 @@ async def leader(request: ApiRequest) -> LeaderObject:
     request.declare(subjects.of_paths("/v1/status/leader", "/v1/status/peers"))
     try:
         # Ask without a token. To resolve a token, a follower would wait for the leader it has lost.
-        facts = await request.agent.backend.acting_as("").ask(FactsCall())
+        facts = await replace(request.caller, token="").ask(FactsCall())
     except NoLeader:
         return LeaderObject(OutageObject("no-server", "", None, await _servers(request, None)))
     if facts.leader_address:
@@ -84,7 +86,7 @@ def _cause(log: LogStatus) -> _Cause:
 async def _age_ms(request: ApiRequest) -> int | None:
     nothing = ChangedAfter(index=0, parts=())
     try:
-        found = await request.agent.backend.acting_as("").read(nothing, _ANY_AGE)
+        found = await replace(request.caller, token="").read(nothing, _ANY_AGE)
     except (NoLeader, NotLeader):
         return None
     return None if found.last_contact_ms >= NEVER_MS else found.last_contact_ms
@@ -119,13 +121,12 @@ def _by_address(members: Iterable[Member]) -> dict[str, Member]:
 
 
 async def _permissions_for_members(request: ApiRequest) -> Permissions:
-    agent = request.agent
     blocks = request.subjects
     names = subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes")
     is_blocked = blocks is not None and not blocks.allows(names)
-    if is_blocked or not agent.is_home:
+    if is_blocked or not request.caller.is_home:
         return NO_PERMISSIONS
     try:
-        return await agent.permissions()
+        return await request.caller.permissions()
     except TokenNotFound:  # a client with an unknown token must still learn of the outage
         return NO_PERMISSIONS

@@ -115,7 +115,9 @@ async def start(request: ApiRequest) -> StartObject:
     installed = {plugin["Name"] for plugin in agent.plugins.report()}
     mode = cast("_AccessControl", acl.mode) if acl.enabled else "off"
     key_plugins = sorted(installed & _KEY_PLUGINS)
-    return StartObject(agent.datacenter, mode, key_plugins, __version__, "timeline" in installed)
+    return StartObject(
+        request.caller.datacenter, mode, key_plugins, __version__, "timeline" in installed
+    )
 
 
 @routes.get("/v1/internal/ui/summary", DATACENTER, *CONSISTENCY)
@@ -169,8 +171,10 @@ async def overview(request: ApiRequest) -> OverviewObject:
     """
     request.declare(subjects.of_paths("/v1/agent/self"))
     agent = request.agent
-    pending = agent.pending_restart
-    if pending and not (await agent.permissions()).allows("agent", agent.node_name, "read"):
+    pending = agent.reloads.pending_restart
+    if pending and not (await request.caller.permissions()).allows(
+        "agent", agent.node_name, "read"
+    ):
         pending = ()
     return OverviewObject(pending)
 
@@ -183,7 +187,7 @@ async def absent_nodes(request: ApiRequest) -> list[AbsentNode]:
     servers, but not over gossip. `unknown`: a new leader is still waiting for it to connect.
     """
     request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
-    return await request.agent.backend.ask(AbsentNodesCall())
+    return await request.caller.ask(AbsentNodesCall())
 
 
 @routes.get("/v1/internal/ui/blocked-records", DATACENTER, _SERVICE)
@@ -196,7 +200,7 @@ async def blocked_records(request: ApiRequest) -> list[BlockedRecord]:
     request.declare(
         subjects.of_service(service) if service else subjects.of_paths("/v1/health/state/any")
     )
-    return await request.agent.backend.ask(BlockedRecordsCall(service=service))
+    return await request.caller.ask(BlockedRecordsCall(service=service))
 
 
 @routes.get("/v1/internal/ui/cluster", DATACENTER)
@@ -208,7 +212,7 @@ async def cluster(request: ApiRequest) -> ClusterObject:
     it lacks. `LastContactMs` is how long its response is overdue, -1 if there was none.
     """
     request.declare(subjects.of_paths("/v1/operator/autopilot/state"))
-    report = await request.agent.backend.ask(AutopilotCall())
+    report = await request.caller.ask(AutopilotCall())
     leader = next((server.id for server in report.servers if server.leader), "")
     builds = {
         member.tags.get("id"): member.tags.get("build", "")
@@ -227,7 +231,7 @@ async def cluster_history(request: ApiRequest) -> list[SampleObject]:
     and the state of autopilot.
     """
     request.declare(subjects.of_paths("/v1/agent/metrics", "/v1/operator/autopilot/state"))
-    samples = await request.agent.backend.ask(ReplicationHistoryCall())
+    samples = await request.caller.ask(ReplicationHistoryCall())
     return [SampleObject(each.age_ms, each.commit_index, each.lag_entries) for each in samples]
 
 

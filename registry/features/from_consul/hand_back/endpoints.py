@@ -64,12 +64,12 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
     stops = _STOP.of(request)
     if agent.config.server and not _VERSION.of(request):
         raise _NO_VERSION.error()
-    await agent.part(HandBack).write(agent, version)
+    await agent.part(HandBack).write(request.caller, version)
     if not agent.config.server:
-        await agent.sync_local()  # finish pending deregistrations: Consul would lack their tokens
+        await agent.sync.flush()  # finish pending deregistrations: Consul would lack their tokens
     files = await agent.part(HandBack).files(agent)
     if stops:
-        agent.stop_for_successor()
+        agent.process.stop_for_successor()
     return files
 
 
@@ -88,7 +88,7 @@ async def withdraw_consul_files(request: ApiRequest) -> None:
 
 async def _agent_of(request: ApiRequest) -> AgentFacade:
     agent = request.agent
-    (await agent.permissions()).validate("operator", "", "write")
+    (await request.caller.permissions()).validate("operator", "", "write")
     if agent.config.dev_mode or not agent.config.data_dir:
         raise _NO_DIRECTORY.error()
     return agent

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.local.check_states import REPORT_S_MAX
 from registry.agent.local.persistence import stored_services
@@ -72,15 +73,16 @@ class HandBack:
         #: None until all of Consul's files for this agent are written.
         self.handover: Handover | None = None
 
-    async def write(self, agent: AgentFacade, version: Version) -> None:
+    async def write(self, caller: Caller, version: Version) -> None:
         """Write all files. Raises `CommandRefused` on a server that may still take writes."""
+        agent = caller.agent
         data_dir = Path(agent.config.data_dir)
         machine = _machine(agent)
         async with self._lock:
             if machine is None:
                 await self._write_local(agent, Handover(version))
                 return
-            servers = (await agent.backend.ask(FactsCall())).configuration
+            servers = (await caller.ask(FactsCall())).configuration
             if (freeze := freeze_of(machine.reader)).stage != "handed-over":
                 text = "this server has not handed over; use `registry to-consul run`"
                 raise CommandRefused(text, "conflict")
@@ -183,7 +185,7 @@ async def is_outdated(agent: AgentFacade) -> bool:
 
 
 def _machine(agent: AgentFacade) -> StateMachine | None:
-    return None if agent.cache_validator is None else agent.cache_validator.machine
+    return None if agent.replica.cache_validator is None else agent.replica.cache_validator.machine
 
 
 def _registrations(agent: AgentFacade, records: Records, version: Version) -> Iterator[File]:

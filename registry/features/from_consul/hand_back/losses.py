@@ -88,10 +88,10 @@ class Examiner:
 
 
 def _examine(agent: AgentFacade, records: Records) -> tuple[str, list[Finding]]:
-    loaded, sources, _, _ = examine_flags(agent.flags, agent.plugins)
+    loaded, sources, _, _ = examine_flags(agent.process.flags, agent.plugins)
     try:
         consul = InstalledConsul(Path(agent.config.data_dir))
-        findings = list(consul.findings(agent.node_name, agent.flags, sources))
+        findings = list(consul.findings(agent.node_name, agent.process.flags, sources))
     except (StorageError, OSError) as error:
         text = f"On {agent.node_name}, the configuration cannot be validated: {error}."
         return "", [Finding("blocker", "program", text, "")]
@@ -136,7 +136,7 @@ def _of_configuration(
             yield "watch-handlers", watch.plugin_handler
     for source in sources:
         path = Path(source.name)
-        is_read = path.suffix in (".json", ".hcl") or agent.flags.config_format
+        is_read = path.suffix in (".json", ".hcl") or agent.process.flags.config_format
         if path.is_file() and not is_read and not is_for_plugins(source):
             yield "config-files", source.name
 
@@ -179,6 +179,6 @@ def _lost_tokens(agent: AgentFacade, version: Version) -> Iterator[str]:
         "dns": (1, 17),
     }
     is_stored = agent.config.acl.enable_token_persistence
-    for kind in agent.tokens.replaced_kinds():
+    for kind in agent.acl.tokens.replaced_kinds():
         if kind != "plugins" and (not is_stored or version < stored_since.get(kind, ())):
             yield kind

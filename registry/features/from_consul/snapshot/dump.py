@@ -8,8 +8,8 @@ from collections.abc import Coroutine, Iterable
 from itertools import takewhile
 from typing import IO, Any
 
+from registry.agent.caller import Caller
 from registry.agent.consul_import import SnapshotRefused
-from registry.agent.facade import AgentFacade
 from registry.agent.snapshot_file import STATE_BYTES_MAX, ConvertState, spool
 from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt
@@ -69,7 +69,7 @@ def convert(
     return dump, report
 
 
-def converter_of(agent: AgentFacade) -> ConvertState:
+def converter_of(caller: Caller) -> ConvertState:
     """Return a function that converts Consul snapshots for the agent's cluster.
 
     Call that function in a thread, because it waits for the event loop.
@@ -83,11 +83,11 @@ def converter_of(agent: AgentFacade) -> ConvertState:
         # Wait with a timeout, because an event loop that is stopping may never start the work.
         return asyncio.run_coroutine_threadsafe(work, loop).result(DumpCall.takes_s)
 
-    login_types = agent.plugins.login_types()
-    destination = Destination(agent.datacenter, lambda: login_types, wait)
+    login_types = caller.agent.plugins.login_types()
+    destination = Destination(caller.datacenter, lambda: login_types, wait)
 
     def convert_for_agent(state: IO[bytes], meta: dict[str, Any], throttle: Throttle) -> IO[bytes]:
-        kept = _authority_rows(wait(agent.backend.ask(DumpCall())), throttle)
+        kept = _authority_rows(wait(caller.ask(DumpCall())), throttle)
         dump, report = convert(state, meta, destination, throttle, kept)
         if refusal := report.refusal():
             dump.close()

@@ -35,7 +35,7 @@ async def save_for_consul(request: ApiRequest) -> ApiResponse:
     except ValueError as error:
         raise _BAD_VERSION.error(error) from error
     # Urgent, because during a switch to Consul all writes are paused until this is done.
-    saved = await save_archive(request.agent.backend, partial(_write, target), is_urgent=True)
+    saved = await save_archive(request.caller, partial(_write, target), is_urgent=True)
     return file_response(*saved)
 
 

@@ -219,7 +219,7 @@ async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     """
     keys = _keys(request)
     to = _TARGET.of(request) or PRESENT
-    permissions = await request.agent.permissions()
+    permissions = await request.caller.permissions()
     # Write on a tree implies read, so ACLs hide no key from the plan.
     permissions.validate("key", keys["key"], "write-tree" if keys["is_prefix"] else "write")
     reason = ": ".join(filter(None, (f"rollback to {_point_text(to)}", REASON.of(request))))

@@ -60,7 +60,7 @@ async def write_plan(request: ApiRequest, plan: Plan, origin: WriteOrigin) -> No
     if not plan.changes:
         return
     command = RestoreKeys(operations=tuple(map(_operation, plan.changes)), origin=origin)
-    if (result := await request.agent.write(command)) != WOULD_SUCCEED:
+    if (result := await request.caller.write(command)) != WOULD_SUCCEED:
         outcome = accepted(result)
         if outcome.errors:
             raise OVERTAKEN.error(outcome.errors[0].what)

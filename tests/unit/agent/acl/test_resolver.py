@@ -48,7 +48,7 @@ class Cluster:
         )
         self.resolver.grant_changes.subscribe(lambda token: self.stored.pop(token, None))
 
-    async def read(self, query: ResolveToken, options: ReadOptions) -> ReadResult:
+    async def read(self, query: ResolveToken, options: ReadOptions, token: str = "") -> ReadResult:
         await self.answers.wait()
         if self.error is not None:
             raise self.error

@@ -45,7 +45,7 @@ class Catalog(InstantBackend):
         self.refuse: str = ""
         self.too_new: str = ""
 
-    async def write(self, command: Command) -> Any:
+    async def write(self, command: Command, token: str = "") -> Any:
         self.tries += 1
         if self.down:
             raise NoLeader
@@ -56,7 +56,7 @@ class Catalog(InstantBackend):
         self.writes.append(command)
         return await super().write(command)
 
-    async def read(self, query: Any, options: ReadOptions) -> Any:
+    async def read(self, query: Any, options: ReadOptions, token: str = "") -> Any:
         if self.down:
             self.tries += 1
             raise NoLeader
@@ -168,7 +168,7 @@ async def test_a_heartbeat_does_not_wait_for_servers_that_are_away(
     local.update_ttl("c", "passing", "")
     with monkeypatch.context() as outage:
         outage.setattr("registry.agent.local.anti_entropy.FLUSH_S_MIN", 0)
-        outage.setattr(catalog, "write", lambda command: asyncio.Event().wait())
+        outage.setattr(catalog, "write", lambda command, token: asyncio.Event().wait())
         await sync.flush(check)
     await sync.flush()
     assert (await catalog.checks())["c"].status == "passing"
@@ -451,7 +451,7 @@ async def test_callers_that_wait_together_share_one_failure(
 ) -> None:
     held = []
 
-    async def hold(command: Command) -> None:
+    async def hold(command: Command, token: str) -> None:
         held.append(command)
         await asyncio.sleep(0)  # the other callers arrive
         raise NoLeader
@@ -523,7 +523,7 @@ async def test_a_change_during_a_write_is_written_next(
     await local.add_check(ttl("c"))
     plain = catalog.write
 
-    async def write(command: Command) -> Any:
+    async def write(command: Command, token: str) -> Any:
         if local.checks["c"].status == "critical":
             local.update_ttl("c", "passing", "meanwhile")
         return await plain(command)
@@ -609,7 +609,7 @@ async def test_no_change_waits_in_a_known_outage(
     catalog.down = True
     await sync.flush()
     monkeypatch.setattr("registry.agent.local.anti_entropy.FLUSH_S_MIN", 0)
-    monkeypatch.setattr(catalog, "write", lambda command: asyncio.Event().wait())
+    monkeypatch.setattr(catalog, "write", lambda command, token: asyncio.Event().wait())
     await asyncio.wait_for(sync.flush(), 10)
     assert local.unsynced_checks
 
@@ -681,7 +681,7 @@ async def test_a_flush_does_not_wait_for_later_changes(
     await local.add_service(service("web"))
     plain = catalog.write
 
-    async def write(command: Command) -> Any:
+    async def write(command: Command, token: str) -> Any:
         await asyncio.sleep(0)  # the other callers arrive
         await local.add_service(service("later"))
         return await plain(command)
@@ -719,7 +719,7 @@ async def test_no_write_is_in_flight_after_a_stop(
     answer = asyncio.Event()
     write = catalog.write
 
-    async def slow_write(command: Command) -> Any:
+    async def slow_write(command: Command, token: str) -> Any:
         sent.set()
         await answer.wait()
         return await write(command)

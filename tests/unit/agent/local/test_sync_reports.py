@@ -26,7 +26,7 @@ async def test_only_a_large_fleet_spreads_its_syncs(
     async def sleep(pause_s: float) -> None:
         waits_s[-1] += pause_s
 
-    async def ask(call: object) -> Epoch:
+    async def ask(call: object, token: str) -> Epoch:
         return Epoch("new leader", 1)
 
     monkeypatch.setattr(

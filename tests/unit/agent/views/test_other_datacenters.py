@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from registry.agent import reading
+from registry.agent.caller import Caller
 from registry.agent.result_cache import ResultCache
 from registry.errors import NoLeader
 from registry.state.base import ReadOptions
@@ -23,15 +24,15 @@ WEB = ServiceHealth(name="web")
 async def test_only_a_cached_read_outlasts_the_datacenter(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = [0.0]
     backend = InstantBackend()
-    home = make_facade()
-    home.results = ResultCache(lambda: now_s[0])
+    datacenters = Mock(path={"dc2": backend}.get)
+    home = make_facade(datacenters=datacenters, results=ResultCache(lambda: now_s[0]))
     await backend.write(Register(node="far", address="10.0.0.1", service=Service(name="web")))
     cached = partial(reading.read, is_cached=True)
-    first = await cached(home.through("dc2", backend), WEB, ReadOptions())
+    first = await cached(Caller.of(home, "").in_datacenter("dc2"), WEB, ReadOptions())
     assert len(first.value) == 1
 
     monkeypatch.setattr(backend, "read", AsyncMock(side_effect=NoLeader))
-    away = home.through("dc2", backend)
+    away = Caller.of(home, "").in_datacenter("dc2")
     now_s[0] = 30
     for options in (ReadOptions(), ReadOptions(min_index=first.index, wait_ms=1)):
         last = await cached(away, WEB, options)

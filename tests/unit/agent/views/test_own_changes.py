@@ -126,7 +126,7 @@ def test_a_change_is_forgotten_when_it_has_spread(monkeypatch: pytest.MonkeyPatc
 
 
 def view_after_a_change(leader: AsyncMock, age_ms: int = 0) -> View:
-    views = Views(Mock(acting_as=lambda token: Mock(read=leader)))
+    views = Views(Mock(read=leader))
     views.note_own_change("web")
     return View(views, WEB, "", ReadResult(index=1, value=[], last_contact_ms=age_ms))
 

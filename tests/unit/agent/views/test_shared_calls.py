@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
+from registry.agent.caller import Caller
 from registry.agent.reading import read
 from registry.features.appconfig.serving.query import ReadSources
 from registry.state.base import Query, ReadOptions, ReadResult
@@ -14,15 +16,15 @@ from registry.testing.serving import make_facade
 class Counting(InstantBackend):
     reads = 0
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         self.reads += 1
         return await super().read(query, options)
 
 
 async def test_each_datacenter_gets_one_call() -> None:
     backends = {name: Counting() for name in ("dc1", "dc2", "dc3")}
-    home = make_facade(backend=backends["dc1"])
-    of_requests = [home.through(*each) for each in backends.items() for _ in range(5)]
+    home = make_facade(backend=backends["dc1"], datacenters=Mock(path=backends.get))
+    of_requests = [Caller.of(home, "").in_datacenter(name) for name in backends for _ in range(5)]
     query = ReadSources(app="web")
-    await asyncio.gather(*(read(agent, query, ReadOptions()) for agent in of_requests))
+    await asyncio.gather(*(read(caller, query, ReadOptions()) for caller in of_requests))
     assert [each.reads for each in backends.values()] == [1, 1, 1]

@@ -40,7 +40,7 @@ class Backend(InstantBackend):
     down = False
     reads = 0
 
-    async def read(self, query: Any, options: ReadOptions) -> Any:
+    async def read(self, query: Any, options: ReadOptions, token: str = "") -> Any:
         self.reads += 1
         if self.down:
             raise NoLeader
@@ -623,7 +623,7 @@ async def test_retries_outlast_an_outage_and_a_new_default_token(
     async with running(watches):
         await clock.settle()
         backend.down = True
-        await facade.tokens.set("default", "new")
+        await facade.acl.tokens.set("default", "new")
         recorder.failure = None
         await clock.advance(5)
     assert recorder.data == [[], []]

@@ -31,7 +31,8 @@ async def test_times_show_when_a_key_was_changed(serve: Any) -> None:
 
 
 async def test_the_overview_has_pending_restarts(serve: Any) -> None:
-    server: HttpServer = await serve(backend=InstantBackend(), pending_restart=("ports.http",))
+    server: HttpServer = await serve(backend=InstantBackend())
+    server.agent.reloads.pending_restart = ("ports.http",)
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         found = (await client.get("/v1/internal/ui/overview")).json()
     assert found == {"WaitsForRestart": ["ports.http"]}

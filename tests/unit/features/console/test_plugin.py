@@ -10,8 +10,8 @@ from starlette.routing import Route
 
 from registry.acl.permissions import Permissions
 from registry.agent.build import AgentParts
+from registry.agent.caller import Caller
 from registry.agent.process.banner import start_banner
-from registry.agent.protocols import Backend
 from registry.features.console.summary_cache import SummaryCache
 from registry.hooks import HttpRoute, hookimpl
 from registry.state.base import Query, ReadOptions
@@ -25,13 +25,13 @@ WEB = Register(node="n1", address="10.0.0.1", service=Service(id="web", name="we
 
 
 @pytest.fixture
-def backends(monkeypatch: pytest.MonkeyPatch) -> list[Backend]:
-    """Receives the backend of each agent that starts. It stands for the calls of other agents."""
-    found: list[Backend] = []
+def callers(monkeypatch: pytest.MonkeyPatch) -> list[Caller]:
+    """Receives a caller of each agent that starts. It stands for the calls of other agents."""
+    found: list[Caller] = []
     core_tasks = AgentParts.core_tasks
 
     def recorded(parts: AgentParts) -> Any:
-        found.append(parts.facade.backend)
+        found.append(Caller.of(parts.facade, ""))
         return core_tasks(parts)
 
     monkeypatch.setattr(AgentParts, "core_tasks", recorded)
@@ -48,7 +48,7 @@ async def test_without_the_console_there_is_no_ui() -> None:
 
 @pytest.mark.parametrize("is_on", [True, False])
 async def test_a_server_answers_the_same_with_and_without_the_caches(
-    is_on: bool, backends: list[Backend], monkeypatch: pytest.MonkeyPatch
+    is_on: bool, callers: list[Caller], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cached: list[Query] = []
     find = SummaryCache.find
@@ -60,9 +60,9 @@ async def test_a_server_answers_the_same_with_and_without_the_caches(
     monkeypatch.setattr(SummaryCache, "find", recorded)
     summaries = SumUpServices()
     async with agent_in_process(config={} if is_on else WITHOUT):
-        (backend,) = backends
-        await backend.write(WEB)
-        rows = (await backend.read(summaries, ReadOptions())).value
+        (caller,) = callers
+        await caller.write(WEB)
+        rows = (await caller.read(summaries, ReadOptions())).value
     assert [row.nodes for row in rows if row.name == "web"] == [["n1"]]
     assert cached == ([summaries] if is_on else [])
 

@@ -18,11 +18,11 @@ SUMMARY = "/v1/internal/ui/summary"
 
 async def test_counts() -> None:
     api = Handlers(make_facade(), overview.routes)
-    await api.facade.write(KvSet(key=b"a", value=b"1"))
+    await api.facade.servers.backend.write(KvSet(key=b"a", value=b"1"))
     service = Service(id="web-1", name="Web")
-    await api.facade.write(Register(node="N1", address="10.0.0.1", service=service))
-    await api.facade.write(KvSet(key=b"b/\xff", value=b"1"))
-    await api.facade.write(KvSet(key=b"a", value=b"2"))
+    await api.facade.servers.backend.write(Register(node="N1", address="10.0.0.1", service=service))
+    await api.facade.servers.backend.write(KvSet(key=b"b/\xff", value=b"1"))
+    await api.facade.servers.backend.write(KvSet(key=b"a", value=b"2"))
     found = await api.json("GET", SUMMARY)
     assert found == {"Nodes": 1, "Services": 1, "Instances": 1, "Keys": 2, "HasMoreKeys": False}
 

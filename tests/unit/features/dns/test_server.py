@@ -285,7 +285,7 @@ class ScriptedBackend(InstantBackend):
         self.options: list[ReadOptions] = []
         self._changed = asyncio.Condition()
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         self.options.append(options)
         async with self._changed:
             self._changed.notify_all()

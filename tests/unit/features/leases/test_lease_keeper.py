@@ -53,7 +53,7 @@ class Leader:
         async with self.commits:
             return self.replica.apply(command)
 
-    async def write(self, command: Command) -> Any:
+    async def write(self, command: Command, token: str = "") -> Any:
         return await self.keeper.renew(Write(command), lambda it: self.propose(it.command))
 
     async def register(self, name: str, count: int = 1, **fields: Any) -> None:

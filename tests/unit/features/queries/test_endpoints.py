@@ -290,7 +290,7 @@ async def test_errors_have_no_consistency_header(api: Handlers) -> None:
 class Lagging(InstantBackend):
     """A follower that last heard from its leader 50 ms ago."""
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         return msgspec.structs.replace(await super().read(query, options), last_contact_ms=50)
 
 

@@ -15,7 +15,7 @@ class RecordingBackend(InstantBackend):
         super().__init__()
         self.origins: list[WriteOrigin | None] = []
 
-    async def write(self, command: Command) -> object:
+    async def write(self, command: Command, token: str = "") -> object:
         self.origins.append(command.origin)
         return await super().write(command)
 

@@ -23,7 +23,9 @@ async def api() -> Handlers:
     """Handlers of the agent "node1". The catalog has its checks `serfHealth` and "c"."""
     api = Handlers(make_facade(), session.routes)
     checks = tuple(Check(check_id=name, status="passing") for name in ("serfHealth", "c"))
-    await api.facade.write(Register(node="node1", address="127.0.0.1", checks=checks))
+    await api.facade.servers.backend.write(
+        Register(node="node1", address="127.0.0.1", checks=checks)
+    )
     return api
 
 

@@ -292,7 +292,7 @@ class LosesLeader(InstantBackend):
 
     has_leader = True
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         if not self.has_leader:
             raise NoLeader
         return await super().read(query, options)
@@ -317,7 +317,7 @@ class CountsReads(InstantBackend):
 
     reads = 0
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         self.reads += isinstance(query, ServiceHealth)
         return await super().read(query, options)
 

@@ -754,9 +754,8 @@ class TestAfterConsul:
             running = group.create_task(reconciler.run())
             await until(lambda: restored.barriers > barriers)
             reconciler.member_changed(pool.put(client_member(client)))
-            await until(lambda: "old" not in restored.nodes())
+            await until(lambda: restored.nodes() == sorted({"a", "c", "d", client}))
             running.cancel()
-        assert restored.nodes() == sorted({"a", "c", "d", client})
         clock[0] += RECONNECT_S
         await reconciler.pass_over_all()
         assert restored.nodes() == ["a", client]
