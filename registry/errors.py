@@ -133,14 +133,6 @@ class HclError(Rejected):
         super().__init__(f"line {line}, column {column}: {reason}")
 
 
-class SessionInvalid(Rejected):
-    """A lock operation named a session that does not exist."""
-
-    def __init__(self, session_id: str) -> None:
-        self.session_id = session_id
-        super().__init__(f'invalid session "{session_id}"')
-
-
 class CommandRefused(Rejected):
     """A write, usually by a plugin, was refused. `kind` says why, such as "conflict"."""
 

@@ -44,8 +44,3 @@ def through(reader: Reader, rows: Iterable[T]) -> Iterable[T]:
     """Iterate over `rows`, with pauses for the event loop if `reader` is throttled."""
     paced: Callable[[Iterable[T]], Iterable[T]] = getattr(reader, "through", iter)
     return paced(rows)
-
-
-def step_of(reader: Reader) -> Callable[[], None]:
-    """Return a function to call often during long work. It pauses if `reader` is throttled."""
-    return reader.throttle.step if isinstance(reader, ThrottledReader) else lambda: None

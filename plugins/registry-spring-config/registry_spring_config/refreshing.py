@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequ
 from contextlib import aclosing, suppress
 from functools import partial
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 import httpx
 
@@ -23,10 +23,7 @@ from registry.errors import InvalidInput, RegistryError
 from registry.hooks import PluginContext
 from registry.plugin_api import InstanceHealth, InstanceReport, task_group
 
-from .settings import REFRESH_META
-
-if TYPE_CHECKING:
-    from .refresh_plugin import Settings
+from .settings import REFRESH_META, RefreshSettings
 
 T = TypeVar("T")
 
@@ -47,7 +44,7 @@ _Outdated = tuple[InstanceReport, tuple[str, str, int, str]]
 
 
 class Refresher:
-    def __init__(self, context: PluginContext[Settings]) -> None:
+    def __init__(self, context: PluginContext[RefreshSettings]) -> None:
         self._context = context
         self._api = context.api
         self._slots = asyncio.Semaphore(ALL_AT_ONCE)

@@ -1,7 +1,8 @@
-"""The settings of the plugin `spring-config`, and what it shares with `spring-refresh`."""
+"""The settings of the plugins `spring-config` and `spring-refresh`."""
 
 from __future__ import annotations
 
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 import msgspec
@@ -19,3 +20,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     keys: dict[str, Key] = {}
     #: The repositories whose `{cipher}` values are served as they are, for clients with the key.
     decrypted_by_clients: tuple[str, ...] = ()
+
+
+class RefreshSettings(msgspec.Struct, frozen=True, kw_only=True):
+    #: The networks, such as "10.1.0.0/16", in which the leader asks instances to refresh.
+    networks: tuple[str, ...]
+
+    def __post_init__(self) -> None:
+        for each in self.networks:
+            ip_network(each)  # raises ValueError
+
+    def covers(self, address: str) -> bool:
+        return any(ip_address(address) in ip_network(each) for each in self.networks)

@@ -31,10 +31,6 @@ def decode_headers(headers: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, st
     return [(name.decode(), value.decode("utf-8", "surrogateescape")) for name, value in headers]
 
 
-def encode_headers(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
-    return [(name.encode(), value.encode("utf-8", "surrogateescape")) for name, value in headers]
-
-
 def headers_of(scope: Scope) -> dict[str, str]:
     """Return the headers of a request by their lower-case names. They are decoded only once."""
     headers: dict[str, str] | None = scope.get("registry.headers")

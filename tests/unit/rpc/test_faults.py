@@ -12,7 +12,7 @@ ERRORS = [
     errors.NoLeader(),
     errors.NotLeader("server-2"),
     errors.NotLeader(None),
-    errors.SessionInvalid("abc"),
+    errors.CommandRefused("no", "conflict"),
     errors.Overloaded("busy"),
     errors.OutcomeUnknown("outcome unknown: leadership was lost"),
     errors.Unreachable("127.0.0.1:1", "refused"),
@@ -61,6 +61,6 @@ def test_fields_that_are_not_plain_data_are_left_out() -> None:
 
 
 def test_an_error_text_with_undecodable_bytes_can_be_sent() -> None:
-    fault = fault_of(errors.SessionInvalid("a\udcff"))
+    fault = fault_of(errors.CommandRefused("a\udcff", "conflict"))
     there = error_of(msgspec.msgpack.decode(msgspec.msgpack.encode(fault), type=Fault))
-    assert str(there) == 'invalid session "a?"'
+    assert str(there) == "a?"
