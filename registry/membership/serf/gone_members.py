@@ -81,6 +81,8 @@ class GoneMembers:
 
     def _erase(self, name: str) -> None:
         """Remove a member from both Serf and SWIM, and tell the listeners."""
+        if name == self._context.name:
+            return  # `force-leave -prune` can name this member while it leaves
         event = self._context.members.erase(name)
         if event is not None:
             self._coordinates.forget(name)

@@ -133,8 +133,10 @@ class GossipNetwork:
                 member.core.advance(self.now_ms)
                 self._carry_out(member)
             else:
-                self.now_ms = until_ms
-                return
+                break
+        self.now_ms = until_ms
+        for member in self.members.values():
+            member.core.swim.assert_invariants()
 
     def _later(self, delay_ms: float, action: Callable[[], None]) -> None:
         heapq.heappush(self._queue, (self.now_ms + delay_ms, next(self._ties), action))

@@ -255,11 +255,14 @@ class SwimPool:
     def run(self, duration_ms: float, until: Callable[[], bool] | None = None) -> bool:
         """Advance the time. Return True as soon as `until` is true; it is checked every 100 ms."""
         end_ms = self.now_ms + duration_ms
-        while self.now_ms < end_ms:
+        is_reached = False
+        while self.now_ms < end_ms and not is_reached:
             self._run_to(min(end_ms, self.now_ms + 100 if until else end_ms))
-            if until is not None and until():
-                return True
-        return False
+            is_reached = until is not None and until()
+        # Only a few nodes, because checking all of them takes quadratic time in a large pool.
+        for node in self.running[:5]:
+            node.core.assert_invariants()
+        return is_reached
 
     def _run_to(self, end_ms: float) -> None:
         while self._queue and self._queue[0][0] <= end_ms:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 
+import msgspec
 import pytest
 from msgspec import structs
 
@@ -532,3 +533,13 @@ def test_a_pruned_member_is_kept_until_it_is_gone() -> None:
     for now_ms in range(60_000, 70_001, 1000):
         alpha.pass_time(now_ms)
     assert [member.name for member in alpha.core.members] == ["alpha"]
+
+
+def test_a_leaving_member_that_is_pruned_still_knows_itself() -> None:
+    alpha = Alpha()
+    alpha.core.leaving.begin()
+    alpha.hear(encode(LeaveIntent(99, "alpha", True)))
+    alpha.core.node_left(msgspec.structs.replace(BETA, name="alpha"))
+    for now_ms in range(0, 20_001, 1000):
+        alpha.pass_time(now_ms)
+    assert alpha.core.local_member.status is MemberStatus.LEFT

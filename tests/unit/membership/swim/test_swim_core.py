@@ -135,6 +135,7 @@ def test_no_packet_makes_the_core_raise(datagrams: list[bytes], is_encrypted: bo
     for now_ms, data in enumerate(datagrams):
         core.receive_packet(data, SOMEBODY, now_ms)
     core.advance(10_000)
+    core.assert_invariants()
     for packet in sent(core.take_output()):
         reader = GossipEnvelope(keyring=Keyring([KEY]) if is_encrypted else None)
         for message in reader.decode_packet(packet.data):
@@ -148,6 +149,7 @@ def test_no_stream_makes_the_core_raise(data: bytes, is_encrypted: bool) -> None
     core.join(SOMEBODY)
     (opened,) = [output for output in core.take_output() if isinstance(output, OpenStream)]
     stream_reply(core, opened.token, data, 2)
+    core.assert_invariants()
     finished = [output for output in core.take_output() if isinstance(output, JoinFinished)]
     assert len(finished) == 1
 
