@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -287,3 +287,8 @@ def validate_pattern(pattern: str, what: str) -> None:
         raise CommandError(
             f"Failed to compile {what} regexp: error parsing regexp: {error}"
         ) from error
+
+
+def without_unset(fields: Mapping[str, object]) -> dict[str, object]:
+    """Drop the empty fields of a request, because an older agent rejects fields that are new."""
+    return {name: value for name, value in fields.items() if value}

@@ -68,6 +68,9 @@ CASES: dict[str, tuple[str, Any, Any, str]] = {
     "a stored array": (
         "row", struct(NAME, **ARRAY, **FULL), struct(NAME, NEW, **ARRAY, **FULL), "a new table"
     ),
+    "an array omits nothing": (
+        "row", struct(NAME, **ARRAY), struct(NAME, NEW, **ARRAY), "a new table"
+    ),
     "inside an array": (
         "call", struct(NAME, PORT, **ARRAY), struct(NAME, NEW, PORT, **ARRAY), "another order"
     ),
@@ -117,3 +120,14 @@ def test_the_accepted_defaults_are_not_stored() -> None:
     fields = [(f"f{at}", type(each), each) for at, each in enumerate(defaults)]
     sent = msgspec.msgpack.encode(struct(*fields, **FULL)())
     assert msgspec.msgpack.encode(msgspec.msgpack.decode(sent, type=struct(*fields))) == b"\x80"
+
+
+@pytest.mark.parametrize("options", [{}, {"tag": "item"}], ids=["plain", "tagged"])
+@pytest.mark.parametrize("count", range(13, 17))
+def test_a_16th_field_is_named_if_it_changes_the_stored_bytes(count: int, options: Any) -> None:
+    fields = [(f"f{at}", int, 0) for at in range(count)]
+    old = struct(*fields, **options)
+    new = struct(*fields, NEW, **options)
+    is_changed = msgspec.msgpack.encode(old()) != msgspec.msgpack.encode(new())
+    found = differences(Shapes.of({"table x": old}, 3), Shapes.of({"table x": new}, 4))
+    assert ["a 16th field" in error for error in found.values()] == [True] * is_changed

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from registry.cli.appconfig.source import RESPONSE_S, is_outage
 from registry.cli.appconfig.supervisor import Changed
+from registry.cli.command import without_unset
 from registry.client import Client, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
@@ -73,7 +74,7 @@ class Instance:
         if not self.id:
             return
         self._keep_registered()
-        body = {
+        fields = {
             "Instance": self.id,
             "Node": self.node,
             "Profiles": self.profiles,
@@ -81,8 +82,8 @@ class Instance:
             "Digest": report.digest,
             "Error": report.error,
             "Rejected": report.rejected,
-            "Follows": self.follows,
         }
+        body = without_unset(fields) | {"Follows": self.follows}
         path = f"{key_path('/v1/appconfig', self.app)}/running"
         self.client.put(path, json_body=body, timeout=RESPONSE_S)
 

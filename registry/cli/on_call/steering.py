@@ -27,6 +27,7 @@ from registry.cli.command import (
     command,
     duration_flag,
     fails_as,
+    without_unset,
 )
 from registry.cli.on_call import capacity, out_of_service, screen
 from registry.cli.on_call.out_of_service import DRAINS_PATH, TARGET_FIELDS, WEIGHTS_PATH
@@ -219,7 +220,7 @@ def _print_list(
 
 def _body(call: Invocation, target: Target, **more: int) -> dict[str, Any]:
     names = dict(zip(TARGET_FIELDS, astuple(target), strict=True))
-    return {**names, "Reason": call["reason"], **more}
+    return without_unset({**names, "Reason": call["reason"], **more})
 
 
 def _delete(call: Invocation, path: str, target: Target) -> object:

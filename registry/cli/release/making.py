@@ -22,6 +22,7 @@ from registry.cli.command import (
     duration,
     file_fails_as,
     read_data,
+    without_unset,
 )
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
@@ -197,7 +198,7 @@ def rollback(call: Invocation) -> int:
     )
     app = application_argument(call, advice)
     number = call["to"] and release_number(call["to"])
-    body = {"Rollback": {"Application": app, "To": number or 0}, "Now": call["now"]}
+    body = {"Rollback": {"Application": app} | without_unset({"To": number}), "Now": call["now"]}
     body["Message"] = call["m"] or screen.excerpt(f"Roll back {app}")
     found = decode(_send(call, "plan", body), ReleasePlanObject)
     _review(call, found)
@@ -293,11 +294,11 @@ def remove(call: Invocation) -> int:
     return 0
 
 
-def _scope(call: Invocation, what: str) -> tuple[dict[str, str], list[str]]:
+def _scope(call: Invocation, what: str) -> tuple[dict[str, object], list[str]]:
     if len(call.arguments) < 2:
         raise CommandError(f"Missing APP or {what} argument")
     app, *rest = call.arguments
-    return {"Application": app, "Profile": call["profile"]}, rest
+    return {"Application": app} | without_unset({"Profile": call["profile"]}), rest
 
 
 def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
@@ -309,7 +310,7 @@ def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
     except UnicodeDecodeError:
         raise CommandError(f"The value of {name} is not text: encode it, as in base64") from None
     kind = "json" if call["json"] else ""
-    return {"Name": name, "Value": value, "Type": kind, "Secret": call["secret"]}
+    return {"Name": name, "Value": value} | without_unset({"Type": kind, "Secret": call["secret"]})
 
 
 def _override(call: Invocation, action: str, values: list[dict[str, Any]]) -> int:
@@ -334,6 +335,7 @@ def _terms(call: Invocation) -> dict[str, Any]:
 
 
 def _send(call: Invocation, action: str, body: dict[str, Any]) -> object:
+    body = without_unset(body)
     return put(call, f"{action} the release", f"/v1/release/{action}", json_body=body).json()
 
 

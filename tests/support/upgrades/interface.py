@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterable, Iterator
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import registry_agent_client
@@ -114,8 +115,8 @@ def present() -> Interface:
     return found
 
 
-def recorded() -> Interface:
-    lines = (line.partition(":") for line in RECORD.read_text().splitlines() if line[0] != "#")
+def recorded(record: Path = RECORD) -> Interface:
+    lines = (line.partition(":") for line in record.read_text().splitlines() if line[0] != "#")
     return {thing: set(parts.split()) for thing, _, parts in lines}
 
 
@@ -126,7 +127,7 @@ def removed(old: Interface, new: Interface) -> list[str]:
     return things + parts
 
 
-def record_text() -> str:
-    things = sorted(present().items())
+def record_text(found: Interface) -> str:
+    things = sorted(found.items())
     lines = [" ".join([f"{thing}:", *sorted(parts)]) for thing, parts in things]
     return "\n".join(["# By tools.releases.release", *lines, ""])

@@ -88,6 +88,14 @@ _NEW_TABLE = (
     "command of that level, or if `state_level(tx) >= {0}`"
 )
 
+#: msgpack has a header of one byte for so many fields. msgspec also counts those that it omits.
+_SHORT_HEADER_FIELDS = 15
+
+_SIXTEENTH_FIELD = (
+    "gets a 16th field, which changes the header of every stored record even if it is not set: "
+    "put the field into a struct inside the record, or into a new table with the same key"
+)
+
 _LABEL = re.compile(r"@[\w#]+")
 
 
@@ -96,6 +104,11 @@ class Shape(NamedTuple):
 
     form: str
     fields: dict[str, str]
+
+    @property
+    def has_long_header(self) -> bool:
+        tags = [each for each in self.form.split() if "=" in each and not each.startswith("level=")]
+        return self.form != "union" and len(self.fields) + len(tags) > _SHORT_HEADER_FIELDS
 
 
 @dataclass
@@ -294,6 +307,8 @@ class _Comparison:
         new = self.new.shapes[label]
         if old.form != new.form:
             yield place, f"had the form `{old.form}`, and has `{new.form}`: keep the form"
+        if kind in _STORED and new.has_long_header and not old.has_long_header:
+            yield place, _SIXTEENTH_FIELD
         kept = [name for name in old.fields if name in new.fields]
         order = [name for name in new.fields if name in kept or new.form.startswith("array")]
         if order[: len(kept)] != kept:
@@ -316,7 +331,7 @@ class _Comparison:
         default = fields[name].partition(" = ")[2]
         if default not in _EMPTY:
             return f"is new, and needs one of these defaults: {' '.join(_EMPTY)}"
-        is_omitted = "omit_defaults" in form or (default == "UNSET" and form.startswith("map"))
+        is_omitted = form.startswith("map") and ("omit_defaults" in form or default == "UNSET")
         if kind in _STORED and not is_omitted:
             remedy = "use the default UNSET" if form.startswith("map") else "use a new table"
             return f"is new, and changes the stored bytes even if it is not set: {remedy}"

@@ -17,7 +17,7 @@ import msgspec
 from packaging.version import Version
 
 from registry import __version__
-from support.upgrades import interface, shapes, stored
+from support.upgrades import interface, older_agents, shapes, stored
 from tools.docs.manual import DOCS
 
 RECORD = "run `PYTHONPATH=tests python -m tools.releases.release`"
@@ -82,7 +82,8 @@ def main() -> None:
     with TemporaryDirectory() as root:
         data = stored.record(Path(root))
     shapes.RECORD.write_text(str(present))
-    interface.RECORD.write_text(interface.record_text())
+    interface.RECORD.write_text(interface.record_text(interface.present()))
+    older_agents.RECORD.write_text(interface.record_text(older_agents.present()))
     path.write_bytes(msgspec.json.format(msgspec.json.encode(data), indent=1) + b"\n")
     print(f"Recorded {__version__} with feature level {data.level}, in {stored.DIRECTORY}")
 

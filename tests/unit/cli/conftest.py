@@ -6,12 +6,15 @@ import io
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from registry.cli.main import main
+from registry.client import Client
 from registry.testing.command_line import Outcome, RunCommand, Stub
 from registry.testing.process import AgentProcess, wait_until
+from support.upgrades.older_agents import request_errors
 
 NODE = "cli-node"
 
@@ -64,3 +67,18 @@ def stub(monkeypatch: pytest.MonkeyPatch) -> Iterator[Stub]:
     with Stub() as made:
         monkeypatch.setenv("REGISTRY_HTTP_ADDR", made.address)
         yield made
+
+
+@pytest.fixture(autouse=True)
+def requests_fit_an_older_agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Fails the test of a command that sends a new field without need."""
+    errors: list[str] = []
+    send = Client.request
+
+    def request(client: Client, method: str, path: str, *more: Any, **options: Any) -> Any:
+        errors.extend(request_errors(method, path, options.get("json_body")))
+        return send(client, method, path, *more, **options)
+
+    monkeypatch.setattr(Client, "request", request)
+    yield
+    assert not errors, "leave it out, with `registry.cli.command.without_unset`"
