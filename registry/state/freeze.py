@@ -17,6 +17,7 @@ import msgspec
 
 from registry.state.acl.declarations import needs, unfiltered
 from registry.state.base import Command, Query, Refused, Transaction
+from registry.state.invariants import single_row
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
@@ -42,6 +43,7 @@ class Freeze(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _TABLE: Table[Freeze] = Table("freeze", Freeze)
+INVARIANTS = single_row(_TABLE, "state")
 FREEZE_KEY: Final = _TABLE.key("state")
 
 

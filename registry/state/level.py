@@ -19,7 +19,8 @@ from typing import Final
 from registry.errors import OtherFormat
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Transaction
-from registry.state.tables import PlainRows, u64_row
+from registry.state.invariants import Invariants
+from registry.state.tables import PlainRows, rows_under, u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Unsigned
@@ -89,3 +90,9 @@ class RaiseLevel(Command[bool], tag="state-level", frozen=True, kw_only=True):
 def needed_level(command: Command) -> Need:
     """The level that all servers must have before the leader proposes this command."""
     return Need(command.to) if type(command) is RaiseLevel else need_of(command)
+
+
+@Invariants
+def invariants(reader: Reader) -> None:
+    for row, _ in rows_under(reader, _TABLE):
+        assert _TABLE + row == LEVEL_KEY, "the state has one level"

@@ -22,6 +22,7 @@ from registry.state.acl.declarations import (
 )
 from registry.state.base import Query, Refused, Transaction
 from registry.state.kv import KeyCommand, KeyWrite, KvEntry
+from registry.state.level import state_level
 from registry.state.sessions import find_session
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -42,6 +43,8 @@ def lock_key(
     the value and keeps the lock index.
     """
     session = find_session(tx, session_id) if session_id else Refused("missing session")
+    if isinstance(session, Session) and _has_misplaced_hyphens(tx, session_id, session):
+        session = None
     if not isinstance(session, Session):
         return session or Refused(f"invalid session {quote(session_id)}")
     holder, lock_index = (existing.session, existing.lock_index) if existing else ("", 0)
@@ -50,6 +53,14 @@ def lock_key(
     elif holder != session_id:
         return None
     return kv.put_entry(tx, key, existing, value, flags, lock_index, session_id)
+
+
+def _has_misplaced_hyphens(tx: Transaction, given_id: str, session: Session) -> bool:
+    """Such an id finds the session, but the session's end would not find the lock.
+
+    Before feature level 3, these ids were accepted.
+    """
+    return given_id.lower() != session.id.lower() and state_level(tx) >= 3
 
 
 def unlock_key(

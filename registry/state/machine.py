@@ -44,6 +44,7 @@ from registry.state.base import Command, Query, Refused, Transaction, WriteOrigi
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
 from registry.state.catalog import coordinates, health, history, summaries
+from registry.state.catalog import invariants as catalog_invariants
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
@@ -74,6 +75,7 @@ SCHEMA: Final = Schema(
     locks,
     txn,
     catalog_commands,
+    catalog_invariants,
     catalog_queries,
     health,
     history,

@@ -9,6 +9,7 @@ from registry.state.acl.declarations import (
     unfiltered,
 )
 from registry.state.base import Command, Query, Transaction
+from registry.state.invariants import single_row
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
@@ -53,6 +54,7 @@ def settings_in_force(
 
 
 AUTOPILOT: Table[AutopilotRecord] = Table("operator", AutopilotRecord, snapshot_type="Autopilot")
+INVARIANTS = single_row(AUTOPILOT, _KEY)
 
 
 #: The index that reads return while the settings are unset.

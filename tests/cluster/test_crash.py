@@ -15,6 +15,7 @@ import pytest
 
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.testing.process import AgentProcess, wait_until
+from support.invariants import assert_state, state_in
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
 
@@ -81,6 +82,7 @@ def test_every_acknowledged_write_survives_a_kill(tmp_path, capsys, engine, roun
                 if found.get(key, -1) < value
             }
             assert not lost, f"round {round_number}, seed {SEED}: lost {lost}"
+            assert_state(state_in(agent.client.get("/v1/snapshot").body))
             writers = [Writer(agent.client, number, first[number]) for number in range(WRITERS)]
             for writer in writers:
                 writer.start()

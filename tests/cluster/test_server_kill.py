@@ -13,7 +13,7 @@ import statistics
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -28,7 +28,9 @@ from registry.rpc.stream import Hello
 from registry.state.base import ReadOptions
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
+from registry.storage.rocks import RocksStore
 from registry.testing.ports import free_ports
+from support.invariants import assert_state
 from support.runs.campaign import assert_in_time, size
 from support.runs.seeds import seed_from
 from support.timing.waiting import until
@@ -81,6 +83,9 @@ class ServerProcess:
     def _signal(self, number: signal.Signals) -> None:
         assert self._process is not None
         self._process.send_signal(number)
+
+    def open_store(self) -> RocksStore:
+        return RocksStore.open(self._root / "store")
 
     def log(self) -> str:
         return (self._root / "log").read_text(errors="replace")[-3000:]
@@ -181,6 +186,10 @@ async def test_acknowledged_writes_survive_killed_leaders(
         )
     assert not lost, f"acknowledged and lost: {lost}, seed {SEED}"
     assert total > ROUNDS * WRITERS
+    for server in servers:
+        server.kill()
+        with closing(server.open_store()) as store:
+            assert_state(store)
     # With an election timeout of 1 s, a follower starts its campaign after up to 2 s. Clients must
     # not wait much longer than that.
     assert_in_time(max(gaps), 5, "the next write")

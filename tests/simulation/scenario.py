@@ -18,6 +18,7 @@ from unittest.mock import patch
 
 from registry.runtime.tasks import is_set_within
 from simulation.checks import CHECKS
+from simulation.checks.invariants import Invariants
 from simulation.checks.recovery import Recovery
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES
@@ -161,6 +162,7 @@ class Scenario:
         await plain_start(self.cluster)
         await Recovery(self.cluster).verify()
         await script(self.cluster)
+        await Invariants(self.cluster).verify()
         self._scheduler.has_ended = True
 
     def _drills(self) -> Sequence[Fault]:

@@ -18,6 +18,7 @@ from registry.storage.keys import STATE, decode_u64
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.state import Replica
+from support.invariants import assert_state
 from support.upgrades.stored import (
     DIRECTORY,
     RUNNING_ROLLOUT,
@@ -64,6 +65,7 @@ def test_old_commands_keep_their_meaning(tmp_path: Path, name: str) -> None:
         replica.machine.apply(DiskLog(store).entries(1, applied + 1, 1 << 30))
         recorded = dict(store.scan(STATE, STATE_STOP))
     assert dict(replica.machine.reader.scan(STATE, STATE_STOP)) == recorded
+    assert_state(replica.machine.reader)
 
 
 @pytest.mark.parametrize("name", VERSIONS)

@@ -305,7 +305,8 @@ class _Exchange(asyncio.Protocol):
         self._encrypted = await asyncio.get_running_loop().start_tls(
             self._transport, self, tls, server_hostname=server_name
         )
-        assert self._encrypted is not None
+        if self._encrypted is None:  # the server has closed the connection after the handshake
+            raise self._error or ConnectionFailed("EOF")
         self._encrypted.write(self._request.encoded)
 
     async def read_into(self, body: OutputTail) -> None:

@@ -27,6 +27,7 @@ def registry_state() -> list[ModuleType]:
         applying,
         branches,
         commit_results,
+        invariants,
         queries,
         retention,
     )
@@ -47,7 +48,7 @@ def registry_state() -> list[ModuleType]:
     return [
         *(objects, repositories, current, releases, secrets, reports, commits),
         *(rollout_storage, evidence, commands, confirmations, rollout_queries),
-        *(applying, retention, queries, applications, branches, commit_results),
+        *(applying, retention, queries, applications, branches, commit_results, invariants),
         *(instances, query, recording, status),
     ]
 

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
 from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
+from registry.state.invariants import Invariants, assert_index, assert_keyed, assert_owned
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -204,6 +205,15 @@ class NamedTable(Table[_Named], Generic[_Named]):
         own = self.topic_of(AclLink(record.id)), self.topic_of(AclLink(name=record.name))
         tx.mark_changed(RULES_INDEX, PERMISSIONS_TOPIC, self.topic, *own)
 
+    def assert_invariants(self, reader: Reader) -> None:
+        """Each name leads to a record of that name. During replication, two may share a name."""
+        records = assert_keyed(reader, self, lambda each: (each.id,)).values()
+        names = {each.name.lower() for each in records}
+        assert_owned(reader, self.names, ((name,) for name in names))
+        for name in names:
+            found = self.named(reader, name)
+            assert (found and found.name.lower()) == name, f"a name finds its {self.noun}: {name}"
+
 
 POLICIES: Final = NamedTable("acl-policies", Policy, "policy", snapshot_type="ACLPolicy")
 ROLES: Final = NamedTable("acl-roles", AclRole, "role", snapshot_type="ACLRole")
@@ -326,3 +336,23 @@ def _secret_key(secret: str) -> str:
 
 def _expiry_key(token: Token) -> tuple[str, str]:
     return f"{token.expires_ms:020}", token.accessor_id.lower()
+
+
+@Invariants
+def invariants(reader: Reader) -> None:
+    POLICIES.assert_invariants(reader)
+    ROLES.assert_invariants(reader)
+    by_secret = []
+    by_expiry = []
+    by_login = []
+    tokens = assert_keyed(reader, TOKENS, lambda each: (each.accessor_id.lower(),))
+    for (accessor,), token in tokens.items():
+        pointer = _Pointer(accessor)
+        by_secret.append(((_secret_key(token.secret_id),), pointer))
+        if token.expires_ms:
+            by_expiry.append((_expiry_key(token), pointer))
+        if token.auth_method:
+            by_login.append(((*login_key(token.auth_method, local=token.local), accessor), pointer))
+    assert_index(reader, _SECRETS, by_secret)
+    assert_index(reader, _EXPIRY, by_expiry)
+    assert_index(reader, LOGINS, by_login)

@@ -9,13 +9,13 @@ history until its status changes.
 from __future__ import annotations
 
 import math
-from itertools import pairwise
 from typing import Any, Final
 
 import msgspec
 
 from registry.state.base import CatalogListener, Transaction
-from registry.state.catalog.records import fold
+from registry.state.catalog.records import CHECKS, fold
+from registry.state.invariants import Invariants, assert_owned
 from registry.state.tables import Table
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node
@@ -74,28 +74,6 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
             flapping=self.is_flapping(now_ms),
             recovered=status == PASSING and has_failed and self.since_ms > now_ms - HOUR_MS,
         )
-
-    def critical_shares(self, now_ms: int) -> list[tuple[int, float]]:
-        """Return (start time, fraction spent critical) for each period before the current status.
-
-        A period ends at a status change or a full hour. Past statuses are not stored, so they are
-        inferred from each hour's downtime. If several inferences fit, the downtime is spread over
-        the periods that may have been critical.
-        """
-        shares: list[tuple[int, float]] = []
-        known_ms = self.changes_ms[0] if len(self.changes_ms) == CHANGES_MAX else 0
-        for hour, down_ms in sorted(self._downtime(PASSING, now_ms).items()):
-            start = max(hour * HOUR_MS, self.first_ms)
-            end = min((hour + 1) * HOUR_MS, self.since_ms)
-            changes = (at for at in self.changes_ms if start < at < end)
-            periods = [(at, to - at) for at, to in pairwise((start, *changes, end))]
-            possible = [(at, ms) for at, ms in periods if ms <= down_ms or at < known_ms]
-            guesses = (periods[::-2], periods[-2::-2], *([each] for each in periods))
-            fitting = {tuple(it) for it in guesses if sum(ms for _, ms in it) == down_ms}
-            down = fitting.pop() if len(fitting) == 1 else possible
-            share = down_ms / max(1, down_ms, sum(ms for _, ms in down))
-            shares += [*((each[0], share * (each in down)) for each in periods), (end, 0)]
-        return shares
 
     def ended(self, status: str, now_ms: int) -> CheckHistory:
         """Return the history after the check has left `status` at `now_ms`."""
@@ -164,3 +142,9 @@ def _update(tx: Transaction, old: Check | None, new: Check | None) -> None:
         if had_no_result and now_ms - before.first_ms <= START_MS_MAX:
             before = CheckHistory(now_ms, now_ms)
         _HISTORIES.put(tx, before.ended(old.status, now_ms), *key)
+
+
+@Invariants
+def invariants(reader: Reader) -> None:
+    checks = ((fold(each.node), fold(each.check_id)) for each in CHECKS.scan(reader))
+    assert_owned(reader, _HISTORIES, checks)

@@ -4,6 +4,7 @@ from simulation.checks.availability import Availability
 from simulation.checks.base import Check
 from simulation.checks.dumps import Dumps
 from simulation.checks.entries import Entries
+from simulation.checks.invariants import Invariants
 from simulation.checks.leaders import Leaders
 from simulation.checks.leases import Leases
 from simulation.checks.leftovers import Leftovers
@@ -29,4 +30,5 @@ CHECKS: list[type[Check]] = [
     Recovery,
     Leftovers,
     Levels,
+    Invariants,
 ]

@@ -33,6 +33,7 @@ from simulation.fleets.site import APP, CHECK_S, Answer, Site, Tags
 from simulation.world.process import Process
 from support.agents.state import START_MS, newest_replica
 from support.inputs.releases import release_of, report_of, values_of
+from support.invariants import assert_state
 
 T = TypeVar("T")
 
@@ -64,6 +65,7 @@ class StateSite(Site):
         fates += ["fatal", self._rng.choice(("hurried", "withdrawn"))]
         for fate in self._rng.sample(fates, len(fates)):
             await self._fleet.release(fate)
+            assert_state(self._machine.reader)
         self.scheduler.has_ended = True
 
     def _write(self, command: Command[T]) -> T | Refused:

@@ -25,6 +25,7 @@ from registry.state.kv import (
 )
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
 from support.agents.state import Replica, key_topics
+from support.invariants import assert_state
 
 U64_MAX = (1 << 64) - 1
 
@@ -399,6 +400,9 @@ class KvModel(RuleBasedStateMachine):
             expected = KvEntry(modified, created, flags, 0, "", value)
             assert KvGet(key=key).run(self.replica.machine.reader) == (modified, expected)
         assert self.replica.index_of(KvList()) == self.changed_at
+
+    def teardown(self) -> None:
+        assert_state(self.replica.machine.reader)
 
 
 KvModel.TestCase.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)

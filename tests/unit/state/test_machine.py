@@ -41,6 +41,7 @@ from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, prefix_stop
 from registry.values.catalog import Check
 from support.agents.state import START_MS, Replica, checksum, key_topics
+from support.invariants import assert_state
 
 KEYS = st.sampled_from([b"a", b"a/b", b"a/b/c", b"b", b"\xff"])
 SESSION = "00000000-0000-0000-0000-00000000000"
@@ -237,6 +238,7 @@ def test_the_same_log_gives_the_same_bytes(log: list[Entry], group: int, cut: in
     machine = StateMachine(store, report=log_failure)
     assert checksum(store) == checksum(whole.reader)
     assert machine.applied_index == len(log)
+    assert_state(store)
 
     index, chunks = min(dumps.items(), key=lambda item: abs(item[0] - cut), default=(0, None))
     if chunks is not None:
@@ -267,6 +269,7 @@ def test_a_tree_deleted_as_a_range_leaves_the_same_state(
             batches = (log[at : at + group] for at in range(0, len(log), group))
             assert [result for batch in batches for result in machine.apply(batch)] == expected
             assert checksum(store) == checksum(by_key.reader)
+        assert_state(rocks)
 
     with closing(RocksStore.open(tmp_path)) as rocks:
         compare()

@@ -31,6 +31,7 @@ from registry.state.txn import KvOperation, Txn, TxnOutcome
 from registry.storage.memory import MemoryStore
 from support.agents.state import START_MS, Replica
 from support.inputs.random_commands import session_id
+from support.invariants import assert_state
 from support.runs.seeds import seed_from
 
 SEED = seed_from("REGISTRY_RELEASES_SEED")
@@ -193,6 +194,7 @@ def test_results_are_the_same_while_locks_are_being_released(
             if not isinstance(command, KvRelease):
                 where = f"REGISTRY_RELEASES_SEED={SEED}, history {number}: {command}"
                 assert found == expected, where
+        assert_state(pieces.machine.reader)
         released(pieces)
         for key in KEYS:
             entries = [without_indexes(each.ask(KvGet(key=key))) for each in (whole, pieces)]

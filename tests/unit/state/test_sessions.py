@@ -17,6 +17,7 @@ from registry.state.kv import (
     held_keys,
     next_reap_ms,
 )
+from registry.state.level import RaiseLevel
 from registry.state.locks import KEYS_NAMED_MAX, Held, HeldLocks, KvLock, KvUnlock
 from registry.state.sessions import (
     SessionCreate,
@@ -32,6 +33,7 @@ from registry.values.catalog import Check
 from registry.values.session import ServiceCheck, Session
 from registry.values.text.uuids import loose_uuid_error
 from support.agents.state import Replica
+from support.invariants import assert_state
 
 SECOND = 1_000_000_000
 UNKNOWN = "11111111-2222-3333-4444-555555555555"
@@ -472,3 +474,16 @@ def test_held_locks_are_listed_by_session(replica: Replica) -> None:
     assert replica.ask(HeldLocks(session=second.id)) == [Held(second.id, 1, (b"one",))]
     replica.apply(KvUnlock(key=b"one", session=second.id))
     assert replica.ask(HeldLocks(session=second.id)) == []
+
+
+def test_an_id_with_misplaced_hyphens_gets_no_lock_that_outlasts_its_session(
+    replica: Replica,
+) -> None:
+    session = create(replica)
+    misspelt = session.id.replace("-", "") + "----"
+    assert lock(replica, misspelt, b"old") is True, "an entry of an earlier level keeps its meaning"
+    replica.apply_all([KvDelete(key=b"old"), RaiseLevel(to=3)])
+    assert lock(replica, misspelt) == Refused(f'invalid session "{misspelt}"')
+    assert lock(replica, session.id.upper()) is True
+    replica.apply(SessionDestroy(id=session.id))
+    assert_state(replica.machine.reader)

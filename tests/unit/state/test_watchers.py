@@ -112,6 +112,7 @@ from support.inputs.random_commands import (
     session_id,
 )
 from support.inputs.releases import release_of
+from support.invariants import assert_state
 from support.runs.seeds import is_random, seed_from
 
 SEED = seed_from("REGISTRY_WATCHERS_SEED")
@@ -324,6 +325,7 @@ def errors_after(commands: Sequence[Command], only: Sequence[Query] = ()) -> Ite
             is_woken = waiter.event.is_set()
             if error := each.error(machine, is_woken=is_woken, may_fall=may_fall):
                 yield f"{error}: {each.query}"
+    assert_state(machine.reader)
 
 
 def shortest(commands: list[Command]) -> list[Command]:

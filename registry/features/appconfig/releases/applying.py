@@ -47,6 +47,7 @@ from registry.features.appconfig.store.releases import (
     last_number,
     note_release,
     put_release,
+    release_of_rollout,
 )
 from registry.features.appconfig.store.repositories import (
     Repository,
@@ -279,8 +280,7 @@ def _copy_release(tx: Transaction, number: int, app: str) -> int:
 
     An application's history is ordered by number, so an overtaken change needs a higher one.
     """
-    original = get_release(tx, number)
-    assert original is not None, "the release of an unfinished rollout is never removed"
+    original = release_of_rollout(tx, number)
     copy = replace(
         original,
         number=last_number(tx) + 1,

@@ -44,9 +44,9 @@ from registry.features.appconfig.store.current import (
 )
 from registry.features.appconfig.store.objects import discard, get_revision, retain
 from registry.features.appconfig.store.releases import (
-    get_release,
     part_of,
     put_release,
+    release_of_rollout,
     touch_release,
 )
 from registry.state.base import Transaction
@@ -180,8 +180,7 @@ def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: str) -
 
 def _put_evidence(tx: Transaction, rollout: Rollout) -> None:
     evidence = Evidence.of(trials_of(tx, rollout.app), rollout.number)
-    release = get_release(tx, rollout.number)
-    assert release is not None, "the release of a rollout with a phase is never removed"
+    release = release_of_rollout(tx, rollout.number)
     RESULTS.put(tx, evidence, rollout.app, part_of(rollout.number))
     size_bytes = release.size_bytes + len(msgspec.msgpack.encode(evidence))
     put_release(tx, replace(release, size_bytes=size_bytes))
@@ -439,7 +438,8 @@ def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
 def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
     app = rollout.app
     fallback = activity_of(tx, app).fallback
-    assert fallback is not None, "a release that is watched has one"
+    if fallback is None:  # a restored backup may lack the activity
+        raise LookupError(f"the release to which {app} returns is missing from the state")
     retain(tx, fallback.revision, {})  # keep the revision alive: `_begin_return` drops a reference
     rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)
     if state_level(tx) >= PAUSE_LEVEL:

@@ -23,7 +23,11 @@ from registry.features.appconfig.rollouts.storage import (
     trials_of,
     unfinished_rollout,
 )
-from registry.features.appconfig.store.releases import Release, get_release, part_of
+from registry.features.appconfig.store.releases import (
+    Release,
+    part_of,
+    release_of_rollout,
+)
 from registry.features.appconfig.store.rights import (
     folder_of,
     may_approve,
@@ -44,8 +48,7 @@ from registry.values.text.times import time_text
 def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> RolloutObject:
     """Describe a rollout for the API. The counts include instances hidden from the token."""
     app = rollout.app
-    release = get_release(reader, rollout.number)
-    assert release is not None, "a rollout is removed with its release"
+    release = release_of_rollout(reader, rollout.number)
     is_running = rollout.state is State.RUNNING
     is_listed = may_list(permissions, app)
     evidence = RESULTS.get(reader, app, part_of(rollout.number)) or Evidence.of(

@@ -14,6 +14,7 @@ import msgspec
 
 from registry.features.appconfig.store.releases import part_of
 from registry.state.base import Transaction
+from registry.state.invariants import Invariants, assert_keyed
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
@@ -78,3 +79,8 @@ def forget_commits(tx: Transaction, repository: str, *, kept: int = 0) -> None:
     for each in list(COMMITS.scan(tx, repository))[::-1][kept:]:
         COMMITS.delete(tx, repository, part_of(each.sequence))
         tx.touch(TOPIC)
+
+
+@Invariants
+def invariants(reader: Reader) -> None:
+    assert_keyed(reader, COMMITS, lambda each: (each.repository, part_of(each.sequence)))

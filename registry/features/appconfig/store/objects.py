@@ -115,7 +115,7 @@ def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
     OBJECTS.put(tx, new[object_id], object_id)
     if object_id.startswith(SECRET):
         tx.mark_changed(SECRETS_INDEX)
-    return all(retain(tx, part, new) for part in _parts(tx, object_id))
+    return all(retain(tx, part, new) for part in parts_of(tx, object_id))
 
 
 def discard(tx: Transaction, object_id: str) -> None:
@@ -125,13 +125,14 @@ def discard(tx: Transaction, object_id: str) -> None:
     if uses.count > 1:
         USES.put(tx, Uses(uses.count - 1), object_id)
         return
-    for part in _parts(tx, object_id):
+    for part in parts_of(tx, object_id):
         discard(tx, part)
     USES.delete(tx, object_id)
     OBJECTS.delete(tx, object_id)
 
 
-def _parts(reader: Reader, object_id: str) -> list[str]:
+def parts_of(reader: Reader, object_id: str) -> list[str]:
+    """The ids of the objects to which a stored object refers."""
     if object_id.startswith(TREE):
         return sorted(get_tree(reader, object_id).parts)
     return get_revision(reader, object_id).parts if object_id.startswith(REVISION) else []

@@ -58,6 +58,13 @@ def get_release(reader: Reader, number: int) -> Release | None:
     return RELEASES.get(reader, part_of(number))
 
 
+def release_of_rollout(reader: Reader, number: int) -> Release:
+    """The release of a stored rollout. Raises `LookupError` if a restored backup lacked it."""
+    if (release := get_release(reader, number)) is None:
+        raise LookupError(f"release {number} is missing from the state")
+    return release
+
+
 def last_number(reader: Reader) -> int:
     """The number of the newest release, which is always stored; 0 before the first."""
     rows = reader.scan(RELEASES.prefix, prefix_stop(RELEASES.prefix), reverse=True, limit=1)

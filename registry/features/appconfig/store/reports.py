@@ -13,7 +13,8 @@ from typing import Final
 import msgspec
 
 from registry.state.base import CatalogListener, Transaction
-from registry.state.catalog.records import fold
+from registry.state.catalog.records import SERVICES, fold
+from registry.state.invariants import Invariants, assert_owned
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR
@@ -83,3 +84,17 @@ def after_command(tx: Transaction) -> None:
                 for app in reporter.applications:
                     REPORTS.delete(tx, app, *key)
                     tx.touch(reports_topic(app))
+
+
+@Invariants
+def invariants(reader: Reader) -> None:
+    instances = {(fold(each.node), fold(each.id)): each for each in SERVICES.scan(reader)}
+    assert_owned(reader, REPORTERS, instances)
+    listed = []
+    for place, instance in instances.items():
+        for app in (REPORTERS.get(reader, *place) or Reporter()).applications:
+            report = REPORTS.get(reader, app, *place)
+            assert report, f"a reporter lists only its reports: {app} {place}"
+            assert report.service == instance.name, f"a report has its service: {report}"
+            listed.append((app, *place))
+    assert_owned(reader, REPORTS, listed)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -20,20 +19,14 @@ from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRollout
 from registry.features.appconfig.rollouts.records import BAKING
 from registry.features.appconfig.rollouts.storage import (
-    ACTIVITIES,
     ROLLOUTS,
-    activity_of,
-    attended_rollout,
-    rollouts_of,
 )
 from registry.features.appconfig.rollouts.transitions import TRANSITIONS
 from registry.features.appconfig.serving.query import ReadSources
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store import releases
-from registry.features.appconfig.store.current import CURRENT
-from registry.features.appconfig.store.objects import OBJECTS, TREE, USES, get_revision, get_tree
+from registry.features.appconfig.store.objects import OBJECTS, get_revision
 from registry.features.appconfig.store.reports import REPORTERS, REPORTS
-from registry.features.appconfig.store.repositories import REPOSITORIES
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import ComputationCancelled, Throttle, Unthrottled
 from registry.state.base import Refused, WriteOrigin
@@ -47,6 +40,7 @@ from support.agents.servers import cluster_of
 from support.agents.state import Replica, newest_replica
 from support.inputs.release_api import APPLY, follow, rollback, setting
 from support.inputs.releases import release_of, report_of, values_of
+from support.invariants import assert_state
 from support.timing.waiting import until
 
 #: The room that a small release takes.
@@ -67,35 +61,6 @@ def numbered(count: int, value: int = 0) -> dict[str, Any]:
 
 def object_count(replica: Replica) -> int:
     return len(list(OBJECTS.scan(replica.machine.reader)))
-
-
-def assert_exactly_the_used_objects(reader: Reader) -> None:
-    uses = Counter(each.tree for each in releases.RELEASES.scan(reader) if not each.is_purged)
-    uses.update(each.tree for each in REPOSITORIES.scan(reader))
-    uses.update(each.revision for each in ROLLOUTS.scan(reader))
-    uses.update(each.revision for each in CURRENT.scan(reader))
-    for activity in ACTIVITIES.scan(reader):
-        uses.update(each.revision for each in (*activity.pins, activity.fallback) if each)
-    del uses[""]
-    stored = [(get_tree if it.startswith(TREE) else get_revision)(reader, it) for it in uses]
-    uses.update(part for each in stored for part in each.parts)
-    assert {each: it.count for each in uses if (it := USES.get(reader, each))} == uses
-    assert all(OBJECTS.get(reader, each) for each in uses)
-    assert len(list(OBJECTS.scan(reader))) == len(list(USES.scan(reader))) == len(uses)
-
-
-def assert_both_copies_agree(reader: Reader) -> None:
-    """Four facts of a rollout are also in the rows that a read of the configuration needs."""
-    for current in CURRENT.scan(reader):
-        own = rollouts_of(reader, current.app)
-        pending = [it for it in own if it.state.is_unfinished and not it.is_queued]
-        assert sorted(current.queue) == [it.number for it in own if it.is_queued]
-        found = [(it.number, it.revision * (it.state is State.RUNNING)) for it in pending]
-        assert [(current.rollout, current.rollout_revision)] == (found or [(0, "")])
-        assert current.is_open == any(it.is_open for it in pending)
-        attended = attended_rollout(reader, current.app)
-        is_switching = bool(attended and attended.switches and attended in pending)
-        assert activity_of(reader, current.app).is_switching == is_switching
 
 
 def test_the_manual_has_the_table_of_states() -> None:
@@ -191,8 +156,7 @@ async def test_no_object_is_left_or_lost(
     for _ in range(150):
         line, body = random_request(rng, releases.last_number(reader))
         assert await agent.status(line, body=body) < 500
-        assert_exactly_the_used_objects(reader)
-        assert_both_copies_agree(reader)
+        assert_state(reader)
         seen.update(each.state for each in ROLLOUTS.scan(reader))
     assert seen >= {State.APPLIED, State.RUNNING, State.REPLACED}
     assert len(list(releases.RELEASES.scan(reader))) < releases.last_number(reader)
@@ -207,7 +171,7 @@ def test_a_release_whose_object_was_erased_meanwhile_stores_nothing() -> None:
         prepared = replace(command.prepared, objects=rest)
         assert replica.apply(replace(command, prepared=prepared)) == MOVED
         assert replica.ask(ListReleases()) == []
-        assert_exactly_the_used_objects(replica.machine.reader)
+        assert_state(replica.machine.reader)
 
 
 def test_a_release_has_one_index_and_leaves_keys_alone() -> None:
@@ -255,7 +219,7 @@ def test_a_busy_team_pushes_out_only_its_own_releases(
     numbers = [each.release.number for each in replica.ask(ListReleases())]
     assert (numbers[0], numbers[4:]) == (12, [2, 1])
     assert replica.ask(GetRelease(number=min({*range(1, 12)} - {*numbers}))).kind == "not-found"
-    assert_exactly_the_used_objects(replica.machine.reader)
+    assert_state(replica.machine.reader)
 
 
 def test_aborted_rollouts_do_not_push_out_the_last_good_release(
@@ -323,7 +287,7 @@ def test_a_restored_rollout_is_served_to_nobody() -> None:
     replica.apply(AdvanceRollout(app="web", number=2, step=2, phase=BAKING))
     replica.apply(Register(node="n", address="192.0.2.1", service=Service(id="web", name="web")))
     assert values_of(replica.ask(read)) == {"a": 2}
-    assert_both_copies_agree(replica.machine.reader)
+    assert_state(replica.machine.reader)
     assert replica.ask(status).served == [2]
     assert replica.restore(replica.dump()) is None
     served = replica.ask(read)
@@ -342,7 +306,7 @@ def test_a_restore_brings_back_objects_and_releases_together() -> None:
     assert set(values(replica.machine.reader).values()) == {1}
     assert replica.ask(ReleaseStatus(app="web")).release == 1
     assert replica.ask(GetRelease(number=1)) == stored
-    assert_exactly_the_used_objects(replica.machine.reader)
+    assert_state(replica.machine.reader)
 
 
 @pytest.mark.slow

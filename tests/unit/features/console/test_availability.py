@@ -19,6 +19,7 @@ from registry.state.machine import SCHEMA
 from registry.values.catalog import Check, Service
 from registry.values.steering import Target
 from support.agents.state import Replica, RowCounter, newest_replica
+from support.invariants import assert_state
 
 MINUTE = 60_000
 STATUSES = {"+": "passing", "!": "warning", "-": "critical"}
@@ -100,6 +101,7 @@ def test_it_agrees_with_looking_each_minute(seed: int) -> None:
             minutes.append(is_up)
             if name in now:
                 assert now[name].availability == pytest.approx(sum(minutes) / len(minutes))
+    assert_state(replica.machine.reader)
     other = Replica()
     other.machine.apply(replica.log)
     assert other.checksum() == replica.checksum()

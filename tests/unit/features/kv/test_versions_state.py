@@ -30,6 +30,7 @@ from registry.state.tables import rows_under
 from registry.state.txn import KvOperation, Txn
 from registry.storage.keys import decode_u64
 from support.agents.state import Replica, RowCounter, newest_replica
+from support.invariants import assert_state
 
 KEY = b"config/a"
 
@@ -120,6 +121,7 @@ def test_an_answer_is_the_true_earlier_state_or_a_refusal(
             assert {key: found[key] for key in found.keys() - trimmed} == expected
             answered += 1
     assert answered > 10
+    assert_state(replica.machine.reader)
 
     tidy(replica)
     queued = sum(decode_u64(size) for _, size in rows(replica, storage.QUEUE))

@@ -31,6 +31,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, Store
 from support.agents.state import START_MS, Replica, checksum
+from support.invariants import assert_state
 
 
 @pytest.fixture
@@ -266,4 +267,5 @@ def test_all_storage_engines_have_the_same_bytes(seed: int, tmp_path: Path) -> N
             machine.apply(log[:size])
             del log[:size]
         assert checksum(store) == whole.checksum()
+        assert_state(store)
         store.close()

@@ -1,4 +1,4 @@
-"""Restored states: every row is validated, and missing rows do no harm."""
+"""A restore validates every row, missing rows do no harm, and each table has its invariants."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilo
 from registry.state.plugin_store import StoreWrite
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
-from registry.state.tables import INDEX_MAX, Table
+from registry.state.tables import INDEX_MAX, Table, rows_under
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.memory import MemoryStore
 from registry.testing.storage import put
@@ -77,6 +77,7 @@ from registry.values.steering import Target
 from support.agents.state import Replica
 from support.inputs.random_commands import RandomCommands
 from support.inputs.releases import release_of, report_of
+from support.invariants import assert_state, store_of
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 ADDRESS = "10.0.0.1"
@@ -194,7 +195,74 @@ def test_rows_written_by_random_commands_are_valid(seed: int) -> None:
     for index in range(1, 300):
         command = encode_command(commands.draw(index))
         replica.machine.apply([Entry(index, 1, EntryKind.COMMAND, command)])
-    list(RowReader(SCHEMA.modules).validate_rows(rows(replica)))
+        if index % 23 == 0:
+            assert_state(replica.machine.reader)
+
+
+TABLES = [prefix[1:-2].decode() for prefix in RowReader(SCHEMA.modules)._tables]
+
+#: Tables in which a copy of a row under another key is legal, with a row that is not.
+_WRONG_ROWS = {
+    "index": (b"kvs", encode_u64(INDEX_MAX)),
+    "kv": (b"a", msgspec.msgpack.encode(KvEntry(1, 1, 0, 1, NODE_ID, b""))),
+    "times": (encode_u64(2), encode_u64(1)),
+}
+
+#: Tables whose rows may outlast their subject. There, it is a missing row that does harm.
+_MAY_BE_STALE = ("kv-expiry", "kv-releases")
+
+
+@pytest.fixture(scope="module")
+def sound(full: Replica) -> list[Pair]:
+    """The rows of `full` after a restore and during the next one, which fills the last tables."""
+    replica = Replica()
+    replica.restore(full.dump())
+    replica.stage(b"piece")
+    replica.apply(SetFreeze(stage="none"))
+    assert_state(replica.machine.reader)
+    return rows(replica)
+
+
+@pytest.mark.parametrize("name", [each for each in TABLES if each not in _MAY_BE_STALE])
+def test_a_stale_row_breaks_an_invariant(sound: list[Pair], name: str) -> None:
+    """A new table fails here until its module declares `Invariants`."""
+    table = STATE + encode_parts(name)
+    key, value = next(rows_under(store_of(sound), table))
+    key, value = _WRONG_ROWS.get(name, (b"old" + key, value))
+    list(RowReader(SCHEMA.modules).validate_rows([(table + key, value)]))  # a restore accepts it
+    with pytest.raises(AssertionError):
+        assert_state(store_of([*sound, (table + key, value)]))
+
+
+@pytest.mark.parametrize(
+    ("names", "rule"),
+    [
+        ("kv-expiry", "each tombstone and lock delay expires"),
+        ("kv-releases", "a lock has a live session"),
+        ("session", "a lock has a live session"),
+        ("kv-locks", "is missing"),
+        ("catalog.checks-state", "is missing"),
+        ("catalog.node session kv", "an instance has its node"),
+        (
+            "catalog.node catalog.services catalog.inst catalog.conn session kv",
+            "a check has its node",
+        ),
+        ("acl-methods", "a binding rule has its auth method"),
+        ("config-releases", "a release has one rollout for each application"),
+    ],
+)
+def test_missing_rows_break_an_invariant(sound: list[Pair], names: str, rule: str) -> None:
+    lost = tuple(STATE + each.encode() for each in names.split())
+    with pytest.raises(AssertionError, match=rule):
+        assert_state(store_of(row for row in sound if not row[0].startswith(lost)))
+
+
+def test_a_backup_with_a_stale_row_is_restored_and_takes_writes(sound: list[Pair]) -> None:
+    stale = STATE + encode_parts("kv-locks", NODE_ID) + b"a"
+    replica = Replica()
+    replica.restore(Replica(store_of([*sound, (stale, b"")])).dump())
+    assert replica.machine.reader.get(stale) == b""
+    assert replica.apply(KvSet(key=b"a")) is True
 
 
 #: Tables whose values are not validated.

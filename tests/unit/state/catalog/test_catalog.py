@@ -10,7 +10,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from registry.state.base import Command, Query, Refused, Transaction
-from registry.state.catalog import records
 from registry.state.catalog.commands import (
     Deregister,
     Register,
@@ -27,6 +26,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader
 from registry.values.catalog import Check, CheckSpec, Node, Service, Weights
 from support.agents.state import Replica
+from support.invariants import assert_state
 
 UUID_A = "aaaaaaaa-0000-4000-8000-000000000001"
 UUID_B = "bbbbbbbb-0000-4000-8000-000000000002"
@@ -635,40 +635,6 @@ COMMANDS = st.one_of(
 )
 
 
-def assert_indexes_agree(reader: Reader) -> None:
-    """The index tables match the records."""
-    fold = records.fold
-    nodes = {fold(each.node): each for each in records.NODES.scan(reader)}
-    services = list(records.SERVICES.scan(reader))
-    checks = list(records.CHECKS.scan(reader))
-    assert {fold(each.node) for each in services} <= set(nodes)
-    assert {fold(each.node) for each in checks} <= set(nodes)
-    owners = {(fold(each.node), fold(each.id)): each for each in services}
-
-    ids = {each.node for each in records.NODE_IDS.scan(reader)}
-    assert ids == {each.node for each in nodes.values() if each.id}
-    assert _sorted(records.INSTANCES.scan(reader)) == _sorted(services)
-    destinations = {(each.node, each.id) for each in records.CONNECT.scan(reader)}
-    assert destinations == {(each.node, each.id) for each in services if connect_destination(each)}
-
-    by_state = [(each.node, each.id) for each in records.CHECKS_BY_STATE.scan(reader)]
-    assert sorted(by_state) == sorted((each.node, each.check_id) for each in checks)
-    by_name = [(each.node, each.id) for each in records.CHECKS_BY_SERVICE.scan(reader)]
-    named = [(each.node, each.check_id) for each in checks if each.service_name]
-    assert sorted(by_name) == sorted(named)
-    of_nodes = [each for some in records.NODE_CHECKS.scan(reader) for each in some.checks]
-    assert _sorted(of_nodes) == _sorted(each for each in checks if not each.service_id)
-    of_instances = list(records.INSTANCE_CHECKS.scan(reader))
-    assert _sorted(of_instances) == _sorted(each for each in checks if each.service_id)
-    for each in of_instances:
-        owner = owners[fold(each.node), fold(each.service_id)]
-        assert each in list(records.checks_of_instance(reader, owner))
-
-
-def _sorted(items: Any) -> list[Any]:
-    return sorted(items, key=repr)
-
-
 @settings(max_examples=60, deadline=None)
 @given(st.lists(COMMANDS, max_size=25))
 def test_indexes_agree_and_replicas_are_equal_after_any_history(commands: list[Command]) -> None:
@@ -676,7 +642,7 @@ def test_indexes_agree_and_replicas_are_equal_after_any_history(commands: list[C
     other = Replica()
     for command in commands:
         one.apply(command)
-        assert_indexes_agree(one.machine.reader)
+        assert_state(one.machine.reader)
     other.machine.apply(one.log)
     assert one.checksum() == other.checksum()
     for name in ("n1", "n2"):

@@ -1,0 +1,75 @@
+"""What must hold between the tables of releases, rollouts and stored objects."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from registry.api_objects.rollouts import State
+from registry.features.appconfig.rollouts import storage
+from registry.features.appconfig.rollouts.storage import ACTIVITIES, RESULTS, ROLLOUTS, TRIALS
+from registry.features.appconfig.store.current import CURRENT
+from registry.features.appconfig.store.objects import OBJECTS, USES, Uses, parts_of
+from registry.features.appconfig.store.releases import RELEASES, part_of
+from registry.features.appconfig.store.repositories import REPOSITORIES
+from registry.state.invariants import (
+    Invariants,
+    assert_index,
+    assert_keyed,
+    assert_keys,
+    assert_owned,
+)
+from registry.storage.keys import encode_part
+from registry.storage.store import Reader
+
+
+@Invariants
+def of_releases(reader: Reader) -> None:
+    releases = assert_keyed(reader, RELEASES, lambda it: (part_of(it.number),))
+    rollouts = assert_keyed(reader, ROLLOUTS, lambda it: (it.app, part_of(it.number)))
+    listed = {(app, part) for (part,), each in releases.items() for app in each.applications}
+    unmatched = rollouts.keys() ^ listed
+    assert not unmatched, f"a release has one rollout for each application: {unmatched}"
+    assert_owned(reader, RESULTS, rollouts)
+
+
+@Invariants
+def of_applications(reader: Reader) -> None:
+    """A read of a configuration needs some facts of the rollouts, so `Current` has a copy."""
+    for (app,), current in assert_keyed(reader, CURRENT, lambda it: (it.app,)).items():
+        own = storage.rollouts_of(reader, app)
+        assert sorted(current.queue) == [it.number for it in own if it.is_queued], f"queue of {app}"
+        pending = [it for it in own if it.state.is_unfinished and not it.is_queued]
+        found = [(it.number, it.revision if it.state is State.RUNNING else "") for it in pending]
+        copied = current.rollout, current.rollout_revision
+        assert [copied] == (found or [(0, "")]), f"{app} names its one unfinished rollout"
+        assert current.is_open == any(it.is_open for it in pending), f"{app} opens with its rollout"
+
+
+@Invariants
+def of_activities(reader: Reader) -> None:
+    activities = assert_keyed(reader, ACTIVITIES, lambda it: (it.app,))
+    trials = assert_keyed(reader, TRIALS, lambda it: (*it.instance.place, it.instance.app))
+    listed = {(*place, each.app) for each in activities.values() for place in each.places}
+    assert trials.keys() == listed, f"an activity lists its trials: {trials.keys() ^ listed}"
+    for (app,), activity in activities.items():
+        rollout = storage.attended_rollout(reader, app)
+        assert rollout, f"an activity has its rollout: {app}"
+        assert rollout.phase, f"an activity ends with the last phase of its rollout: {app}"
+        is_switching = bool(rollout.switches) and rollout.state.is_unfinished
+        assert activity.is_switching == is_switching, f"{app} switches with its rollout"
+
+
+@Invariants
+def of_objects(reader: Reader) -> None:
+    """Exactly the objects in use are stored, each with the number of its uses."""
+    uses = Counter(each.tree for each in RELEASES.scan(reader) if not each.is_purged)
+    uses.update(each.tree for each in REPOSITORIES.scan(reader))
+    uses.update(each.revision for each in ROLLOUTS.scan(reader))
+    uses.update(each.revision for each in CURRENT.scan(reader))
+    for activity in ACTIVITIES.scan(reader):
+        uses.update(each.revision for each in (*activity.pins, activity.fallback) if each)
+    del uses[""]
+    stored = [each for each in uses if OBJECTS.get(reader, each)]
+    uses.update(part for each in stored for part in parts_of(reader, each))
+    assert_keys(reader, OBJECTS.prefix, map(encode_part, uses))
+    assert_index(reader, USES, (((each,), Uses(count)) for each, count in uses.items()))
