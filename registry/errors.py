@@ -7,9 +7,10 @@ libraries are translated where they enter. The HTTP API maps errors to statuses.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from registry.redaction import redact_urls
+from registry.words import Access, RefusalKind, Resource
 
 #: The errors that a plugin raises or catches. It meets all others as one of these base classes.
 __all__ = [
@@ -58,9 +59,9 @@ class NotFound(Rejected):
 class Permission(NamedTuple):
     """One permission that a request needs. `name` is "" for a resource without names."""
 
-    resource: str
+    resource: Resource
     name: str
-    access: str
+    access: Access
 
 
 class Decision(NamedTuple):
@@ -76,7 +77,9 @@ class Decision(NamedTuple):
 class PermissionDenied(Rejected):
     """The caller may not do this. The fields are plain strings, so that they can cross RPC."""
 
-    resource = name = access = accessor = rule = policy = ""
+    resource: Resource | Literal[""] = ""
+    access: Access | Literal[""] = ""
+    name = accessor = rule = policy = ""
 
     def __init__(self, text: str = "Permission denied", decision: Decision | None = None) -> None:
         if decision is not None:
@@ -87,12 +90,10 @@ class PermissionDenied(Rejected):
     @property
     def decision(self) -> Decision | None:
         """The ACL decision behind the denial, or None if no single permission is the cause."""
+        if not (self.resource and self.access):
+            return None
         permission = Permission(self.resource, self.name, self.access)
-        return (
-            Decision(permission, False, self.accessor, self.rule, self.policy)
-            if self.access
-            else None
-        )
+        return Decision(permission, False, self.accessor, self.rule, self.policy)
 
 
 class TokenNotFound(PermissionDenied):
@@ -136,7 +137,7 @@ class HclError(Rejected):
 class CommandRefused(Rejected):
     """A write, usually by a plugin, was refused. `kind` says why, such as "conflict"."""
 
-    def __init__(self, reason: str, kind: str) -> None:
+    def __init__(self, reason: str, kind: RefusalKind) -> None:
         self.kind = kind
         super().__init__(reason)
 

@@ -86,6 +86,7 @@ from registry.values.leases import Lease, has_lapsed, is_leased, lease_check
 from registry.values.session import ServiceCheck, Session
 from registry.values.steering import Drain, Target, as_registered
 from registry.values.text.durations import parse_duration
+from registry.words import Access, Resource, TimelineKind
 
 # Few plugins use these names, so they must not slow down every start.
 if TYPE_CHECKING:
@@ -227,18 +228,18 @@ class Rule(msgspec.Struct, frozen=True):
 class Permissions(Protocol):
     """What a token or a plugin may do. Resources and kinds of access are those of ACL rules."""
 
-    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+    def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         """Whether the access is allowed, as in `allows("key", "app/port", "read")`.
 
         `name` is "" for a resource without names. A secret needs "read-secret" on "key".
         """
         ...
 
-    def validate(self, resource: str, name: str | bytes, access: str) -> None:
+    def validate(self, resource: Resource, name: str | bytes, access: Access) -> None:
         """Raise `PermissionDenied` unless the access is allowed."""
         ...
 
-    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         """Whether reading is denied for some name with this prefix."""
         ...
 
@@ -477,7 +478,7 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     time_ms: int
-    kind: str
+    kind: TimelineKind
     action: str
     name: str = ""
     key: str = ""

@@ -8,6 +8,7 @@ import hashlib
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import UNNAMED
 from registry.values.acl import ANONYMOUS_SECRET
+from registry.words import Access, Resource
 
 
 class Filtered(enum.IntEnum):
@@ -57,22 +58,22 @@ class FilteringPermissions(Permissions):
     def enforced(self) -> Permissions:
         return self._permissions.enforced
 
-    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+    def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         if self._permissions.allows(resource, name, access):
             return True
         self.has_hidden |= access == "read" and resource not in UNNAMED
         return False
 
-    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+    def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         return self._permissions.allows_all(resource, access, prefix)
 
-    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+    def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return self._permissions.would_allow(resource, name, access)
 
-    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         return self._permissions.hides_some(resource, prefix)
 
-    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         return self._permissions.hides_all(resource, prefix)
 
     def explain(self, permission: Permission) -> Decision:

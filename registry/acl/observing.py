@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import RecordingPermissions
+from registry.words import Access, Resource
 
 
 class ObservingPermissions(RecordingPermissions):
@@ -48,18 +49,18 @@ class ObservingPermissions(RecordingPermissions):
         self._on_denial(self.explain(permission))
         return True
 
-    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+    def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         is_opened = not _is_always_enforced(resource, name, access)
         return is_opened or self._plain.would_allow(resource, name, access)
 
-    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         return False
 
-    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         return False
 
 
-def _is_always_enforced(resource: str, name: str | bytes, access: str) -> bool:
+def _is_always_enforced(resource: Resource, name: str | bytes, access: Access) -> bool:
     """Whether a permission is enforced even in observe mode.
 
     That is true of the permissions to see secrets or to run programs.

@@ -19,6 +19,7 @@ from typing import Final
 
 from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
 from registry.errors import Decision, Permission, PermissionDenied
+from registry.words import Access, DefaultPolicy, Resource
 
 __all__ = [
     "ACCESSES",
@@ -33,10 +34,10 @@ __all__ = [
 
 READ_ALL: Final = "read-all"
 
-_READ_WRITE: Final = ("read", "write")
+_READ_WRITE: Final[tuple[Access, ...]] = ("read", "write")
 
 #: Resource -> the kinds of access that can be requested for it.
-ACCESSES: Final[dict[str, tuple[str, ...]]] = {
+ACCESSES: Final[dict[Resource, tuple[Access, ...]]] = {
     "key": ("read", "list", "write", "write-tree", "read-secret"),
     **dict.fromkeys(("service", "node", "session", "event", "query", "agent"), _READ_WRITE),
     **dict.fromkeys(("intention", "operator", "keyring", "acl", *OPERATOR_PARTS), _READ_WRITE),
@@ -73,7 +74,7 @@ class _RuleTable:
                 return rule
         return None
 
-    def denies_below(self, prefix: bytes, access: str) -> bool:
+    def denies_below(self, prefix: bytes, access: Access) -> bool:
         """Whether a rule whose name starts with `prefix` does not allow the access."""
         if access in self.everywhere:
             return False
@@ -110,7 +111,10 @@ class Permissions:
     __slots__ = ("_tables", "accessor", "default_policy", "rules")
 
     def __init__(
-        self, rules: Iterable[AclRule] = (), default_policy: str = "deny", accessor: str = ""
+        self,
+        rules: Iterable[AclRule] = (),
+        default_policy: DefaultPolicy = "deny",
+        accessor: str = "",
     ) -> None:
         self.accessor = accessor
         self.default_policy = default_policy
@@ -139,28 +143,28 @@ class Permissions:
         Does nothing here. `RecordingPermissions` overrides it.
         """
 
-    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+    def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return self._decide(resource, name, access)[0]
 
-    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+    def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         """Like `allows`, but records no use. For permissions that are optional for the request."""
         return self._decide(resource, name, access)[0]
 
-    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+    def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         """Whether the access is allowed for every name that could have this prefix."""
         if resource == "key" and access == "read-secret":
             return self._covers("key", "read", prefix) and self._covers("secret", "read", prefix)
         return self._covers(resource, access, prefix)
 
-    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         """Whether reading is denied for some name with this prefix."""
         return not all(self._readable_below(resource, prefix))
 
-    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         """Whether reading is denied for each name with this prefix."""
         return not any(self._readable_below(resource, prefix))
 
-    def _readable_below(self, resource: str, prefix: bytes) -> Iterator[bool]:
+    def _readable_below(self, resource: Resource, prefix: bytes) -> Iterator[bool]:
         """Yield True or False for each group of names below `prefix`: may they be read?
 
         The first value is for the names that no more specific rule covers. One value follows for
@@ -171,7 +175,7 @@ class Permissions:
             if rule.name.encode().startswith(prefix):
                 yield rule.access != "deny"
 
-    def validate(self, resource: str, name: str | bytes, access: str) -> None:
+    def validate(self, resource: Resource, name: str | bytes, access: Access) -> None:
         """Raise `PermissionDenied` unless the access is allowed."""
         if not self.allows(resource, name, access):
             text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
@@ -184,7 +188,9 @@ class Permissions:
             return Decision(permission, allowed, self.accessor, "", "")
         return Decision(permission, allowed, self.accessor, rule.text, rule.policy)
 
-    def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, AclRule | None]:
+    def _decide(
+        self, resource: Resource, name: str | bytes, access: Access
+    ) -> tuple[bool, AclRule | None]:
         if isinstance(name, bytes):
             name = name.decode("utf-8", "surrogateescape")
         if access == "read-secret" and resource == "key":
@@ -201,7 +207,7 @@ class Permissions:
             return self._default(resource, access), None
         return access in _ALLOWED[rule.access], rule
 
-    def _covers(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+    def _covers(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         if resource in UNNAMED:
             return self._decide(resource, "", access)[0]
         table = self._tables.get(resource, _NO_RULES)
@@ -210,7 +216,7 @@ class Permissions:
         rule = table.longest_prefix(prefix.decode("utf-8", "surrogateescape"))
         return self._default(resource, access) if rule is None else access in _ALLOWED[rule.access]
 
-    def _default(self, resource: str, access: str) -> bool:
+    def _default(self, resource: Resource, access: Access) -> bool:
         is_open = self.default_policy == "allow" and resource != "acl"
         return is_open and access in ACCESSES.get(resource, ())
 
@@ -218,10 +224,12 @@ class Permissions:
 class _AllPermissions(Permissions):
     __slots__ = ()
 
-    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+    def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         return True
 
-    def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, AclRule | None]:
+    def _decide(
+        self, resource: Resource, name: str | bytes, access: Access
+    ) -> tuple[bool, AclRule | None]:
         return True, None
 
 
@@ -234,19 +242,19 @@ class CommonPermissions(Permissions):
         super().__init__(accessor=first.accessor or second.accessor)
         self._parts = first, second
 
-    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+    def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return all(part.allows(resource, name, access) for part in self._parts)
 
-    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+    def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         return all(part.allows_all(resource, access, prefix) for part in self._parts)
 
-    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+    def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return all(part.would_allow(resource, name, access) for part in self._parts)
 
-    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         return any(part.hides_some(resource, prefix) for part in self._parts)
 
-    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+    def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         """Whether one of the two parts hides all names below the prefix.
 
         Returns False if only both parts together hide all names.

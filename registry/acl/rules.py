@@ -4,38 +4,56 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from registry.errors import HclError, InvalidRules
 from registry.values.sizes import limits
 from registry.values.text.hcl import HclReader, quote_hcl
 from registry.values.text.quote import quote
+from registry.words import Resource, Words, is_one_of
+
+#: What a rule grants.
+RuleLevel = Words[Literal["read", "list", "write", "deny"]]
 
 #: `NAMED` resources have rules for names or prefixes. `UNNAMED` resources have a single rule.
-NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
-UNNAMED: Final = ("acl", "keyring", "operator", "mesh", "peering")
+NAMED: Final[tuple[Resource, ...]] = (
+    "agent",
+    "event",
+    "key",
+    "node",
+    "query",
+    "service",
+    "session",
+)
+UNNAMED: Final[tuple[Resource, ...]] = ("acl", "keyring", "operator", "mesh", "peering")
 #: Resources that fall back to the rule for `operator` if they have no rule of their own.
-OPERATOR_PARTS: Final = ("mesh", "peering")
+OPERATOR_PARTS: Final[tuple[Resource, ...]] = ("mesh", "peering")
 #: Blocks that give no permissions, as in Consul's community edition.
 IGNORED_BLOCKS: Final = ("namespace", "partition", "identity")
 
 #: Resource -> (extra attribute in its rules, the resource that this attribute controls).
-ATTRIBUTES: Final = {"service": ("intentions", "intention"), "key": ("secrets", "secret")}
+ATTRIBUTES: Final[dict[Resource, tuple[str, Resource]]] = {
+    "service": ("intentions", "intention"),
+    "key": ("secrets", "secret"),
+}
 
 #: The longest rule text, in characters: about 3,000 rules. It limits the time to parse a policy.
 RULES_LENGTH_MAX: Final = limits.RULES.maximum
 
-_USUAL_LEVELS: Final = ("read", "write", "deny")
-_LEVELS: Final = {"key": ("read", "list", "write", "deny"), "secret": ("read", "deny")}
+_USUAL_LEVELS: Final[tuple[RuleLevel, ...]] = ("read", "write", "deny")
+_LEVELS: Final[dict[Resource, tuple[RuleLevel, ...]]] = {
+    "key": ("read", "list", "write", "deny"),
+    "secret": ("read", "deny"),
+}
 
 
 class AclRule(NamedTuple):
     """One parsed rule. An `intentions` or `secrets` attribute becomes a separate rule."""
 
-    resource: str
+    resource: Resource
     name: str
     prefix: bool
-    access: str  # "read", "list", "write" or "deny"
+    access: RuleLevel
     policy: str = ""  # the name of the policy that has the rule
 
     @property
@@ -43,7 +61,7 @@ class AclRule(NamedTuple):
         """The rule in HCL, on one line."""
         if self.resource in UNNAMED:
             return f'{self.resource} = "{self.access}"'
-        word = self.resource
+        word: str = self.resource
         attribute = "policy"
         for owner, (name, resource) in ATTRIBUTES.items():
             if resource == self.resource:
@@ -63,12 +81,12 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
     for spelling, value in read_document(text).items():
         word = spelling.lower()
         resource = word.removesuffix("_prefix")
-        if word in UNNAMED and value != "":
+        if is_one_of(word, UNNAMED) and value != "":
             rules.append(AclRule(word, "", False, _level(value, word, word), policy))
-        elif resource in NAMED:
+        elif is_one_of(resource, NAMED):
             prefix = legacy or word != resource
             for name, body in named_blocks(word, value):
-                for controlled, level in _levels(word, name, body):
+                for controlled, level in _levels(resource, word, name, body):
                     rules.append(AclRule(controlled, name, prefix, level, policy))
     return tuple(rules)
 
@@ -110,9 +128,10 @@ def _blocks(word: str, value: Any) -> list[dict[str, Any]]:
     return blocks
 
 
-def _levels(word: str, name: str, body: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _levels(
+    resource: Resource, word: str, name: str, body: dict[str, Any]
+) -> Iterator[tuple[Resource, RuleLevel]]:
     """Yield each resource that a block controls, with its level."""
-    resource = word.removesuffix("_prefix")
     attributes = {key.lower(): value for key, value in body.items()}
     yield resource, _level(attributes.get("policy", ""), resource, word, name)
     if resource in ATTRIBUTES:
@@ -121,14 +140,15 @@ def _levels(word: str, name: str, body: dict[str, Any]) -> Iterator[tuple[str, s
             yield controlled, _level(attributes[attribute], controlled, f"{word} {attribute}", name)
 
 
-def _level(value: Any, resource: str, word: str, name: str | None = None) -> str:
+def _level(value: Any, resource: Resource, word: str, name: str | None = None) -> RuleLevel:
     if not isinstance(value, str):
         raise _unreadable(f'the level of {word} must be a string such as "read"')
     levels = _LEVELS.get(resource, _USUAL_LEVELS)
-    if value.lower() not in levels:
+    level = value.lower()
+    if not is_one_of(level, levels):
         remedy = "" if name is None else f" for {quote(name)}: use one of {', '.join(levels)}"
         raise InvalidRules(f"Invalid {word} policy: {quote(value)}{remedy}")
-    return value.lower()
+    return level
 
 
 def _unreadable(reason: str) -> InvalidRules:

@@ -14,6 +14,7 @@ from registry.acl.permissions import ACCESSES, READ_ALL, Decision, Permission, P
 from registry.acl.rules import NAMED, UNNAMED
 from registry.values.acl import TokenUsage
 from registry.values.sizes.bounded_dict import BoundedDict
+from registry.words import Access, Resource
 
 #: The most permissions recorded for one token. A policy could not hold many more rules.
 TOKEN_PERMISSIONS_MAX: Final = 2000
@@ -78,7 +79,7 @@ class RecordingPermissions(Permissions):
             elif access == READ_ALL and resource in NAMED:
                 self.allows(resource, "", access)
 
-    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+    def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
         permission = Permission(resource, "" if resource in UNNAMED else text, access)
         if not self._passes(permission):
@@ -89,10 +90,10 @@ class RecordingPermissions(Permissions):
     def _passes(self, permission: Permission) -> bool:
         return self._plain.allows(*permission)
 
-    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+    def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return self._plain.would_allow(resource, name, access)
 
-    def allows_all(self, resource: str, access: str, prefix: bytes = b"") -> bool:
+    def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         """Return False for named resources, so that the caller checks and records each name."""
         return resource in UNNAMED and self.allows(resource, "", access)
 

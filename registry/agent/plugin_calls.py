@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -109,7 +109,10 @@ def plugin_call_table(
 
 
 async def _answer(
-    plugins: Plugins, where: str, state: ReplicatedState, call: PluginCall | PluginLeaderCall
+    plugins: Plugins,
+    where: Literal["leader", "server"],
+    state: ReplicatedState,
+    call: PluginCall | PluginLeaderCall,
 ) -> bytes:
     message = call.message
     handler = plugins.isolated_call_handler(message.plugin, message.handler)

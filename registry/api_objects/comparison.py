@@ -1,6 +1,9 @@
 """The response of `/v1/operator/compare`."""
 
+from typing import Literal
+
 from registry.api_objects.base import ApiObject
+from registry.words import Words
 
 
 class ComparedServerObject(ApiObject, frozen=True):
@@ -16,7 +19,7 @@ class ComparedServerObject(ApiObject, frozen=True):
 
     id: str
     name: str
-    status: str
+    status: Words[Literal["equal", "different", "not-compared"]]
     reason: str
     tables: tuple[str, ...]
     has_majority: bool

@@ -9,6 +9,9 @@ from typing import Literal
 import msgspec
 
 from registry.api_objects.base import ApiObject
+from registry.words import Words
+
+BlockedKind = Words[Literal["node", "service", "check", "agent", "file", "plugin", "watch"]]
 
 AbsenceReason = Literal["restarting", "no-gossip", "unknown"]
 
@@ -36,7 +39,7 @@ class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
     """
 
     node: str
-    kind: str
+    kind: BlockedKind
     id: str = msgspec.field(name="ID")
     service: str
     cause: Cause

@@ -1,6 +1,9 @@
 """The responses of `/v1/drains` and `/v1/weights`."""
 
+from typing import Literal
+
 from registry.api_objects.base import ApiObject, AuthorObject
+from registry.words import Words
 
 
 class TargetObject(ApiObject, frozen=True):
@@ -32,7 +35,7 @@ class DrainOutcomeObject(ApiObject, frozen=True):
 class ObstacleObject(TargetObject, frozen=True):
     """A reason why an instance stays out of service. `Kind` is `drain` or `maintenance`."""
 
-    kind: str
+    kind: Words[Literal["drain", "maintenance"]]
     reason: str
 
 

@@ -1,6 +1,7 @@
 """The responses of `/v1/timeline`."""
 
 from registry.api_objects.base import ApiObject, AuthorObject
+from registry.words import TimelineKind
 
 
 class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
@@ -12,7 +13,7 @@ class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
     id: str
     index: int
     time: str
-    kind: str
+    kind: TimelineKind
     action: str
     previous: str = ""
     node: str = ""

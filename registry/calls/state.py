@@ -17,6 +17,7 @@ from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
 from registry.state.results import decode_result
 from registry.state.txn import value_writes
+from registry.words import ReadMode
 
 T = TypeVar("T")
 
@@ -83,7 +84,7 @@ class ReadAnswer(msgspec.Struct, frozen=True, array_like=True):
     index: int
     known_leader: bool
     last_contact_ms: int
-    mode: str
+    mode: ReadMode
     value: bytes
     handle: int = 0
     filtered: Filtered = Filtered.NO

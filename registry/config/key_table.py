@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 
 from msgspec import Struct, field
 from msgspec.structs import FieldInfo, fields
@@ -26,6 +26,8 @@ from registry.config.key_verdicts import ROWS
 from registry.config.merging import key_name, named_section
 from registry.config.values import OLD_TLS_NAMES, AgentConfig
 from registry.values.fields.bounds import Unsigned
+
+KeyUse = Literal["", "core", "old", "none", "ignored"]
 
 #: The keys that hold definitions, and their kinds.
 _DEFINITIONS = {
@@ -53,7 +55,7 @@ class Key(Struct):
 
     path: str
     kind: str
-    use: str
+    use: KeyUse
     members: dict[str, Key] = field(default_factory=dict)  # the keys below it, by name
     attribute: str = ""  # the path of its field in `AgentConfig`, if it has one
     reloads: bool = False  # takes effect without a restart
@@ -79,7 +81,7 @@ def _unpacked(hint: Any) -> tuple[Any, ...]:
     return get_args(hint) if get_origin(hint) is Annotated else (hint,)
 
 
-def _derived(section: type[Struct], above: str = "", use: str = "core") -> Iterator[Key]:
+def _derived(section: type[Struct], above: str = "", use: KeyUse = "core") -> Iterator[Key]:
     for each in fields(section):
         hint, *marks = _unpacked(each.type)
         attribute = above + each.name

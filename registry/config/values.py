@@ -14,7 +14,7 @@ that depend on the mode (`leave_on_terminate`, `skip_leave_on_interrupt`) are fi
 # No `from __future__ import annotations`: evaluating string annotations would slow each start.
 import ipaddress
 import math
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from msgspec import Struct, field
 
@@ -26,6 +26,9 @@ from registry.values.health.traffic import stated_locality
 from registry.values.kv_versions import KvVersions
 from registry.values.sizes.value_room import ValueRoom
 from registry.values.text.durations import HOUR, MILLISECOND, MINUTE, SECOND
+from registry.words import DefaultPolicy, DownPolicy, Words
+
+LimitMode = Words[Literal["disabled", "permissive", "enforcing"]]
 
 # Markers for the `Annotated` fields below. `key_table.Key` explains each.
 RELOADS = ("reloads", True)
@@ -94,9 +97,13 @@ class Acl(Struct, frozen=True):
     token_ttl_ns: Annotated[int, old("acl_ttl"), flat("ACLTokenTTL")] = 30 * SECOND
     #: What a token may do while it cannot be looked up: "extend-cache", "async-cache", "deny" or
     #: "allow".
-    down_policy: Annotated[str, old("acl_down_policy"), flat("ACLDownPolicy")] = "extend-cache"
+    down_policy: Annotated[DownPolicy, old("acl_down_policy"), flat("ACLDownPolicy")] = (
+        "extend-cache"
+    )
     #: The decision if no rule matches a request: "allow" or "deny".
-    default_policy: Annotated[str, old("acl_default_policy"), flat("ACLDefaultPolicy")] = "allow"
+    default_policy: Annotated[
+        DefaultPolicy, old("acl_default_policy"), flat("ACLDefaultPolicy")
+    ] = "allow"
     #: Listing the keys below a prefix needs the permission `list`.
     enable_key_list_policy: Annotated[
         bool, old("acl_enable_key_list_policy"), flat("ACLEnableKeyListPolicy")
@@ -109,7 +116,7 @@ class Acl(Struct, frozen=True):
 
     # Keys that Consul does not have.
     #: "enforce", or "observe" to only record what the rules would deny.
-    mode: str = "enforce"
+    mode: Words[Literal["enforce", "observe"]] = "enforce"
     #: Record what each token does, for `registry acl suggest`. The mode "observe" always does.
     record_usage: bool = False
 
@@ -315,7 +322,7 @@ class RequestLimitsConfig(Struct, frozen=True):
     """Requests per second that one server takes; a negative rate means no limit."""
 
     #: "disabled"; "permissive" counts and logs what exceeds the rates; "enforcing" also refuses it.
-    mode: Annotated[str, flat("RequestLimitsMode")] = "disabled"
+    mode: Annotated[LimitMode, flat("RequestLimitsMode")] = "disabled"
     #: Reads per second; a burst may be ten times as many; -1: no limit.
     read_rate: Annotated[float, flat("RequestLimitsReadRate")] = -1.0
     #: Writes per second; a burst may be ten times as many; -1: no limit.

@@ -18,6 +18,7 @@ from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
 from registry.plugin_api import Check, Entry, InstanceHealth, Node, Service
 from registry.values.definitions import WatchDefinition
+from registry.words import Verb
 
 
 class UserEvent(msgspec.Struct, frozen=True, kw_only=True):
@@ -122,7 +123,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     sequence: int
     time_ms: int
-    kind: str
+    kind: ChangeKind
     key: str
     value: Any = None
     origin: Origin | None = None
@@ -186,7 +187,7 @@ class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
     the prefix). `value` is None for deletions.
     """
 
-    verb: str
+    verb: Verb
     key: str
     value: bytes | None = None
     flags: int = 0

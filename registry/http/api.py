@@ -11,15 +11,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from functools import wraps
-from typing import (
-    Any,
-    Generic,
-    NamedTuple,
-    Protocol,
-    TypeVar,
-    get_args,
-    get_origin,
-)
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar, get_args, get_origin
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -47,6 +39,7 @@ from registry.plugin_api import Result
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult, T_co
 from registry.values.fields.annotations import return_type
+from registry.words import Resource
 
 T = TypeVar("T")
 
@@ -255,7 +248,7 @@ def index_headers(meta: ReadResult | Result[Any]) -> list[tuple[str, str]]:
 
 
 def filter_headers(
-    request: ApiRequest, permissions: FilteringPermissions, *resources: str
+    request: ApiRequest, permissions: FilteringPermissions, *resources: Resource
 ) -> tuple[tuple[str, str], ...]:
     """Return the headers that tell whether ACL rules for these resources have filtered a list."""
     if is_anonymous(request.token):

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Literal, Protocol, TypeVar
 
 import msgspec
 
@@ -23,6 +23,7 @@ from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied, RegistryError
 from registry.http.requests.query_string import Parameters
 from registry.values.text.quote import quote
+from registry.words import Access, Resource
 
 T = TypeVar("T")
 
@@ -123,7 +124,7 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
     name: str
     about: str
     schema: Schema = msgspec.field(default_factory=lambda: TEXT)
-    location: str = "query"
+    location: Literal["query", "path", "header"] = "query"
     repeated: bool = False
     required: bool = False
     errors: tuple[ErrorResponse, ...] = ()
@@ -268,9 +269,9 @@ class Requires(msgspec.Struct, frozen=True):
     It is validated before the handler runs. A streamed response ends when the permissions change.
     """
 
-    resource: str
+    resource: Resource
     name: str
-    access: str
+    access: Access
     #: The error in place of "Permission denied".
     denial: ErrorResponse | None = None
 
@@ -286,8 +287,8 @@ class Requires(msgspec.Struct, frozen=True):
                 raise self.denial.error() from denied
 
 
-#: For an operation that needs no permission.
-OPEN: Final = Requires("", EACH, "")
+#: For an operation that needs no permission. With `EACH`, the resource is never checked.
+OPEN: Final = Requires("agent", EACH, "read")
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from typing import Literal
 
 from registry.errors import LocalProtocolError, Overloaded, TooLarge
 from registry.raft.invariants import InvariantViolated
@@ -81,7 +82,8 @@ class Leader:
     def __init__(self, replica: Replica) -> None:
         """Start the leadership with a no-op entry, which commits and reads depend on (R-21)."""
         self._replica = replica
-        self.resign_reason = ""  # why this leadership must end; "" = it goes on
+        #: Why this leadership must end; "" while it goes on.
+        self.resign_reason: Literal["", "removed", "stuck-disk", "no-quorum"] = ""
         self.rounds = Rounds(replica.config.lease_ticks)
         self._heartbeat_at = replica.now
         self._transfer: Transfer | None = None

@@ -24,6 +24,7 @@ import msgspec
 
 from registry.errors import RegistryError
 from registry.hooks import Change, ChangeSink, CursorLost
+from registry.hooks.watches import ChangeKind
 from registry.runtime.backoff import Backoff
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.wall_clock import now_ms
@@ -239,7 +240,7 @@ class ChangeFeed:
             yield _mark("complete", index, 2 * sequence + 2)
 
 
-def _described(row: ChangedRow, show: RowView) -> Iterator[tuple[str, str, Any]]:
+def _described(row: ChangedRow, show: RowView) -> Iterator[tuple[ChangeKind, str, Any]]:
     """Kind, key and value of each change that a row stands for. A deletion has no value."""
     key = row.key
     is_deleted = row.value is None
@@ -261,7 +262,7 @@ def _described(row: ChangedRow, show: RowView) -> Iterator[tuple[str, str, Any]]
             yield "member", check.node, None if is_deleted else {"Status": status}
 
 
-def _mark(kind: str, index: int, sequence: int) -> Change:
+def _mark(kind: ChangeKind, index: int, sequence: int) -> Change:
     return Change(index=index, sequence=sequence, time_ms=now_ms(), kind=kind, key="")
 
 

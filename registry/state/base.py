@@ -20,6 +20,7 @@ from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import TimeMs
+from registry.words import ReadMode, RefusalKind, Resource, TimelineKind
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -45,7 +46,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     frequent automatic changes, such as logins. `prefix` is the KV prefix that the event concerns.
     """
 
-    kind: str
+    kind: TimelineKind
     action: str
     name: str = ""
     node: str = ""
@@ -286,7 +287,7 @@ class Refused(msgspec.Struct, frozen=True, tag=True):
     """
 
     reason: str
-    kind: str = "invalid"
+    kind: RefusalKind = "invalid"
 
 
 #: The result of a successful dry run.
@@ -360,7 +361,7 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
     #: Whether an unknown token is treated as having no permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
     #: The ACL resources, such as "node", whose rules can hide rows of the result (see `may_hide`).
-    filtered_by: ClassVar[tuple[str, ...]] = ()
+    filtered_by: ClassVar[tuple[Resource, ...]] = ()
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -449,7 +450,7 @@ class DiscoveryQuery(Query[T_co], frozen=True, kw_only=True):
     """Base class of queries for nodes and services. A response header shows their consistency."""
 
     tells_consistency: ClassVar[bool] = True
-    filtered_by: ClassVar[tuple[str, ...]] = ("node", "service")
+    filtered_by: ClassVar[tuple[Resource, ...]] = ("node", "service")
 
 
 class Rows(Generic[Row]):
@@ -499,7 +500,7 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """Options of a read. Times are in milliseconds."""
 
     datacenter: str = ""
-    mode: str = "default"  # "default", "stale" or "consistent"
+    mode: ReadMode = "default"
     max_stale_ms: int | None = None
     #: A server whose state has not reached this index passes a stale read on to the leader.
     min_position: int = 0
@@ -518,7 +519,7 @@ class ReadResult(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, weakr
     value: T_co
     known_leader: bool = True
     last_contact_ms: int = 0
-    mode: str = "default"  # the consistency mode that was used
+    mode: ReadMode = "default"  # the consistency mode that was used
     filtered: Filtered = Filtered.NO
 
     def with_value(self, value: T) -> ReadResult[T]:

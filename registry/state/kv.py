@@ -48,6 +48,7 @@ from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.fields.bounds import Unsigned
+from registry.words import Verb
 
 #: How long a deleted key's tombstone is kept. Meanwhile it counts for the index of listings.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
@@ -506,7 +507,7 @@ def is_lock_delayed(reader: Reader, key: bytes, now_ms: int) -> bool:
 class KeyWrite(msgspec.Struct, frozen=True, gc=False):
     """One write of a key. `verb` is named as in the transaction API, such as "set" or "cas"."""
 
-    verb: str
+    verb: Verb
     key: bytes  # for "delete-tree", the prefix
     value: bytes | None = None  # None deletes
     flags: int = 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import compress
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -24,9 +24,10 @@ from registry.state.catalog.records import (
 )
 from registry.state.kv import LOCKS_TOPIC
 from registry.state.memory_query import MemoryQuery, StateMemory
-from registry.state.recent import LEADERSHIP, TOPIC_KINDS, Followed
+from registry.state.recent import LEADERSHIP, TOPIC_KINDS, Followed, RecentKind
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
 from registry.storage.store import Reader
+from registry.words import Resource
 
 
 class Changed(msgspec.Struct, frozen=True, array_like=True):
@@ -82,7 +83,7 @@ class ChangedAfter(MemoryQuery[Changed], tag="changed-after", frozen=True, kw_on
 
 
 #: Kind of watched part -> the ACL resource whose rules apply to its items.
-_RESOURCES: Final = {
+_RESOURCES: Final[dict[RecentKind, Resource]] = {
     "prefix": "key",
     "locks": "key",
     "services": "service",
@@ -100,7 +101,7 @@ def _readable(
     permissions: Permissions, memory: StateMemory, part: Followed, index: int
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
-    resource = _RESOURCES.get(part.kind, part.kind)
+    resource = _RESOURCES.get(part.kind, cast("Resource", part.kind))
     names = memory.recent.after(index, part)
     if not names or part.kind == "feed" or _reads_all(permissions, resource):
         return names  # a feed's items are filtered when the feed is read
@@ -120,12 +121,12 @@ def _readable(
     return tuple(name for name, may in zip(names, verdicts, strict=True) if may or name in shown)
 
 
-def _reads_all(permissions: Permissions, resource: str) -> bool:
-    needed = ("node", "service") if resource == "node" else (resource,)
+def _reads_all(permissions: Permissions, resource: Resource) -> bool:
+    needed: tuple[Resource, ...] = ("node", "service") if resource == "node" else (resource,)
     return all(permissions.allows(each, "", READ_ALL) for each in needed)
 
 
-def _may_read_name(permissions: Permissions, resource: str, name: str | bytes) -> bool:
+def _may_read_name(permissions: Permissions, resource: Resource, name: str | bytes) -> bool:
     if resource == "node":
         text = name if isinstance(name, str) else name.decode(errors="replace")
         return may_read_node_name(permissions, text)
@@ -133,7 +134,7 @@ def _may_read_name(permissions: Permissions, resource: str, name: str | bytes) -
 
 
 def _may_read_item(
-    permissions: Permissions, reader: Reader, resource: str, name: bytes
+    permissions: Permissions, reader: Reader, resource: Resource, name: bytes
 ) -> bool | None:
     """Whether the token may read the item; None for a deleted node or service.
 

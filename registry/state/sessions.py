@@ -45,9 +45,10 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import CRITICAL
-from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
+from registry.values.session import DELETE, RELEASE, Behavior, ServiceCheck, Session
 from registry.values.text.durations import MILLISECOND
 from registry.values.text.uuids import loose_uuid_error
+from registry.words import is_one_of
 
 #: The longest lock delay. A longer delay is accepted, but cut to this when the session ends.
 LOCK_DELAY_MAX_MS: Final = 60 * 1000
@@ -206,7 +207,7 @@ class SessionCreate(Command[Session], tag="session-create", frozen=True, kw_only
     name: str = ""
     node: str
     lock_delay_ns: int = 0
-    behavior: str = RELEASE
+    behavior: Behavior = RELEASE
     ttl: str = ""
     ttl_ns: int = 0
     node_checks: tuple[str, ...] | None = None
@@ -231,7 +232,7 @@ class SessionCreate(Command[Session], tag="session-create", frozen=True, kw_only
 
 
 def _session_refusal(tx: Transaction, session: Session) -> Refused | None:
-    if session.behavior not in (RELEASE, DELETE):
+    if not is_one_of(session.behavior, (RELEASE, DELETE)):
         return Refused(f"Invalid Behavior setting '{session.behavior}'")
     if get_node(tx, session.node) is None:
         return Refused("Missing node registration")

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import chain
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -41,6 +41,7 @@ from registry.values.fields.bounds import Bound, Unsigned
 from registry.values.sizes import limits
 from registry.values.text.quote import quote
 from registry.values.text.uuids import strict_uuid_error
+from registry.words import Access, Verb
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
@@ -55,12 +56,12 @@ GET_BYTES_MAX: Final = 144 << 20
 TOO_MANY: Final = "Transaction contains too many operations"
 
 #: The verbs that store the value of their operation.
-_VALUE_VERBS: Final = frozenset({"set", "cas", "lock", "unlock"})
+_VALUE_VERBS: Final[frozenset[Verb]] = frozenset({"set", "cas", "lock", "unlock"})
 _KV_WRITES: Final = _VALUE_VERBS | {"delete", "delete-tree", "delete-cas"}
 
 #: The key permission that each verb needs; "" means that only its results are filtered. Unlisted
 #: verbs need "write", even check-not-exists, as in Consul.
-_KV_ACCESS: Final = {
+_KV_ACCESS: Final[dict[Verb, Access | Literal[""]]] = {
     "get": "",
     "get-tree": "",
     "check-index": "read",
@@ -78,7 +79,7 @@ class KvOperation(
     `get` of a missing key returns an empty value.
     """
 
-    verb: str
+    verb: Verb
     key: bytes
     value: bytes = b""
     flags: Unsigned = 0
@@ -93,20 +94,20 @@ class NodeOperation(msgspec.Struct, frozen=True, kw_only=True, tag="node", omit_
     Here and for services and checks, cas and delete-cas compare the record's `modify_index`.
     """
 
-    verb: str
+    verb: Verb
     node: Node
 
 
 class ServiceOperation(
     msgspec.Struct, frozen=True, kw_only=True, tag="service", omit_defaults=True
 ):
-    verb: str
+    verb: Verb
     node: str
     service: Service
 
 
 class CheckOperation(msgspec.Struct, frozen=True, kw_only=True, tag="check", omit_defaults=True):
-    verb: str
+    verb: Verb
     check: Check
 
 

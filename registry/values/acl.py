@@ -7,6 +7,7 @@ from typing import Annotated, Final
 import msgspec
 
 from registry.values.fields.bounds import Bound, TimeMs, Unsigned
+from registry.words import Access, Resource
 
 MANAGEMENT_POLICY_ID: Final = "00000000-0000-0000-0000-000000000001"
 MANAGEMENT_POLICY_NAME: Final = "global-management"
@@ -151,5 +152,5 @@ class TokenUsage(msgspec.Struct):
     """The permissions that one token has used, each as resource, name and access."""
 
     since_ms: int
-    needs: set[tuple[str, str, str]] = msgspec.field(default_factory=set)
+    needs: set[tuple[Resource, str, Access]] = msgspec.field(default_factory=set)
     is_complete: bool = True  # False if some uses could not be recorded

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Final, Literal
+
 import msgspec
 
 from registry.values.fields.bounds import Unsigned
 from registry.values.text.durations import HOUR
+from registry.words import Words
 
-RELEASE = "release"
-DELETE = "delete"
+#: What happens to the locked keys when their session ends.
+Behavior = Words[Literal["release", "delete"]]
+
+RELEASE: Final = "release"
+DELETE: Final = "delete"
 
 TTL_NS_MAX = 24 * HOUR
 
@@ -27,7 +33,7 @@ class Session(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     name: str = ""
     node: str
     lock_delay_ns: int = 0
-    behavior: str = RELEASE
+    behavior: Behavior = RELEASE
     ttl: str = ""  # as the client wrote it
     ttl_ns: int = 0  # 0 = the session does not expire
     node_checks: tuple[str, ...] | None = None

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from registry.values.text.paths import key_path
+from registry.words import Resource
 
 #: How many event ids a watch remembers. This is more than an agent lists or gossip can resend.
 _SEEN_EVENTS_MAX = 2048
@@ -47,7 +48,7 @@ WATCH_TYPES: Final = {
 PARAMETERS: Final = {name for _, one, more in WATCH_TYPES.values() for name in (one, *more) if name}
 
 #: Watch type -> the ACL resource to which the watch's subject belongs.
-RESOURCES: Final = {
+RESOURCES: Final[dict[str, Resource]] = {
     "key": "key",
     "keyprefix": "key",
     "services": "service",

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec import UNSET, UnsetType, defstruct
 
+from registry.state.base import ReadOptions
 from registry.values.fields.bounds import Unsigned
 from registry.values.fields.levels import Since
 from support.upgrades.shapes import RECORD, Shapes, differences, present
@@ -131,3 +132,8 @@ def test_a_16th_field_is_named_if_it_changes_the_stored_bytes(count: int, option
     is_changed = msgspec.msgpack.encode(old()) != msgspec.msgpack.encode(new())
     found = differences(Shapes.of({"table x": old}, 3), Shapes.of({"table x": new}, 4))
     assert ["a 16th field" in error for error in found.values()] == [True] * is_changed
+
+
+def test_a_word_of_a_newer_agent_is_decoded() -> None:
+    sent = msgspec.msgpack.encode({"mode": "nearest"})
+    assert msgspec.msgpack.decode(sent, type=ReadOptions).mode == "nearest"

@@ -58,6 +58,7 @@ from registry.values.reporting.publisher import Publisher
 from registry.values.reporting.recorder import NullRecorder, Recorder
 from registry.values.sizes.bounded_dict import BoundedDict
 from registry.values.text.durations import SECOND
+from registry.words import ReadMode
 
 logger = logging.getLogger("registry.agent")
 
@@ -85,9 +86,9 @@ WARNING_INTERVAL_S: Final = 10.0
 _STALE: Final = ReadOptions(mode="stale")
 _DOWN_ALLOWED: Final = Permissions(default_policy="allow")
 _ONLY_READS: Final = Permissions(
-    tuple(
-        AclRule(each, "", True, "list" if each == "key" else "read")
-        for each in (*ACCESSES, "secret")
+    (
+        *(AclRule(each, "", True, "list" if each == "key" else "read") for each in ACCESSES),
+        AclRule("secret", "", True, "read"),
     )
 )
 
@@ -424,7 +425,7 @@ class TokenResolver:
         """
         query = ResolveToken(secret=token)
         wait_ms = int(max(0, min(WAIT_MS, self._left_ms(self._kept.get(token))))) + 1
-        mode = "stale" if self._is_server else "default"
+        mode: ReadMode = "stale" if self._is_server else "default"
         options = ReadOptions(mode=mode, min_index=index, wait_ms=wait_ms)
         found = await self._backend.read(query, options, "")
         grant = found.value

@@ -39,6 +39,7 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
 from registry.values.text.durations import SECOND
+from registry.words import Access, Resource
 
 V = TypeVar("V")
 T = TypeVar("T")
@@ -111,12 +112,12 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
             return declared if of_token is ALL_PERMISSIONS else of_token
         return CommonPermissions(declared, of_token)
 
-    def require(self, resource: str, name: str, access: str) -> None:
+    def require(self, resource: Resource, name: str, access: Access) -> None:
         """Raise `PermissionDenied` unless the plugin has declared this right."""
         if not self.declared().allows(resource, name_bytes(name), access):
             raise self._undeclared(Permission(resource, name, access))
 
-    def require_some(self, resource: str, prefix: str = "") -> None:
+    def require_some(self, resource: Resource, prefix: str = "") -> None:
         """Raise `PermissionDenied` if the plugin has declared no read access under `prefix`."""
         if self.declared().hides_all(resource, name_bytes(prefix)):
             raise self._undeclared(Permission(resource, prefix, "read"))

@@ -13,6 +13,7 @@ from registry.errors import Rejected, TooLarge, TransactionFailed
 from registry.plugin_api import Entry, KeyOperation, Read
 from registry.state import kv, locks, txn
 from registry.state.key_listings import KvKeys, KvList
+from registry.words import Access
 
 
 def _text(key: bytes) -> str:
@@ -117,7 +118,7 @@ class AgentKeys(msgspec.Struct, frozen=True):
             session=given.session,
         )
 
-    def _require(self, key: str, access: str) -> None:
+    def _require(self, key: str, access: Access) -> None:
         if not name_bytes(key):
             raise Rejected("Missing key name")
         self._actor.reaches("key", key)

@@ -19,7 +19,7 @@ from registry.state.sessions import (
     SessionList,
     SessionRenew,
 )
-from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, Session
+from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, Behavior, Session
 from registry.values.text.durations import MILLISECOND, format_duration
 
 
@@ -34,7 +34,7 @@ class AgentSessions(msgspec.Struct, frozen=True):
         *,
         ttl_s: float = 0,
         lock_delay_s: float = 15,
-        behavior: str = RELEASE,
+        behavior: Behavior = RELEASE,
         checks: Sequence[str] = ("serfHealth",),
     ) -> Session:
         agent = self._actor.agent

@@ -39,7 +39,7 @@ from registry.agent.local.group_lock import GroupLock
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
-from registry.api_objects.diagnostics import BlockedRecord, Cause
+from registry.api_objects.diagnostics import BlockedKind, BlockedRecord, Cause
 from registry.calls.syncs import BLOCKED_MAX, TEXT_MAX, OwnRecords
 from registry.config.values import AgentConfig
 from registry.errors import (
@@ -397,7 +397,7 @@ class AntiEntropy:
             self._publish_blocked()
 
     @contextmanager
-    def _unless_denied(self, kind: str, name: str) -> Iterator[None]:
+    def _unless_denied(self, kind: BlockedKind, name: str) -> Iterator[None]:
         """Catch a refusal by the servers. A later full sync retries the record."""
         try:
             yield
@@ -418,11 +418,11 @@ class AntiEntropy:
             if not self._denied_syncs:  # another client may have removed the service of a check
                 self._sync_fully_by(self._clock.monotonic())
 
-    def _log_blocked(self, kind: str, name: str, cause: str, details: str) -> None:
+    def _log_blocked(self, kind: BlockedKind, name: str, cause: str, details: str) -> None:
         if (kind, name) not in self._denied:
             logger.warning("sync blocked by %s: %s=%s %s", cause, kind, name, details)
 
-    def _retry_later(self, kind: str, name: str, cause: Cause, error: str = "") -> None:
+    def _retry_later(self, kind: BlockedKind, name: str, cause: Cause, error: str = "") -> None:
         service = ""
         shown = name
         if kind == "check" and (check := self._local.checks.get(name)):
@@ -560,7 +560,7 @@ class AntiEntropy:
             self._local.mark_unsynced(check)
         self._local.removed_checks.pop(check_id, None)
 
-    async def _remove(self, kind: str, name: str, command: Deregister) -> None:
+    async def _remove(self, kind: BlockedKind, name: str, command: Deregister) -> None:
         """Remove a record from the catalog. If denied, a full sync retries with the agent token."""
         self._denied.pop((kind, name), None)
         command = replace(command, origin=self._local.removal_origins.get((kind, name)))

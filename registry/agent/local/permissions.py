@@ -17,6 +17,7 @@ from registry.values.acl import HIDDEN
 from registry.values.catalog import SERF_CHECK_ID, aliases_of, is_maintenance_id
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.quote import quote
+from registry.words import Access
 
 
 class LocalPermissions:
@@ -29,7 +30,7 @@ class LocalPermissions:
     def shows(self, check: LocalCheck) -> bool:
         return self._permissions.allows(*self._need(check.service_id, "read"))
 
-    def validate_service(self, service_id: str, access: str) -> None:
+    def validate_service(self, service_id: str, access: Access) -> None:
         """Require `access` to a service. With access control on, an unknown id is `NotFound`."""
         if self._local.service(service_id):
             self._validate_owner(service_id, access)
@@ -85,13 +86,13 @@ class LocalPermissions:
         if is_reserved and check_id != maintenance_id(check.service_id):
             self._validate_owner("", "write")
 
-    def _need(self, service_id: str, access: str) -> Permission:
+    def _need(self, service_id: str, access: Access) -> Permission:
         if not service_id:
             return Permission("node", self._local.node_name, access)
         service = self._local.services[self._local.service_ids.of(service_id)]
         return Permission("service", service.definition.name, access)
 
-    def _validate_owner(self, service_id: str, access: str) -> None:
+    def _validate_owner(self, service_id: str, access: Access) -> None:
         """Validate the permission on a service, or on the node if `service_id` is ""."""
         permissions = self._permissions
         need = self._need(service_id, access)

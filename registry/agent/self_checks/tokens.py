@@ -110,7 +110,7 @@ class TokenCheck:
             else:
                 await authorizer.prepare(secret, ignores_token=True)
                 permissions = authorizer.resolved(secret, ignores_token=True).permissions
-            if any(map(permissions.hides_all, ("service", "node"))):
+            if permissions.hides_all("service") or permissions.hides_all("node"):
                 found.add(secret)
             await asyncio.sleep(0)  # yield, because compiling a token's rules is slow
         return found

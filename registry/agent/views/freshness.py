@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from registry.state.base import ReadOptions
+from registry.words import ReadMode
 
 #: For each consistency mode of a result, the modes of the reads that it may answer.
 _MODES_MET: Final = {
@@ -24,7 +25,7 @@ _MODES_MET: Final = {
 class Demand(msgspec.Struct, frozen=True, gc=False):
     """The weakest consistency mode and the highest age that a read accepts."""
 
-    mode: str = "stale"
+    mode: ReadMode = "stale"
     age_s_max: float = math.inf
 
     @classmethod
@@ -40,7 +41,7 @@ CURRENT: Final = Demand(age_s_max=0)
 
 
 def may_answer(
-    demand: Demand, mode: str, age_s: float, has_permissions: bool, trusted_s: float = math.inf
+    demand: Demand, mode: ReadMode, age_s: float, has_permissions: bool, trusted_s: float = math.inf
 ) -> bool:
     """Whether a cached result is fresh and consistent enough for a read with this `demand`.
 

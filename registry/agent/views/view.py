@@ -17,6 +17,7 @@ from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult, T_co
 from registry.state.pages import Pages
 from registry.values.reporting.publisher import Publisher
+from registry.words import ReadMode
 
 T = TypeVar("T")
 
@@ -69,7 +70,7 @@ class View(Generic[T_co]):
         """Seconds since `result` was last known to equal the leader's result."""
         return time.monotonic() - self._current_at_s
 
-    def result_now(self, mode: str) -> ReadResult[T_co]:
+    def result_now(self, mode: ReadMode) -> ReadResult[T_co]:
         """Return `result` as the answer to a read in this mode, with its age in whole seconds."""
         age_s = int(self.age_s)
         return replace(self.result, known_leader=not age_s, last_contact_ms=age_s * 1000, mode=mode)

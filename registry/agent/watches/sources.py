@@ -28,6 +28,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.values.definitions import WatchDefinition
 from registry.values.watch_types import event_index
+from registry.words import ReadMode
 
 T = TypeVar("T")
 
@@ -70,7 +71,7 @@ def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
 
 async def _blocking_reads(caller: Caller, watch: WatchDefinition) -> Results:
     query = _QUERIES[watch.type](watch)
-    mode = "stale" if watch.stale else "default"
+    mode: ReadMode = "stale" if watch.stale else "default"
     options = ReadOptions(datacenter=caller.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
     index = 0
     permissions = await _known_permissions(caller)

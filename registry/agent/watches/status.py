@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Literal
 
 from registry.values.definitions import WatchDefinition
 
@@ -26,8 +27,8 @@ class WatchStatus:
     runs: int = 0
     #: When the latest run began, in milliseconds since 1970. 0 before the first run.
     last_run_ms: int = 0
-    #: "waiting" (for the first data), "running", "ok", "failed" or "retrying".
-    result: str = "waiting"
+    #: A watch is "waiting" until its first data arrive.
+    result: Literal["waiting", "running", "ok", "failed", "retrying"] = "waiting"
     #: Why the latest finished run failed, or "".
     error: str = ""
     #: Why the watch cannot read its data, or a part of it. Else "".

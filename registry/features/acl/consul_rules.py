@@ -56,8 +56,8 @@ def rewritten(text: str, *, legacy: bool = False) -> str:
         if resource in UNNAMED:
             lines.append(f'{resource} = "{level}"\n')
         elif resource in NAMED:
-            attribute, controlled = ATTRIBUTES.get(resource, ("", ""))
-            further = levels.get((controlled, name, prefix))
+            attribute, controlled = ATTRIBUTES.get(resource, ("", None))
+            further = controlled and levels.get((controlled, name, prefix))
             body = f'policy = "{level}"' + (f', {attribute} = "{further}"' if further else "")
             lines.append(f'{resource}{"_prefix" * prefix} "{_escaped(name)}" {{ {body} }}\n')
     return "".join(lines)

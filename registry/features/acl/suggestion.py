@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable
 from registry.acl.permissions import READ_ALL, Permission, Permissions
 from registry.acl.rules import UNNAMED, AclRule
 from registry.values.text.hcl import quote_hcl
+from registry.words import Resource
 
 
 def suggest_rules(uses: Collection[Permission]) -> list[str]:
@@ -19,13 +20,14 @@ def suggest_rules(uses: Collection[Permission]) -> list[str]:
     trees = _tree_rules(each.name for each in uses if each.access == "write-tree")
     trees += [AclRule(each.resource, "", True, "read") for each in uses if each.access == READ_ALL]
     by_trees = Permissions(trees)
-    accesses: dict[tuple[str, str], set[str]] = defaultdict(set)
+    accesses: dict[tuple[Resource, str], set[str]] = defaultdict(set)
     for resource, name, access in uses:
         if access == READ_ALL or by_trees.allows(resource, name, access):
             continue
         if resource == "intention":  # intentions are granted inside the service's rule
-            resource, access = "service", f"{access}-intentions"
-        accesses[resource, name].add(access)
+            accesses["service", name].add(f"{access}-intentions")
+        else:
+            accesses[resource, name].add(access)
     lines = [rule.text for rule in by_trees.rules]
     for (resource, name), used in accesses.items():
         # An exact rule overrides a prefix rule, so it must also grant what the prefix rule grants.
@@ -42,7 +44,7 @@ def _tree_rules(prefixes: Iterable[str]) -> list[AclRule]:
     return rules
 
 
-def _exact_rule(resource: str, name: str, used: set[str]) -> str:
+def _exact_rule(resource: Resource, name: str, used: set[str]) -> str:
     levels = [level for level in ("write", "list", "read") if level in used]
     level = levels[0] if levels else "read" if "read-secret" in used else "deny"
     if resource in UNNAMED:

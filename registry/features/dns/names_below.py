@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from bisect import bisect_left
 from collections.abc import Iterator
+from typing import Literal
 
 from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import any_token, unfiltered
@@ -22,6 +23,7 @@ from registry.state.catalog.records import (
 from registry.state.topics import Topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service, ip_of
+from registry.words import Words
 
 
 class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
@@ -32,7 +34,7 @@ class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
     The query scans a table, but only negative answers need it.
     """
 
-    kind: str
+    kind: Words[Literal["node", "address"]]
     name: str
 
     kept = Kept(is_stored=True)

@@ -28,6 +28,7 @@ from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, r
 from registry.state.acl.declarations import any_token
 from registry.state.base import ReadOptions, ReadResult, Refused, T_co
 from registry.state.catalog.queries import FindAddress
+from registry.words import ReadMode
 
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.host import ReplicatedState
@@ -194,7 +195,7 @@ class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
 
     query: ExecuteQuery = ExecuteQuery(name="")
     datacenter: str = ""
-    mode: str = "default"  # the consistency mode
+    mode: ReadMode = "default"  # the consistency mode
 
 
 async def fail_over(state: ReplicatedState, call: FailoverCall) -> Execution:

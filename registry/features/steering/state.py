@@ -63,6 +63,7 @@ from registry.values.health.traffic import locality_of
 from registry.values.leases import leased_service
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
 from registry.values.text.quote import first_few
+from registry.words import Resource, TimelineKind
 
 Row = TypeVar("Row", bound=StoredDrain | StoredWeight)
 
@@ -111,7 +112,7 @@ def _too_many(what: str) -> Refused:
 
 
 def _announce(
-    tx: Transaction, kind: str, action: str, target: Target, reason: str, detail: str = ""
+    tx: Transaction, kind: TimelineKind, action: str, target: Target, reason: str, detail: str = ""
 ) -> None:
     """Wake the readers of drains and weights, and add the change to the timeline."""
     tx.mark_changed(storage.INDEX, storage.TOPIC)
@@ -424,5 +425,8 @@ class ReadWeights(_TargetListing[StoredWeight], tag="weight-list", frozen=True, 
 def _may_read(permissions: Permissions, target: Target) -> bool:
     if not (target.service or target.node):
         return permissions.allows_all("node", "read")
-    names = ("service", target.service or leased_service(target.node)), ("node", target.node)
+    names: tuple[tuple[Resource, str], ...] = (
+        ("service", target.service or leased_service(target.node)),
+        ("node", target.node),
+    )
     return all(permissions.allows(resource, name, "read") for resource, name in names if name)

@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cache, partial
 from itertools import islice, takewhile
-from typing import Final
+from typing import ClassVar, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -34,6 +34,7 @@ from registry.storage.store import Reader
 from registry.values.catalog import Check
 from registry.values.health.capacity import CheckPast
 from registry.values.leases import leased_service
+from registry.words import Resource
 
 FIRST: Final[Position] = (0, 0)
 LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
@@ -74,7 +75,7 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
     only_listable: bool = False
 
     rest_factor = 20
-    filtered_by = ("key", "node", "service", "acl", "operator")
+    filtered_by: ClassVar[tuple[Resource, ...]] = ("key", "node", "service", "acl", "operator")
     authorize = any_token
     visible = unfiltered
 
@@ -210,7 +211,10 @@ def _may_read(permissions: Permissions, entry: Entry) -> bool:
         return permissions.allows_all("node", "read")
     if not (entry.node or entry.service):
         return permissions.allows("acl" if entry.kind == "acl" else "operator", "", "read")
-    names = ("node", entry.node), ("service", entry.service or leased_service(entry.node))
+    names: tuple[tuple[Resource, str], ...] = (
+        ("node", entry.node),
+        ("service", entry.service or leased_service(entry.node)),
+    )
     return all(permissions.allows(resource, name, "read") for resource, name in names if name)
 
 

@@ -22,6 +22,7 @@ from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
 from registry.values.fields.bounds import Bound
 from registry.values.session import Session
 from registry.values.steering import adjustment_of, is_drain
+from registry.words import TimelineKind
 
 #: Check outputs are cut to this many characters, and keys to this many bytes. Other texts are cut
 #: to half of that.
@@ -44,7 +45,7 @@ _NO_ORIGIN: Final = WriteOrigin()
 class RecordEvent(Command[None], tag="timeline-event", frozen=True, kw_only=True):
     """Add a timeline entry for an event that is not itself a command, such as an election."""
 
-    kind: str
+    kind: TimelineKind
     action: str
     node: str = ""
 
@@ -100,7 +101,7 @@ def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
     return entry
 
 
-def _who(kind: str, origin: WriteOrigin) -> bytes:
+def _who(kind: TimelineKind, origin: WriteOrigin) -> bytes:
     """Return the key under which one author's changes of this kind are counted.
 
     Authors are counted separately, so that a person's edit is not merged with a busy program's.
@@ -124,13 +125,13 @@ def _record_event(
 
 # Keys and locks
 
-_WRITTEN = ("key", "written")
-_DELETED = ("key", "deleted")
-_ACQUIRED = ("lock", "acquired")
-_RELEASED = ("lock", "released")
+_WRITTEN: Final = ("key", "written")
+_DELETED: Final = ("key", "deleted")
+_ACQUIRED: Final = ("lock", "acquired")
+_RELEASED: Final = ("lock", "released")
 
 
-def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[str, str], ...]:
+def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[TimelineKind, str], ...]:
     """Return `(kind, action)` for each timeline entry that a change of a key causes.
 
     Acquiring or releasing a lock also writes the key, but gives only the entry about the lock.

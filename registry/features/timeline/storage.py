@@ -39,6 +39,7 @@ from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.store import Reader, prefix_stop
 from registry.values.fields.bounds import Bound, Unsigned
+from registry.words import TimelineKind
 
 WINDOW_MS: Final = 10 * 60_000
 
@@ -85,7 +86,7 @@ Source = tuple[bytes, int, bytes | None]
 class Entry(msgspec.Struct, gc=False, array_like=True, omit_defaults=True):
     """One change, or a summary of `count` changes since `first_ms` that describes the latest."""
 
-    kind: str
+    kind: TimelineKind
     action: str
     index: int = 0
     sequence: int = 0

@@ -72,6 +72,7 @@ from registry.values.members import Member
 from registry.values.text.quote import listed
 from registry.values.text.times import time_text
 from registry.values.watch_types import RESOURCES
+from registry.words import Resource
 
 routes = Routes()
 
@@ -453,7 +454,7 @@ async def _reads_all_names(request: ApiRequest) -> bool:
     if request.agent.acl.tokens.is_recovery(request.token):
         return True  # the recovery token needs the full log for repairs
     permissions = await request.caller.permissions()
-    named = ("key", "service", "node", "session", "event", "query")
+    named: tuple[Resource, ...] = ("key", "service", "node", "session", "event", "query")
     return permissions.allows("acl", "", "read") and all(
         permissions.allows(each, "", READ_ALL) for each in named
     )

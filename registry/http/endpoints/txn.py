@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final, NotRequired, TypedDict
+from typing import Any, Final, NotRequired, TypedDict, cast
 
 import msgspec
 
@@ -74,6 +74,7 @@ from registry.state.txn import (
 from registry.values.catalog import Check, Node, Service
 from registry.values.fields.decoding import Converted, ObjectKind
 from registry.values.text.durations import MILLISECOND
+from registry.words import Verb
 
 routes = Routes(is_namespaced=True)
 
@@ -91,7 +92,10 @@ _LENGTH_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#txn_max_req_
 def _kv(verb: str = "", key: bytes | None = None, **given: Any) -> KvOperation:
     if key is None and verb == "delete-tree":
         raise _UNREADABLE.error('delete-tree needs a Key; "" deletes every key')
-    return KvOperation(verb=verb, key=key or b"", **given)
+    if verb == "get-or-empty":
+        return KvOperation(verb="get", or_empty=True, key=key or b"", **given)
+    # An unknown verb fails in the transaction, with the number of its operation.
+    return KvOperation(verb=cast("Verb", verb), key=key or b"", **given)
 
 
 _KEY: Final = Converted(text, str.encode)
@@ -283,6 +287,4 @@ def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
     limit = request.agent.config.limits.kv_max_value_size
     if size > limit:
         raise _LARGE_VALUE.error(operation.key, size, limit)
-    if operation.verb == "get-or-empty":
-        return replace(operation, verb="get", or_empty=True)
     return operation

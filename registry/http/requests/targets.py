@@ -49,6 +49,7 @@ from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 from registry.values.catalog import NO_DEFINITION, Check
 from registry.values.fields.absent_features import DEFAULT_SCOPE
+from registry.words import Access, ReadMode, Resource
 
 T = TypeVar("T")
 C = TypeVar("C", bound=Command)
@@ -154,6 +155,7 @@ def validate_datacenter(request: ApiRequest) -> None:
 
 def parse_options(request: ApiRequest, declared: tuple[Parameter, ...] = READ) -> ReadOptions:
     """Return the read options. Raise `HttpError` 400 if they are invalid."""
+    mode: ReadMode
     mode, max_stale_ns = _consistency(request) if CONSISTENT in declared else ("default", 0)
     wait_ns, index = (WAIT.of(request), INDEX.of(request)) if INDEX in declared else (0, 0)
     return ReadOptions(
@@ -165,7 +167,7 @@ def parse_options(request: ApiRequest, declared: tuple[Parameter, ...] = READ) -
     )
 
 
-def _consistency(request: ApiRequest) -> tuple[str, int]:
+def _consistency(request: ApiRequest) -> tuple[ReadMode, int]:
     """Return the consistency mode and the maximum age in ns (0: any age)."""
     max_stale_ns = MAX_STALE.of(request) or 0
     stale = max_stale_ns > 0 or STALE.of(request)
@@ -242,7 +244,7 @@ async def _try(request: ApiRequest, command: Command[T]) -> T | None:
 
 @asynccontextmanager
 async def denial_first(
-    request: ApiRequest, resource: str, name: str, access: str
+    request: ApiRequest, resource: Resource, name: str, access: Access
 ) -> AsyncIterator[None]:
     """If the block raises `HttpError` and the token lacks this permission, raise a denial instead.
 

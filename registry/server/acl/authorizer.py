@@ -28,6 +28,7 @@ from registry.state.key_listings import KvKeys, KvList
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.values.sizes.bounded_dict import BoundedDict
+from registry.words import DefaultPolicy
 
 #: Tokens whose permissions are cached; the oldest is dropped. Unknown tokens are never cached.
 TOKENS_MAX: Final = 8192
@@ -90,7 +91,7 @@ class Authorizer:
         observer: PermissionsObserver | None,
         *,
         datacenter: str,
-        default_policy: str,
+        default_policy: DefaultPolicy,
         key_list_policy: bool,
     ) -> None:
         self._grants = grants

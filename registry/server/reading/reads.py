@@ -51,6 +51,7 @@ from registry.state.topics import Topic, Waiter
 from registry.values.consul_report import HANDOVER_KEY
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes import limits
+from registry.words import ReadMode
 
 T = TypeVar("T")
 
@@ -383,7 +384,7 @@ class Reads:
             query, snapshot, takes_pages=options.takes_pages, permissions=permissions
         )
 
-    def leader_contact(self, mode: str) -> tuple[bool, int]:
+    def leader_contact(self, mode: ReadMode) -> tuple[bool, int]:
         """`known_leader` and `last_contact_ms` of an answer that is given now."""
         if mode != "stale":
             return True, 0
@@ -435,7 +436,7 @@ class Reads:
         topics = query.topics(self._machine.reader)
         return isinstance(query, _OF_ONE_NODE) or shows_many_nodes(topics)
 
-    async def admit(self, options: ReadOptions) -> str:
+    async def admit(self, options: ReadOptions) -> ReadMode:
         """Wait until the local state is current enough. Returns the mode of the answer."""
         if options.mode != "consistent" and self._is_current(options):
             return options.mode

@@ -17,9 +17,10 @@ from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base
 from registry.state.base import Refused
 from registry.state.kv import KeyCommand, KeyWrite
+from registry.words import RefusalKind
 
 #: The error kind that carries the status of a refusal to the HTTP layer.
-_KINDS = {400: "bad-request", 403: "forbidden"}
+_KINDS: dict[int, RefusalKind] = {400: "bad-request", 403: "forbidden"}
 
 DELETE_TREE = "delete-tree"
 

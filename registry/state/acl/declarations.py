@@ -15,6 +15,7 @@ from typing import Any
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.errors import PermissionDenied
 from registry.storage.store import Reader
+from registry.words import Access, Resource
 
 
 def validate_declared(kind: type, base: type, *methods: str) -> None:
@@ -36,7 +37,7 @@ def servers_only(self: Any, permissions: Permissions, reader: Reader) -> None:
     raise PermissionDenied
 
 
-def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
+def needs(resource: Resource, access: Access, field: str = "") -> Callable[..., None]:
     """Return an `authorize` method that requires `access` to `resource`.
 
     `field` names the request's attribute that holds the resource's name, such as "key".
@@ -52,7 +53,7 @@ def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
     return authorize
 
 
-def hides_name(permissions: Permissions, resource: str, name: str) -> bool:
+def hides_name(permissions: Permissions, resource: Resource, name: str) -> bool:
     """Whether the token is denied read on `name`, as written or in lower case.
 
     ACL rules are case-sensitive but the catalog is not: a request for `DB` also finds `db`.
@@ -60,7 +61,9 @@ def hides_name(permissions: Permissions, resource: str, name: str) -> bool:
     return not all(permissions.would_allow(resource, it, "read") for it in (name, name.lower()))
 
 
-def validate_stored(permissions: Permissions, resource: str, name: str, access: str) -> None:
+def validate_stored(
+    permissions: Permissions, resource: Resource, name: str, access: Access
+) -> None:
     """Like `Permissions.validate`, for a name that comes from the state and not from the caller.
 
     The error has the name and the rule only if the token may read that name.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 from functools import cache, partial
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -27,6 +27,7 @@ from registry.state.acl.tables import (
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
+from registry.words import DefaultPolicy, Words
 
 #: The maximum number of tokens in one `OutdatedGrants` query.
 PROOFS_MAX: Final = 8192
@@ -49,7 +50,8 @@ class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
     texts: tuple[RuleText, ...] = ()
     local: bool = False
     has_roles: bool = False
-    down_policy: str = ""  # replaces the default policy if the token could not be looked up
+    #: Replaces the default policy if the token could not be looked up.
+    down_policy: Words[Literal["", "allow", "deny"]] = ""
     denies_by_default: bool = False  # tells an agent the default policy of the answering server
 
     def is_expired(self, now_ms: float) -> bool:
@@ -76,7 +78,7 @@ def grant_of_token(reader: Reader, token: Token) -> Grant:
     return Grant(token.accessor_id, token.expires_ms, distinct, token.local, bool(token.roles))
 
 
-def permissions_of(grant: Grant, default_policy: str, datacenter: str) -> Permissions:
+def permissions_of(grant: Grant, default_policy: DefaultPolicy, datacenter: str) -> Permissions:
     """Parse a token's rule texts, and return the permissions that they give in `datacenter`."""
     rules: list[AclRule] = []
     try:

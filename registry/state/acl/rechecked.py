@@ -21,6 +21,7 @@ from registry.errors import Rejected
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.state.txn import TxnOutcome
+from registry.words import Access, Resource
 
 OVERTAKEN: Final = Refused("another write changed the same record meanwhile; retry", "conflict")
 
@@ -46,13 +47,13 @@ class CheckedPermissions(Permissions):
         checked.writes = self.writes
         return checked
 
-    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+    def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         allowed = self._permissions.allows(resource, name, access)
         if allowed and resource != "key":  # permissions on keys never depend on the state
             self.writes.add(f"{resource}:{name!s}")
         return allowed
 
-    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+    def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return self._permissions.would_allow(resource, name, access)
 
     def explain(self, permission: Permission) -> Decision:
@@ -66,7 +67,7 @@ class _LoggedPermissions(Permissions):
         super().__init__()
         self._writes = frozenset(writes)
 
-    def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, None]:
+    def _decide(self, resource: Resource, name: str | bytes, access: Access) -> tuple[bool, None]:
         return resource == "key" or f"{resource}:{name!s}" in self._writes, None
 
 

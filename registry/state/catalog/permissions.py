@@ -23,6 +23,7 @@ from registry.state.catalog.records import (
 from registry.storage.store import Reader
 from registry.values.catalog import SERF_CHECK_ID, Check, Service, aliases_of
 from registry.values.leases import leased_service
+from registry.words import Access, Resource
 
 
 def reads_whole_catalog(permissions: Permissions) -> bool:
@@ -63,7 +64,7 @@ def may_read_check(permissions: Permissions, check: Any) -> bool:
 
 
 def validate_on_node(
-    permissions: Permissions, reader: Reader, resource: str, name: str, access: str
+    permissions: Permissions, reader: Reader, resource: Resource, name: str, access: Access
 ) -> None:
     """Require a permission on a node's name, both as sent and as stored (the case may differ)."""
     permissions.validate(resource, name, access)

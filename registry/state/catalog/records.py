@@ -30,6 +30,7 @@ from registry.state.topics import Topic, feed_topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import Check, CheckSpec, Node, Service, ip_of
 from registry.values.catalog import fold as fold
+from registry.words import Resource
 
 
 class NodeChecksOf(msgspec.Struct, frozen=True):
@@ -145,7 +146,7 @@ def service_topic(name: str) -> Topic:
     return ("service", fold(name))
 
 
-def removal_topic(resource: str, name: str) -> Topic:
+def removal_topic(resource: Resource, name: str) -> Topic:
     """Touched when a "node" or an instance of a "service" is removed.
 
     The name keeps its letter case. ACL rules need that, and the deleted record can no longer

@@ -7,10 +7,11 @@ from typing import Any
 from registry.features.appconfig.documents.merging import merge
 from registry.features.appconfig.documents.parsing import parse
 from registry.features.appconfig.documents.sources import Source, Style
+from registry.features.appconfig.documents.values import Dialect, FileFormat
 from registry.features.appconfig.documents.writing import write
 
 
-def file(text: str, format: str = "yaml", dialect: str = "", **fields: Any) -> Source:
+def file(text: str, format: FileFormat = "yaml", dialect: Dialect = "", **fields: Any) -> Source:
     (document,) = parse(text.encode(), format, dialect)
     return Source(origin=f"file.{format}", document=document.encode(), **fields)
 

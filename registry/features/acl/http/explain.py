@@ -33,6 +33,7 @@ from registry.runtime.wall_clock import now_ms
 from registry.state.acl.grants import Grant, permissions_of
 from registry.values.fields.decoding import ListKind, ObjectKind
 from registry.values.text.times import time_text
+from registry.words import is_one_of
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
@@ -50,9 +51,9 @@ _ACCESSOR: Final = argument("accessor", "The accessor of the token.", "Missing t
 
 
 def _permission(resource: str = "", name: str = "", access: str = "") -> Permission:
-    if resource not in ACCESSES:
+    if not is_one_of(resource, ACCESSES):
         raise _INVALID.error(f"the resource must be one of {', '.join(ACCESSES)}")
-    if access not in ACCESSES[resource]:
+    if not is_one_of(access, ACCESSES[resource]):
         raise _INVALID.error(f"the access to {resource} must be {' or '.join(ACCESSES[resource])}")
     return Permission(resource, "" if resource in UNNAMED else name, access)
 

@@ -19,6 +19,7 @@ from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.params import READ
 from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
 from registry.values.fields.decoding import ListKind
+from registry.words import is_one_of
 
 routes = AclRoutes()
 
@@ -98,8 +99,8 @@ async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
 def _allows(permissions: Permissions, asked: AuthorizationObject) -> bool:
     resource = asked.resource
     access = asked.access.lower().replace("-prefix", "-tree")
-    if resource not in ACCESSES:
+    if not is_one_of(resource, ACCESSES):
         raise _BAD_RESOURCE.error(resource)
-    if access not in ACCESSES[resource]:
+    if not is_one_of(access, ACCESSES[resource]):
         raise _BAD_ACCESS.error(resource, asked.access)
     return permissions.enforced.would_allow(resource, asked.segment, access)

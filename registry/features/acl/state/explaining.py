@@ -10,13 +10,14 @@ from registry.state.acl.declarations import any_token
 from registry.state.acl.grants import Grant, grant_of_token
 from registry.state.acl.tables import AclQuery, acl_index, find_token
 from registry.storage.store import Reader
+from registry.words import DefaultPolicy
 
 
 class CallerPermissions(msgspec.Struct, frozen=True):
     """The rules of the caller's token, with the answering server's default policy and ACL mode."""
 
     accessor: str = ""
-    default_policy: str = "allow"
+    default_policy: DefaultPolicy = "allow"
     rules: tuple[AclRule, ...] = ()
     observes: bool = True
 

@@ -38,6 +38,7 @@ from registry.features.appconfig.documents.names import (
 from registry.features.appconfig.documents.parsing import Document, reading, validate_value
 from registry.features.appconfig.documents.sources import ON_PROFILE, Source
 from registry.features.appconfig.documents.values import (
+    Dialect,
     Scalar,
     Secret,
     Untyped,
@@ -84,7 +85,7 @@ class Layers:
             at: Document.decode(it.document) for at, it in enumerate(sources) if it.document
         }
         #: The dialect of the document with the highest precedence. Overrides use this dialect too.
-        self.dialect = next((each.dialect for each in reversed(documents.values())), "")
+        self.dialect: Dialect = next((each.dialect for each in reversed(documents.values())), "")
         #: Whether any document is a flat list of names such as `db.host`. Nesting such names in the
         #: tree loses their order.
         self.is_flat = any(map(_is_flat, documents.values()))

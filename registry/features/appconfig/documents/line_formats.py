@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.values import BYTES_MAX, SERVE_WHOLE, Unwritable
+from registry.features.appconfig.documents.values import BYTES_MAX, SERVE_WHOLE, Dialect, Unwritable
 
 _NEWLINE: Final = re.compile(r"\r\n|\r|\n")
 
@@ -24,7 +24,7 @@ _NEEDS_ESCAPE: Final = re.compile(r"\\|[^\x20-\x7e]")
 _ENDS_KEY: Final = re.compile("[ :=#!]")
 
 
-def read_properties(text: str, dialect: str) -> list[dict[str, str]]:
+def read_properties(text: str, dialect: Dialect) -> list[dict[str, str]]:
     """Parse a Java properties file into documents, which Spring separates with `#---`."""
     documents: list[dict[str, str]] = [{}]
     for number, line in _logical_lines(text):

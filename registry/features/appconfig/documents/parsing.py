@@ -19,6 +19,8 @@ from registry.features.appconfig.documents.values import (
     BYTES_MAX,
     DEPTH_MAX,
     SERVE_WHOLE,
+    Dialect,
+    FileFormat,
     bare,
     pack,
     unpack,
@@ -28,7 +30,7 @@ from registry.features.appconfig.documents.yaml_format import read_yaml
 #: A dialect decides how YAML's scalars are read, and how layers are merged (`layering.py`).
 DIALECTS: Final = ("", "spring", "dotnet", "helm", "dynaconf", "rails", "yaml-1.1")
 
-_READERS: Final[dict[str, Callable[[str, str], list[Any]]]] = {
+_READERS: Final[dict[FileFormat, Callable[[str, Dialect], list[Any]]]] = {
     "yaml": read_yaml,
     "json": lambda text, _: [read_json(text)],
     "toml": lambda text, _: [read_toml(text)],
@@ -37,14 +39,18 @@ _READERS: Final[dict[str, Callable[[str, str], list[Any]]]] = {
     "ini": lambda text, _: [read_ini(text)],
 }
 FORMATS: Final = tuple(_READERS)
-_SUFFIXES: Final = {each: each for each in FORMATS} | {"yml": "yaml", "jsonc": "json"}
+_SUFFIXES: Final[dict[str, FileFormat]] = {
+    **{each: each for each in FORMATS},
+    "yml": "yaml",
+    "jsonc": "json",
+}
 
 
 class Document(msgspec.Struct, frozen=True):
     """One document of a file. Dotted names in `tree` are kept as written, not nested."""
 
-    format: str
-    dialect: str
+    format: FileFormat
+    dialect: Dialect
     tree: dict[str, Any]
     number: int | None = None  # its position, if the file has several documents
 
@@ -71,14 +77,14 @@ class Document(msgspec.Struct, frozen=True):
         }
 
 
-def format_of(path: str) -> str | None:
+def format_of(path: str) -> FileFormat | None:
     """The format of a file by its name, or None if it is no configuration."""
     name = path.rpartition("/")[2].lower()
     _, dot, suffix = name.rpartition(".")
     return _SUFFIXES.get(suffix if dot else "", "env" if name.startswith(".env.") else None)
 
 
-def parse(data: bytes, format: str, dialect: str = "") -> list[Document]:
+def parse(data: bytes, format: FileFormat, dialect: Dialect = "") -> list[Document]:
     """Parse a file into its non-empty documents, or one empty document if there are none.
 
     Raises `InvalidInput`.
@@ -124,7 +130,7 @@ def validate_value(*values: Any) -> None:
     raise InvalidInput(f"it is nested deeper than {DEPTH_MAX}")
 
 
-def _decoded(data: bytes, format: str) -> str:
+def _decoded(data: bytes, format: FileFormat) -> str:
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return data.decode("utf-16")
     try:

@@ -19,7 +19,13 @@ from registry.features.appconfig.documents.names import name_of, scalars_of
 from registry.features.appconfig.documents.parsing import Document
 from registry.features.appconfig.documents.sources import Style
 from registry.features.appconfig.documents.toml_format import write_toml
-from registry.features.appconfig.documents.values import BYTES_MAX, Unwritable, secrets_in, text_of
+from registry.features.appconfig.documents.values import (
+    BYTES_MAX,
+    Dialect,
+    Unwritable,
+    secrets_in,
+    text_of,
+)
 from registry.features.appconfig.documents.yaml_format import write_yaml
 
 __all__ = [
@@ -187,7 +193,7 @@ def _environment(configuration: Configuration) -> tuple[dict[str, str], dict[str
     return found, clashes
 
 
-def _variables(node: Node, dialect: str) -> Iterator[tuple[str, str]]:
+def _variables(node: Node, dialect: Dialect) -> Iterator[tuple[str, str]]:
     """Yield the variables of one value.
 
     A list is written as JSON, except for Spring (`DB_HOSTS_0`) and .NET (`DB__HOSTS__0`).

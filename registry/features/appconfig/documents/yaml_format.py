@@ -16,6 +16,7 @@ import yaml
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.values import (
     DEPTH_MAX,
+    Dialect,
     Scalar,
     Secret,
     Tagged,
@@ -54,7 +55,7 @@ _OLD_INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]*|0x[0-9a-fA-F]+|0b[01]+|(?
 _BASE_60: Final = re.compile(r"[-+]?[1-9][0-9]*(:[0-5]?[0-9])+")
 
 
-def scalar_of(text: str, dialect: str = "") -> Any:
+def scalar_of(text: str, dialect: Dialect = "") -> Any:
     """Parse an unquoted YAML scalar by the rules of YAML 1.2, or of 1.1 if the dialect uses it."""
     if dialect in ("spring", "helm", "rails", "yaml-1.1"):
         return _old_scalar(text, is_go=dialect == "helm")
@@ -89,7 +90,7 @@ def _old_scalar(text: str, is_go: bool) -> Any:
     return integer(str(value), value)
 
 
-def read_yaml(text: str, dialect: str = "") -> list[Any]:
+def read_yaml(text: str, dialect: Dialect = "") -> list[Any]:
     """Parse a YAML file, and return one value for each of its documents."""
     try:
         events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
@@ -108,7 +109,7 @@ def read_yaml(text: str, dialect: str = "") -> list[Any]:
 class _Composer:
     """Builds the value of one document from the events of the parser."""
 
-    def __init__(self, events: Iterator[Any], dialect: str) -> None:
+    def __init__(self, events: Iterator[Any], dialect: Dialect) -> None:
         self._events = events
         self._dialect = dialect
         self._anchors: dict[str | None, Any] = {}

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import ON_PROFILE
+from registry.features.appconfig.documents.values import Dialect
 from registry.features.appconfig.files.content import is_name, validate_name
 
 ALTERNATIVES_MAX: Final = 64
@@ -47,7 +48,7 @@ def conditions_of(properties: Mapping[str, str]) -> tuple[Condition, ...]:
     return tuple(dict.fromkeys(found)) or ALWAYS
 
 
-def without_conditions(tree: dict[str, Any], dialect: str, prefix: str = "") -> dict[str, Any]:
+def without_conditions(tree: dict[str, Any], dialect: Dialect, prefix: str = "") -> dict[str, Any]:
     """Remove the profile conditions from a document.
 
     Documents in Spring's dialect keep `on-profile`, because Spring's client receives that setting.

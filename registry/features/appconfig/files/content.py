@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from registry.errors import InvalidInput
+from registry.features.appconfig.files.paths import Role
 from registry.features.appconfig.files.policy import Terms
 
 MANIFEST: Final = "registry.yaml"
@@ -27,7 +28,7 @@ class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     path: str  # relative to the directory
     digest: str
     size_bytes: int
-    role: str  # "values", "schema", "manifest" or "whole"
+    role: Role
     name: str = ""  # the name by which clients fetch the file unparsed
     profile: str = ""  # "" for all profiles
     priority: int = 0  # among unparsed files of one name, the highest wins, regardless of profile

@@ -27,6 +27,7 @@ from registry.features.appconfig.files.layouts import ADVICE, survey
 from registry.features.appconfig.files.manifest import Manifest, read_manifest
 from registry.features.appconfig.files.paths import (
     Place,
+    Role,
     is_hidden,
     is_project_file,
     is_server_file,
@@ -143,7 +144,7 @@ def _tree(
     is_spring: bool,
 ) -> Tree:
     positions = defaultdict(list)
-    roles = {MANIFEST: "manifest"} if MANIFEST in files else {}
+    roles: dict[str, Role] = {MANIFEST: "manifest"} if MANIFEST in files else {}
     for at, place in enumerate(places):
         roles.setdefault(place.path, place.role)
         for owner in place.owners or [""]:

@@ -14,7 +14,7 @@ from registry.features.appconfig.documents.parsing import format_of
 from registry.features.appconfig.files import folders, patterns, spring
 from registry.features.appconfig.files.content import MANIFEST
 from registry.features.appconfig.files.listed import Listed
-from registry.features.appconfig.files.manifest import Manifest
+from registry.features.appconfig.files.manifest import LayoutName, Manifest
 from registry.features.appconfig.files.paths import (
     Place,
     is_documentation,
@@ -42,7 +42,7 @@ _SHARED_RANK: Final = -10_000
 class Survey(NamedTuple):
     """The files of a directory that a release takes, and the layout that they are in."""
 
-    layout: str  # "folders", "spring", or "" if only the manifest's rules are used
+    layout: LayoutName  # "folders", "spring", or "" if only the manifest's rules are used
     places: list[Place]
     left_out: list[str]  # files that are not released, although the manifest does not ignore them
     # A file that suggests a framework other than Spring. If there is such a file, Spring's layout
@@ -75,7 +75,7 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
     places = patterns.places(paths, manifest)
     taken = {each.path for each in places}
     rest = [it for it in paths if not (it in taken or is_hidden(it) or is_documentation(it))]
-    layout: str = manifest.layout or ("spring" if manifest.search_paths else "")
+    layout: LayoutName = manifest.layout or ("spring" if manifest.search_paths else "")
     foreign_file = ""
     if not layout and not any(each.role == "values" for each in places):
         layout, foreign_file = recognize(rest, has_rules=bool(places))
@@ -103,7 +103,7 @@ def _with_shared_below(place: Place) -> Place:
     return replace(place, owners=(), rank=place.rank + _SHARED_RANK, priority=-1)
 
 
-def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
+def recognize(paths: list[str], has_rules: bool = False) -> tuple[LayoutName, str]:
     """Return the layout, and any file that suggests another framework. Raises `InvalidInput`."""
     values = [each for each in paths if format_of(each) and not is_project_file(each)]
     readable = [each for each in values if each.endswith(spring.SUFFIXES)]

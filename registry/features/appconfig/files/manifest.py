@@ -9,11 +9,15 @@ import yaml
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import DIALECTS, FORMATS
+from registry.features.appconfig.documents.values import Dialect, FileFormat
 from registry.features.appconfig.files.content import MANIFEST, validate_name
 from registry.features.appconfig.files.paths import validate_path
 from registry.features.appconfig.files.policy import EACH_PROFILE, Terms
 
-_Text = Annotated[str, msgspec.Meta(max_length=255)]
+LayoutName = Literal["", "folders", "spring"]
+
+_SHORT = msgspec.Meta(max_length=255)
+_Text = Annotated[str, _SHORT]
 _Texts = Annotated[tuple[_Text, ...], msgspec.Meta(max_length=1000)]
 
 
@@ -26,8 +30,8 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     path: _Text
     app: _Text | _Texts = ()  # if unset and the pattern has no {app}: all applications
     profile: _Text = ""
-    format: _Text = ""  # may be "whole" or "schema"; by default from the file's suffix
-    dialect: _Text = ""
+    format: Annotated[FileFormat, _SHORT] = ""  # by default from the file's suffix
+    dialect: Annotated[Dialect, _SHORT] = ""
     sections: bool = False  # the top-level keys are profiles
     name: _Text = ""  # the name by which clients fetch a file with `format: whole`
 
@@ -75,7 +79,7 @@ class Policies(Policy, frozen=True, kw_only=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    layout: Literal["", "folders", "spring"] = ""  # for the files that match no rule
+    layout: LayoutName = ""  # for the files that match no rule
     search_paths: _Texts = ()  # as in Spring Cloud Config Server; implies `layout: spring`
     applications: _Texts = ()  # the directory's applications: names, or prefixes such as web-*
     profiles: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] = ()

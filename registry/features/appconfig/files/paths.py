@@ -5,11 +5,16 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Collection, Iterable, Iterator
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
 from registry.errors import InvalidInput
+from registry.features.appconfig.documents.values import Dialect, FileFormat
+from registry.words import Words
+
+#: What a file is for. A "whole" file is served unparsed.
+Role = Words[Literal["values", "schema", "manifest", "whole"]]
 
 PATH_BYTES_MAX: Final = 255  # also what file systems allow for one name
 
@@ -40,13 +45,13 @@ class Place(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     path: str
     owners: tuple[str, ...] = ()  # the applications that use the file; empty for all
-    role: str = "values"  # "values", "schema" or "whole" (served unparsed)
+    role: Role = "values"
     profile: str = ""
     needs: tuple[str, ...] = ()  # further profiles that must be active
     unless: tuple[str, ...] = ()  # profiles that must not be active
     name: str = ""  # the name by which clients fetch the file unparsed
-    format: str = ""
-    dialect: str = ""
+    format: FileFormat = ""
+    dialect: Dialect = ""
     has_sections: bool = False
     rank: int = 0  # the values of a file with a higher rank override the others
     priority: int = 0  # of unparsed files with the same name, the highest priority is served

@@ -12,9 +12,10 @@ from typing import Final
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of
+from registry.features.appconfig.documents.values import FileFormat
 from registry.features.appconfig.files.content import DEFAULT, MANIFEST, is_name
 from registry.features.appconfig.files.manifest import Manifest, Rule
-from registry.features.appconfig.files.paths import Place
+from registry.features.appconfig.files.paths import Place, Role
 
 _TOKEN: Final = re.compile(r"(\{[^{}]*\}|\*\*/|\*\*|\*)")
 _WILDCARDS: Final = {"**/": "(?:[^/]+/)*", "**": ".*", "*": "[^/]*"}
@@ -69,8 +70,8 @@ class _Matcher:
 
     def readings(self, path: str) -> Iterator[Place]:
         rule = self.rule
-        format = rule.format or format_of(path) or "whole"
-        role = format if format in {"whole", "schema"} else "values"
+        format: FileFormat = rule.format or format_of(path) or "whole"
+        role: Role = format if format in ("whole", "schema") else "values"
         for match in self._matches(path):
             names = match.groupdict()
             profile = names.get("profile", rule.profile)

@@ -15,6 +15,7 @@ import msgspec
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of, parse
+from registry.features.appconfig.documents.values import Dialect
 from registry.features.appconfig.files import spring
 from registry.features.appconfig.files.content import DEFAULT, MANIFEST, is_name
 from registry.features.appconfig.files.layouts import survey
@@ -83,7 +84,7 @@ class _Folder:
     nested: list[str]  # the files in its subfolders, relative to it
     files: Mapping[str, bytes]  # the files of the whole directory
 
-    def rules(self, *patterns: str, dialect: str = "") -> list[Rule]:
+    def rules(self, *patterns: str, dialect: Dialect = "") -> list[Rule]:
         """Return a rule for each pattern that matches a file in this folder.
 
         `EXT` in a pattern is tried with each suffix in `_SUFFIXES`.

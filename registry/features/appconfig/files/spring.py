@@ -16,6 +16,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from registry.features.appconfig.documents.values import FileFormat
 from registry.features.appconfig.files.content import is_name
 from registry.features.appconfig.files.listed import Listed
 from registry.features.appconfig.files.manifest import Manifest
@@ -137,7 +138,7 @@ def _readings(path: str, location: _Location, listed: Listed) -> Iterator[tuple[
             yield name, place
 
 
-def format_of(path: str) -> str:
+def format_of(path: str) -> FileFormat:
     return "properties" if path.endswith(".properties") else "yaml"
 
 

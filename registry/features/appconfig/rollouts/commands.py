@@ -25,6 +25,7 @@ from registry.features.appconfig.rollouts.records import (
     STARTING,
     Gap,
     Instance,
+    Phase,
     Place,
     Rollout,
     Step,
@@ -237,7 +238,7 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
     """
 
     step: Unsigned
-    phase: str
+    phase: Phase
     taken: tuple[Instance, ...] = ()
     baked: tuple[Place, ...] = ()
     freed: tuple[Place, ...] = ()

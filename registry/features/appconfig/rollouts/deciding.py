@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
@@ -20,6 +20,7 @@ from registry.features.appconfig.rollouts.records import (
     RETURNING,
     STARTING,
     Instance,
+    Phase,
     Place,
     Rollout,
     Trial,
@@ -62,7 +63,7 @@ class Stopwatch:
 class Judgement(NamedTuple):
     """The verdict of the plugins' rollout judges on the current step."""
 
-    verdict: str = "pass"  # or "fail", "wait" (not yet), "error"
+    verdict: Literal["pass", "fail", "wait", "error"] = "pass"
     reason: str = ""  # empty if the judges pass, and "wait" only means that the bake is not over
 
 
@@ -70,7 +71,7 @@ class Advance(NamedTuple):
     """The next state of a rollout. An empty phase means that the rollout needs no more work."""
 
     step: int
-    phase: str
+    phase: Phase
     # The instances that get the new release or, in a rollback, return to the current release.
     taken: Sequence[Instance] = ()
     baked: Sequence[Place] = ()  # instances that have served the bake time and need a new check
@@ -391,7 +392,7 @@ def _return_more(
         return Advance(
             rollout.step, RETURNING, [known.get(it.place, it) for it in taken[:TAKEN_MAX]]
         )
-    after = STARTING if rollout.state is State.RUNNING else ""
+    after: Phase = STARTING if rollout.state is State.RUNNING else ""
     return None if restarting else Advance(rollout.step, after)
 
 

@@ -15,6 +15,7 @@ from registry.features.appconfig.rollouts.records import (
     RETURNING,
     STARTING,
     Instance,
+    Phase,
     Rollout,
     Trial,
 )
@@ -319,7 +320,7 @@ def continue_rollout(tx: Transaction, rest: Continuation, urgent: Rollout | None
             _withdraw_since(tx, urgent.app, urgent.rollback_of)
         _serve(tx, current_of(tx, urgent.app), urgent)
         announce(tx, urgent)
-    phase = RETURNING if rest.is_paced else STARTING
+    phase: Phase = RETURNING if rest.is_paced else STARTING
     announce(tx, in_phase(tx, _at_step_of(earlier, rollout), phase))
 
 

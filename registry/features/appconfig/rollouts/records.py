@@ -11,7 +11,7 @@ while instances switch back after a rollback.
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -22,6 +22,9 @@ from registry.features.appconfig.store.revisions import Profiles
 from registry.values.catalog import PASSING, WARNING, fold
 from registry.values.fields.levels import Since
 from registry.values.health.capacity import MAINTENANCE
+from registry.words import Words
+
+Phase = Words[Literal["", "starting", "baking", "confirming", "returning"]]
 
 #: The health of an instance that is no longer registered, or whose agent has failed.
 GONE: Final = "gone"
@@ -29,10 +32,10 @@ GONE: Final = "gone"
 #: values count as critical.
 SERVING, LEFT = (PASSING, WARNING), (GONE, MAINTENANCE)
 
-STARTING = "starting"
-BAKING = "baking"
-CONFIRMING = "confirming"
-RETURNING = "returning"
+STARTING: Final = "starting"
+BAKING: Final = "baking"
+CONFIRMING: Final = "confirming"
+RETURNING: Final = "returning"
 
 #: The node and the id of an instance, in lower case.
 Place = tuple[str, str]
@@ -166,7 +169,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     began_index: int = 0  # the index at which the first step began
     began_ms: int = 0
     step: int = 0
-    phase: str = ""  # "" while the rollout needs no work from the leader
+    phase: Phase = ""  # "" while the rollout needs no work from the leader
     phase_index: int = 0  # the index at which the phase began
     phase_ms: int = 0  # the wall-clock time at `phase_index`, only for display
     open_index: int = 0  # the index since which all readers get the release; 0 until then

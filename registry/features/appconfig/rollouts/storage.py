@@ -19,7 +19,14 @@ from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.choosing import grouped
-from registry.features.appconfig.rollouts.records import BAKING, STARTING, Place, Rollout, Trial
+from registry.features.appconfig.rollouts.records import (
+    BAKING,
+    STARTING,
+    Phase,
+    Place,
+    Rollout,
+    Trial,
+)
 from registry.features.appconfig.rollouts.transitions import log_if_illegal
 from registry.features.appconfig.store.current import CURRENT, Current, current_of
 from registry.features.appconfig.store.objects import discard, retain
@@ -171,7 +178,7 @@ def put_rollout(tx: Transaction, rollout: Rollout) -> None:
     tx.touch(rollout_topic(rollout.app))
 
 
-def in_phase(tx: Transaction, rollout: Rollout, phase: str) -> Rollout:
+def in_phase(tx: Transaction, rollout: Rollout, phase: Phase) -> Rollout:
     if (rollout.phase, phase) == (STARTING, BAKING):
         rollout = replace(rollout, ready_ms=tx.now_ms)
     return replace(rollout, phase=phase, phase_index=tx.index, phase_ms=tx.now_ms)

@@ -31,6 +31,7 @@ from registry.http.requests.query_string import NO_PARAMETERS
 from registry.plugin_api import Configuration, InstanceReport, Read, Result
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, WriteOrigin
+from registry.words import Resource
 
 _FORMATS: Final = (*MEDIA, VARIABLES, SPRING, SPRING_SOURCES)
 _DIGEST: Final = re.compile(f"[0-9a-f]{{0,{DIGEST_CHARACTERS_MAX}}}")
@@ -134,7 +135,7 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
         )
         return Result(found, result.index or 1, result.known_leader, result.last_contact_ms)
 
-    def _require(self, resource: str, app: str) -> None:
+    def _require(self, resource: Resource, app: str) -> None:
         if self._actor.declared().hides_some(resource, folder := folder_of(app)):
             raise _undeclared(f"{resource}:read on all of {folder.decode()}")
 

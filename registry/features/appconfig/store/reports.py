@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -20,9 +20,14 @@ from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service
+from registry.words import Words
+
+ReportState = Words[Literal["", "fetched", "applied", "rejected"]]
 
 #: The states of a report. A read implies "fetched"; the client has to report the other two.
-FETCHED, APPLIED, REJECTED = "fetched", "applied", "rejected"
+FETCHED: Final = "fetched"
+APPLIED: Final = "applied"
+REJECTED: Final = "rejected"
 
 #: The number of hash buckets for instance ids. All servers must agree on it, since `apply` uses it.
 BUCKETS: Final = 1024
@@ -40,7 +45,7 @@ class Report(msgspec.Struct, frozen=True, gc=False, array_like=True):
     release: int = 0
     profiles: tuple[str, ...] = ()
     digest: str = ""  # "" if unknown
-    state: str = ""  # "" if the instance has not reported
+    state: ReportState = ""  # "" if the instance has not reported
     error: str = ""  # why the instance has rejected a newer configuration
     #: Whether the instance reports "applied" or "rejected" for each release. If so, a mere fetch
     #: does not show that it runs the release.

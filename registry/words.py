@@ -1,0 +1,63 @@
+"""Closed sets of words as types, so that mypy rejects `mode == "stael"`.
+
+A set that stays inside one process is a plain `Literal`. A set that is stored or sent is wrapped in
+`Words`, because msgspec would refuse a whole message for one word that a newer agent has added.
+This module has the sets that many layers share; the others are beside their records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias, TypeGuard, TypeVar
+
+_Word = TypeVar("_Word", bound=str)
+
+if TYPE_CHECKING:
+    Words: TypeAlias = Annotated[_Word, "decoded as any string"]
+else:
+
+    class Words:
+        """`Words[Literal["a", "b"]]` is that `Literal` for mypy, and `str` for decoders."""
+
+        def __class_getitem__(cls, words):
+            return str
+
+
+def is_one_of(text: str, words: Collection[_Word]) -> TypeGuard[_Word]:
+    """Like `text in words`, and tells mypy that the text has the type of the words."""
+    return text in words
+
+
+#: What an ACL rule is about.
+Resource = Words[Literal[
+    "acl", "agent", "event", "intention", "key", "keyring", "mesh", "node", "operator", "peering",
+    "query", "secret", "service", "session",
+]]  # fmt: skip
+
+#: What a request wants to do with a resource. `registry.acl.permissions` explains the last three.
+Access = Words[Literal["read", "list", "write", "write-tree", "read-secret", "read-all"]]
+
+#: What a token may do if no rule matches, and while the token cannot be looked up.
+DefaultPolicy = Words[Literal["allow", "deny"]]
+DownPolicy = Words[Literal["allow", "deny", "extend-cache", "async-cache"]]
+
+#: The consistency mode of a read.
+ReadMode = Words[Literal["default", "stale", "consistent"]]
+
+#: Why a command was refused. `registry.http.responses.errors` has the status of each kind.
+RefusalKind = Words[
+    Literal["invalid", "bad-request", "forbidden", "not-found", "conflict", "too-large", "dry-run"]
+]
+
+#: An operation on a key. Transactions use some of these verbs for the catalog too.
+Verb = Words[Literal[
+    "set", "cas", "lock", "unlock", "get", "get-tree", "delete", "delete-cas", "delete-tree",
+    "check-index", "check-session", "check-not-exists",
+]]  # fmt: skip
+
+
+#: What an entry of the timeline is about.
+TimelineKind = Words[Literal[
+    "check", "service", "node", "maintenance", "drain", "weight", "key", "lock", "release",
+    "commit", "member", "leader", "acl", "restore", "versions", "note",
+]]  # fmt: skip
