@@ -4,7 +4,8 @@ Each family module (`kv`, `sessions`, `locks`, …) defines its records, tables,
 queries; the catalog, the largest family, has several modules. `registry.state.machine` lists them.
 """
 
-from __future__ import annotations
+# Annotations are not postponed in this module. msgspec would compile those of `Command` and `Query`
+# again for each subclass, which slows down the start of a server.
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, Protocol, TypeVar
@@ -259,11 +260,11 @@ class Command(
         """Return the part of the result that the token may see. `value` may be a `Refused`."""
         return value
 
-    def stamped(self, now_ms: int) -> Command[T_co]:
+    def stamped(self, now_ms: int) -> "Command[T_co]":
         """A copy with the leader's wall-clock time and fresh ids filled in."""
         return msgspec.structs.replace(self, now_ms=now_ms)
 
-    def apply(self, tx: Transaction) -> T_co | Refused:
+    def apply(self, tx: Transaction) -> "T_co | Refused":
         raise NotImplementedError
 
 
@@ -409,7 +410,7 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
         """The key prefixes that need the permission `list` with `acl.enable_key_list_policy`."""
         return ()
 
-    def under_key_list_policy(self) -> Query[T_co]:
+    def under_key_list_policy(self) -> "Query[T_co]":
         """Return the query to run when `acl.enable_key_list_policy` is on.
 
         The returned query may ask for fewer keys than this one, to avoid being denied.
@@ -522,7 +523,7 @@ class ReadResult(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, weakr
     mode: ReadMode = "default"  # the consistency mode that was used
     filtered: Filtered = Filtered.NO
 
-    def with_value(self, value: T) -> ReadResult[T]:
+    def with_value(self, value: T) -> "ReadResult[T]":
         """Return a copy with another value, which may have another type."""
         untyped: ReadResult[Any] = self
         return msgspec.structs.replace(untyped, value=value)
