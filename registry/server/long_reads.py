@@ -16,6 +16,8 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final, Generic, TypeVar
 
+import msgspec
+
 from registry.acl.permissions import Permissions
 from registry.runtime.background import in_background
 from registry.state.base import Listing, Query, Rows
@@ -32,13 +34,15 @@ FIRST_SLICE_S: Final = 0.003
 #: After this share of its slice, a `ResumableRead` stops as soon as it has yielded a row.
 _SUSPEND_SHARE: Final = 0.85
 
-#: A list with this many pages or rows is not kept as objects. A shorter list can be encoded or
-#: freed in one step of the event loop.
-_LIST_PAGES_MAX: Final = 8
+#: A list with more bytes or rows is not kept as objects. A shorter list can be encoded or freed in
+#: one step of the event loop.
+_LIST_BYTES_MAX: Final = 512 * 1024
 _LIST_ROWS_MAX: Final = 4096
 
 #: How many rows are read between two looks at the clock.
 _ROWS_PER_LOOK: Final = 32
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class TakesLong(Exception):
@@ -79,13 +83,17 @@ class FirstSlice:
         pairs = self._scan(start, stop, reverse=reverse, limit=limit)
         return pairs if limit == 1 else self.through(pairs)
 
-    def through(self, rows: Iterable[T]) -> Generator[T, None, None]:
+    def through(self, rows: Iterable[T]) -> Iterator[T]:
         """Yield the rows. Raises `TakesLong` once the read has used up its time."""
         rest = iter(rows)
-        for row in rest:
-            yield row
-            yield from islice(rest, _ROWS_PER_LOOK - 1)
-            self._look_at_clock()
+
+        def runs() -> Iterator[Iterable[T]]:
+            for row in rest:
+                yield (row,)
+                yield islice(rest, _ROWS_PER_LOOK - 1)
+                self._look_at_clock()
+
+        return chain.from_iterable(runs())  # runs no Python code for most rows
 
     def _look_at_clock(self) -> None:
         now_s = time.perf_counter()
@@ -193,7 +201,7 @@ class ResumableRead(Generic[T]):
         if self._rest is None:
             return self._produce(reader)
         self.reader.background = reader
-        return chain(_drained(self.rows), self._rest)
+        return chain(reader.through(self.rows), self._rest)
 
 
 async def answer_listing(
@@ -232,22 +240,14 @@ def list_or_pages(
     """Collect the rows: as pages if they are large, else as they are. Empties a given list."""
     rest = _drained(rows) if isinstance(rows, list) else iter(rows)
     kept: list[T] = []
-
-    def keeping() -> Iterator[T]:
-        for row in islice(rest, _LIST_ROWS_MAX):
-            kept.append(row)
-            yield row
-
-    def pages_of(some: Iterable[T]) -> Iterator[bytes]:
-        return reader.throttle.through(encode_pages(some), items_per_look=1)
-
-    # Only encoding tells the size of a row, which may repeat a large node or have a large value.
-    first = list(islice(pages_of(keeping()), _LIST_PAGES_MAX))
-    if len(first) < _LIST_PAGES_MAX and len(kept) < _LIST_ROWS_MAX:
-        return kept
-    kept.clear()
-    reader.throttle.step()
-    return Pages(kind, chain(first, pages_of(rest)))
+    size = 0
+    for row in reader.through(rest):
+        kept.append(row)
+        size += len(_encode(row))  # any row may repeat a large node, or have a large value
+        if size > _LIST_BYTES_MAX or len(kept) > _LIST_ROWS_MAX:
+            pieces = encode_pages(chain(_drained(kept), rest))
+            return Pages(kind, reader.throttle.through(pieces, items_per_look=1))
+    return kept
 
 
 async def read_on_snapshot(snapshot: Snapshot, read: Callable[[ThrottledReader], T]) -> T:

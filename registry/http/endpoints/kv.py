@@ -134,7 +134,7 @@ RAW_HEADERS = [
 ]
 
 
-class _EntryObject(ApiObject, frozen=True):
+class _EntryObject(ApiObject, frozen=True, gc=False):
     """A `KvEntryObject` in the form that is fastest to encode. Bytes become base64."""
 
     lock_index: int
@@ -149,11 +149,16 @@ class _EntryObject(ApiObject, frozen=True):
 
 def entry_object(pair: KvPair) -> _EntryObject:
     key, entry = pair
-    text = _key_text(key)
+    exact: bytes | UnsetType = UNSET
+    try:
+        text = key.decode()
+    except UnicodeDecodeError:
+        text = _key_text(key)
+        exact = key
     return _EntryObject(
         entry.lock_index,
         text,
-        key if "\ufffd" in text and text.encode() != key else UNSET,
+        exact,
         entry.flags,
         entry.value or None,
         entry.session or UNSET,

@@ -167,6 +167,7 @@ async def test_a_long_read_pauses_between_pages(
             yield page
 
     monkeypatch.setattr(pages, "PAGE_BYTES", 1)  # one row per page
+    monkeypatch.setattr(long_reads, "_LIST_ROWS_MAX", 3)
     monkeypatch.setattr(long_reads, "encode_pages", encode_and_record)
     monkeypatch.setattr(Throttle, "step", lambda _: done.append("step"))
     await answer_on_snapshot(query, replica.machine.snapshot(), takes_pages=True)
