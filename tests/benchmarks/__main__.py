@@ -10,7 +10,7 @@ import shlex
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import date
 from fnmatch import fnmatchcase
@@ -19,19 +19,20 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from benchmarks import aged, engines, etcd, picture, programs, scale, tables
+from benchmarks import aged, engines, etcd, picture, programs, scale, sizing, tables
 from benchmarks.agents import Bench, Fleet
 from benchmarks.generator import generate
 from benchmarks.goals import REQUIRED
 from benchmarks.programs import Etcd, MissingProgram, Program
 from benchmarks.results import Results, RowResult, Setting, merge
-from benchmarks.rows import NAMES, SCENES, Scene
+from benchmarks.rows import FLOOR, NAMES, SCENES, Scene
 from benchmarks.runs import run_scene
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
 
-_OTHER_SCENES = [etcd.SCENE, *engines.SCENES.values(), *map(aged.scene, aged.ENGINES)]
+_OTHER_SCENES = [FLOOR, etcd.SCENE, *engines.SCENES.values(), *map(aged.scene, aged.ENGINES)]
 _ALL = [*NAMES, *(name for scene in _OTHER_SCENES for name in scene.rows), scale.NAME]
+_ALL += sizing.ENGINES
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -66,7 +67,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=float, default=2.0, help="of one round (2)")
     add("--agents", type=_at_least(1), default=2000, help="of the row scale (2000)")
     add("--instances", type=_at_least(scale.INSTANCES_MIN), default=100_000, help="(100000)")
-    add("--members", type=_at_least(50), default=5000, help="of the rows pool_* (5000)")
+    add("--members", type=_at_least(50), default=5000, help="of the rows pool_*, sizing_* (5000)")
     add("--aged-keys", type=_aged_keys, default=aged.KEYS, help="of the rows aged_* (200000)")
     add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
     add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
@@ -144,26 +145,31 @@ def _measure(options: argparse.Namespace) -> Results:
                     _write(results, options.out)
 
         @contextmanager
-        def optional(scene: Scene) -> Iterator[None]:
+        def optional(names: Iterable[str]) -> Iterator[None]:
             try:
                 yield
             except MissingProgram as error:
-                results.skipped |= {name: str(error) for name in scene.rows if name in rounds}
+                results.skipped |= {name: str(error) for name in names if name in rounds}
 
         print(tables.terminal_head(), flush=True)
         for scene in SCENES:
             compare(scene, ours, peer, results.rows)
-        with optional(etcd.SCENE):
+        compare(FLOOR, programs.the_bare_application(), peer, results.floor)
+        with optional(etcd.SCENE.rows):
             real_etcd = Etcd(shlex.split(options.vs_etcd), os.environ)
             results.etcd_version = real_etcd.version()
             compare(etcd.SCENE, ours, real_etcd, results.etcd)
         for name, scene in engines.SCENES.items():
-            with optional(scene):
+            with optional(scene.rows):
                 compare(scene, engines.on_engine(ours, name), ours, results.engines)
         for name in aged.ENGINES:
             scene = aged.scene(name, options.aged_keys)
-            with optional(scene):
+            with optional(scene.rows):
                 compare(scene, *aged.sides(name, options.plugins), results.aged)
+        for name in filter(rounds.__contains__, sizing.ENGINES):
+            with optional([name]):
+                results.sizing[name] = sizing.run_sizing(ours, bench, sizing.ENGINES[name])
+                print("", tables.sizing_table({name: results.sizing[name]}), sep="\n")
         if scale.NAME in rounds:
             with closing(Fleet(ours, bench)) as fleet:
                 results.scale = scale.run_scale(fleet, options.agents, options.instances, profiles)
@@ -197,13 +203,19 @@ def _write(results: Results, directory: Path) -> None:
 
 
 def _publish(results: Results, page: Path) -> None:
-    """Replace the page's section "Results", and the picture beside it."""
-    before, heading, rest = page.read_text(encoding="utf-8").partition("\n## Results\n\n")
-    if not heading:
-        raise ValueError(f'{page} has no section "Results"')
-    after = "".join(rest.partition("\n## ")[1:])
-    page.write_text(before + heading + tables.markdown(results) + after, encoding="utf-8")
+    """Replace the page's sections "Results" and "The main jobs", and the picture beside it."""
+    text = _with_section(page.read_text(encoding="utf-8"), "Results", tables.markdown(results))
+    if jobs := tables.main_jobs(results):
+        text = _with_section(text, "The main jobs", jobs)
+    page.write_text(text, encoding="utf-8")
     page.with_name(tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
+
+
+def _with_section(text: str, title: str, content: str) -> str:
+    before, heading, rest = text.partition(f"\n## {title}\n\n")
+    if not heading:
+        raise ValueError(f'the page has no section "{title}"')
+    return before + heading + content + "".join(rest.partition("\n## ")[1:])
 
 
 def _terminate(*_: object) -> None:

@@ -21,6 +21,12 @@ _T = TypeVar("_T")
 #: The nodes of most services. `load/dns.go` checks the addresses in answers against this number.
 NODES = 300
 
+#: All keys of one of the `trees` are in this folder.
+TREE_FOLDER = "production/web/"
+
+#: A query parameter that never repeats. Both programs ignore it, but no cached response has it.
+UNCACHED = "n=<<u>>"
+
 
 def once(store: Callable[Concatenate[Side, _P], _T]) -> Callable[Concatenate[Side, _P], _T]:
     """Run a function once for each side and arguments. Later calls repeat its result or error."""
@@ -116,6 +122,17 @@ def keys(side: Side, count: int) -> None:
     value = "<<i|b>>" + base64.b64encode(text_of(120).encode()).decode()
     body = template({"KV": {"Verb": "set", "Key": "app<<i%200>>/k/<<i>>", "Value": value}})
     side.prepare(path="/v1/txn", body=body, batch=64, count=math.ceil(count / 64), conns=4)
+
+
+@once
+def trees(side: Side, count: int, size: int) -> None:
+    """Store `count` trees of `size` keys. Their values have 100 bytes, and differ within a tree."""
+    text = text_of(100 * size).encode()
+    values = [base64.b64encode(text[at : at + 100]).decode() for at in range(0, len(text), 100)]
+    key = f"app<<i/{size}%200>>/t{size}-<<i/{size}>>/{TREE_FOLDER}<<i%{size}>>"
+    body = template({"KV": {"Verb": "set", "Key": key, "Value": f"<<i%{size}|l>>"}})
+    job = {"list": values, "batch": 50, "count": count * size // 50, "conns": 4}
+    side.prepare(path="/v1/txn", body=body, **job)
 
 
 @once

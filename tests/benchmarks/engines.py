@@ -28,7 +28,8 @@ def on_engine(program: Program, name: str) -> Program:
     return replace(program, config={"log_engine": name})
 
 
-def _start(fleet: Fleet) -> Side:
+def start(fleet: Fleet) -> Side:
+    """Start three servers, and the log engine that their settings name."""
     name = str(fleet.program.config.get("log_engine", "raft"))
     if name != "raft":
         engine = fleet.others.enter_context(running_engine(name))
@@ -41,6 +42,6 @@ def _start(fleet: Fleet) -> Side:
 
 
 SCENES = {
-    name: Scene(TITLE, _start, {f"on_{name}_{kind}": row for kind, row in _WRITES.items()})
+    name: Scene(TITLE, start, {f"on_{name}_{kind}": row for kind, row in _WRITES.items()})
     for name in ("postgres", "etcd")
 }

@@ -92,7 +92,7 @@ SCENE = Scene(
         "etcd_get_200k": _get(),
         "etcd_get_200k_paced": _get(rate=500),
         "etcd_get_tree_1000": _pair(
-            kv.get_tree(_KEYS, nogzip=True),
+            kv.get_tree(1000, 100, nogzip=True),
             _read(_KEY, 132, _KEYS, path=_FOLDER, n=200, expect=_FOLDER, times=1000, conns=8),
         ),
         "etcd_get_10kb": _get_large(10_000, 4000),

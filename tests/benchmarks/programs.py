@@ -63,6 +63,10 @@ def the_registry(plugins: Collection[str]) -> Program:
     return Program(command, {**os.environ, IGNORE_VARIABLE: hidden})
 
 
+def the_bare_application() -> Program:
+    return Program([sys.executable, "-P", str(Path(__file__).with_name("bare.py"))], os.environ)
+
+
 def find_consul() -> Program | None:
     """Return the program that the environment names, else `consul` on the path, else None."""
     named = os.environ.get(CONSUL_VARIABLE) or "consul"

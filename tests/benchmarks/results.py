@@ -123,15 +123,21 @@ class Results(Struct):
     #: The rows whose `peer` is etcd.
     etcd: dict[str, RowResult] = {}
     etcd_version: str = ""
+    #: The row in which the bare application takes the place of the registry.
+    floor: dict[str, RowResult] = {}
+    #: For each row `sizing_*`, the figures by the number of agents.
+    sizing: dict[str, dict[int, Figures]] = {}
     #: Why rows could not run on this machine, by their names.
     skipped: dict[str, str] = {}
 
     @property
     def all_rows(self) -> dict[str, RowResult]:
-        return self.rows | self.etcd | self.engines | self.aged
+        return self.rows | self.etcd | self.engines | self.aged | self.floor
 
     @property
     def has_failed(self) -> bool:
+        if any(step.error for steps in self.sizing.values() for step in steps.values()):
+            return True
         rows = self.all_rows.values()
         return any(row.errors for row in rows) or bool(self.scale and self.scale.error)
 
@@ -159,8 +165,10 @@ def merge(parts: Sequence[Results]) -> Results:
         merged.engines |= part.engines
         merged.aged |= part.aged
         merged.etcd |= part.etcd
+        merged.floor |= part.floor
+        merged.sizing |= part.sizing
         merged.skipped |= part.skipped
         merged.scale = part.scale or merged.scale
-    for name in merged.all_rows:
+    for name in (*merged.all_rows, *merged.sizing):
         merged.skipped.pop(name, None)
     return merged

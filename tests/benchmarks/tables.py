@@ -7,10 +7,10 @@ import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from benchmarks import aged, engines, etcd
+from benchmarks import aged, engines, etcd, sizing
 from benchmarks.goals import AGED_COST_MAX, GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS
 from benchmarks.results import Figures, Results, RowResult, ScaleResult, ratios_of
-from benchmarks.rows import NAMES, SCENES
+from benchmarks.rows import FLOOR, NAMES, SCENES
 
 PICTURE = "benchmarks.svg"
 
@@ -28,6 +28,23 @@ _SCALE_COLUMNS = (
     f"aim: under {SPREAD_AIM_MS:,} ms",
     "CPU meanwhile, ms: servers / agents",
 )
+_JOB_COLUMNS = ("job", "row", "ratio", "lowest to highest", "CPU, µs: registry / Consul")
+_SIZING_COLUMNS = ("log", "agents", "jobs a second", "the leader's core", "p99 of a job, ms")
+
+#: The rows with which `benchmarks.md` begins.
+_MAIN_JOBS = {
+    "health_traced": "Find the healthy instances of a service",
+    "dns_a_30": "Find a service by DNS",
+    "leader_register": "Register instances (the leader's work)",
+    "check_http_1000": "Run an HTTP health check",
+    "get_tree_1000": "Fetch a configuration of 1,000 keys",
+    "get_256kb": "Fetch a file of 256 kB",
+    "watch_keys": "Change a key, and tell its watcher",
+    "session_lock": "Take turns at a lock",
+    "put_traced": "Write one small key",
+    "get_200k": "Read one small key",
+    "bare_get": "*The floor: a bare Python application reads that key*",
+}
 
 
 def number(value: float | None) -> str:
@@ -148,6 +165,36 @@ def _overloads(row: RowResult) -> Iterator[str]:
             )
 
 
+def main_jobs(results: Results) -> str:
+    """Return the section "The main jobs" of `benchmarks.md`; "" if none of them was measured."""
+    rows = results.all_rows
+    cells = [_job_cells(job, name, rows[name]) for name, job in _MAIN_JOBS.items() if name in rows]
+    return f"{_table(_JOB_COLUMNS, cells)}\n\n{_wrap(setting_text(results))}\n" if cells else ""
+
+
+def _job_cells(job: str, name: str, row: RowResult) -> list[str]:
+    rounds = [RowResult([ours], [peer]) for ours, peer in zip(row.ours, row.peer, strict=True)]
+    rounds.sort(key=lambda each: each.ratio or 0)
+    spread = f"{ratio_text(rounds[0])} to {ratio_text(rounds[-1])}" if rounds[1:] else "one round"
+    marked_name, ratio, _, cpu, *_ = _marked(_cells(name, row), row)
+    return [job, marked_name, ratio, spread, cpu]
+
+
+def sizing_table(rows: dict[str, dict[int, Figures]]) -> str:
+    cells = (
+        [
+            sizing.ENGINES[name],
+            f"{agents:,}",
+            number(step.rate),
+            f"{sizing.leader_cores(step):.0%}",
+            f"FAILED: {step.error}" if step.error else number(step.p99_ms),
+        ]
+        for name, steps in rows.items()
+        for agents, step in steps.items()
+    )
+    return _table(_SIZING_COLUMNS, cells)
+
+
 def markdown(results: Results) -> str:
     """Return the section "Results" of `benchmarks.md`, without its heading."""
     parts = ["\n".join(_wrap(f"* {line}", indent="  ") for line in summary(results))]
@@ -160,9 +207,10 @@ def markdown(results: Results) -> str:
         parts += [f"### {title}", _table(_COLUMNS, cells)]
         if loads := [f"* `{name}`, {text}" for name in rows for text in _overloads(rows[name])]:
             parts.append("\n".join(_wrap(line, indent="  ") for line in loads))
-    if results.etcd:
-        cells = (_marked(_cells(name, row), row) for name, row in results.etcd.items())
-        parts += [f"### {etcd.SCENE.title}", _table(_COLUMNS, cells)]
+    for scene, rows in ((FLOOR, results.floor), (etcd.SCENE, results.etcd)):
+        if rows:
+            cells = (_marked(_cells(name, row), row) for name, row in rows.items())
+            parts += [f"### {scene.title}", _table(_COLUMNS, cells)]
     if results.engines:
         cells = (_engine_cells(name, row) for name, row in results.engines.items())
         note = "Pairs are *on the engine / on Raft*."
@@ -173,6 +221,8 @@ def markdown(results: Results) -> str:
         )
         table = _table([*_COLUMNS, _WRITTEN], cells)
         parts += [f"### {aged.TITLE}", "Pairs are *aged / fresh*.", table]
+    if results.sizing:
+        parts += ["### A growing fleet", sizing_table(results.sizing)]
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
     return "\n\n".join(parts) + "\n"

@@ -39,3 +39,14 @@ def test_a_row_of_a_slightly_aged_server(tmp_path: Path) -> None:
     report = (tmp_path / "results.md").read_text()
     assert "An aged server needs up to" in report
     assert "KiB written" in report
+
+
+@pytest.mark.skipif(not shutil.which("serf"), reason="serf is not installed")
+def test_the_first_step_of_a_growing_fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("benchmarks.sizing.CORE_SHARE", 0)
+    monkeypatch.setattr("benchmarks.rows.pool._BYSTANDER_MS_MAX", 60_000)  # the machine may be busy
+    peer = shlex.join([sys.executable, "-m", "registry"])
+    short = ["--only=sizing_raft", "--members=100", "--seconds=0.1", "--network=127.15.97"]
+    assert main([*short, f"--vs={peer}", f"--out={tmp_path}"]) == 0
+    steps = json.loads((tmp_path / "results.json").read_text())["sizing"]["sizing_raft"]
+    assert list(steps) == ["10"]

@@ -51,7 +51,7 @@ type Job struct {
 	Global                      bool    // each watcher sees all services
 	Drain                       float64 // seconds that watchers may need after the last write
 
-	WritePath, Report string // the paths of writes (modes churn and follow), and of reports (mode follow)
+	WritePath, Report string // the paths of writes (modes http, churn and follow), and of reports (mode follow)
 
 	Intervals []float64 // mode target: the interval of each check, in seconds
 }

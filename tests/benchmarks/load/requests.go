@@ -7,8 +7,10 @@ import (
 )
 
 // requests checks every status and every plain body, and one in eight of the compressed bodies.
+// With WritePath, it writes that key before each request.
 func requests() {
 	path, body, expect, collect := parse(job.Path), parse(job.Body), parse(job.Expect), regexp.MustCompile(job.Collect)
+	written, value := parse(job.WritePath), parse("<<u>>")
 	var found []string
 	drive(func(int) func(int) bool {
 		c, b, done := newClient(job.Addr), []byte(nil), 0
@@ -16,6 +18,9 @@ func requests() {
 			r := i
 			if job.N > 0 {
 				r = rand.Intn(job.N)
+			}
+			if job.WritePath != "" && !c.ok("PUT", string(written.fill(nil, i, r)), token(r), value.fill(nil, i, r)) {
+				return false
 			}
 			b = fillBody(body, b[:0], i, r)
 			p := string(path.fill(nil, i, r))

@@ -27,7 +27,7 @@ from benchmarks.rows import (
 )
 from benchmarks.rows.discovery import busy, dns, health
 from benchmarks.rows.large_catalog import first_reads, list_after_change
-from benchmarks.rows.row import Row
+from benchmarks.rows.row import Row, of_leader
 from benchmarks.sides import Side
 
 
@@ -48,7 +48,9 @@ _KEYS = {
     "get_new_conn": kv.get(200_000, 200_000, newconn=True),
     "get_https": kv.get(200_000, 200_000, https=True),
     "get_https_new_conn": kv.get(200_000, 200_000, https=True, newconn=True),
-    "get_tree_1000": kv.get_tree(200_000),
+    "get_tree_100": kv.get_tree(100, 500),
+    "get_tree_1000": kv.get_tree(1000, 100),
+    "get_tree_changed": kv.get_changed_tree(1000, 100),
     "get_10kb": kv.get_large(10_000, 4000),
     "get_256kb": kv.get_large(256_000, 200, conns=8),
     "list_folders": kv.list_folders(1000, 100),
@@ -80,6 +82,7 @@ _DISCOVERY = {
     "session_renew": kv.renew(),
     "session_lock": kv.lock(),
     "agent_start": processes.agent_start(),
+    "dev_start": processes.dev_start(),
 }
 
 _ACCESS_CONTROL = {
@@ -108,6 +111,15 @@ _CLUSTER = {
     "client_watch": watches.many_services(),
     "outage_cached_http": discovery.outage("http"),
     "outage_cached_dns": discovery.outage("dns"),
+}
+
+_LEADER = {
+    "leader_get": of_leader(kv.get(20_000, 20_000)),
+    "leader_put": of_leader(kv.put(132, 20_000)),
+    "leader_put_lone": of_leader(kv.put(132, 20_000, rate=50)),
+    "leader_renew": of_leader(kv.renew()),
+    "leader_register": of_leader(discovery.register()),
+    "leader_health": of_leader(health("passing")),
 }
 
 _CHECKS = {
@@ -170,6 +182,7 @@ SCENES = [
     Scene("HTTPS and 200 tokens, on one server", scenes.acl_server, _ACCESS_CONTROL),
     Scene("Keys, on three servers", scenes.three_servers, {"servers_txn_10": kv.transaction(10)}),
     Scene("A client agent and three servers, with TLS and tokens", scenes.cluster, _CLUSTER),
+    Scene("The leader's CPU time alone, through a client agent", scenes.cluster, _LEADER),
     Scene("Health checks of a client agent", scenes.one_server, _CHECKS),
     Scene("Blocking reads, on one server", scenes.one_server, _WATCHES),
     Scene("Overload, on one server", scenes.one_server, _OVERLOAD),
@@ -178,8 +191,16 @@ SCENES = [
     Scene("Leases, through a client agent", scenes.cluster, {"lease_10000": leases.renew(10_000)}),
     Scene("External checks", scenes.three_servers, {"external_checks_2000": checks.external(2000)}),
     Scene("A large gossip pool, with three servers", scenes.three_servers, _POOL),
+    Scene(
+        "A pool that has grown",
+        scenes.three_servers,
+        {"pool_early_client": pool.idle_client(is_early=True)},
+    ),
     Scene("Many client agents", scenes.three_servers, {"pool_rpc": client_agents.traffic()}),
     Scene("50,000 instances, on one server", scenes.one_server, _LARGE_CATALOG),
 ]
 
 NAMES = [name for scene in SCENES for name in scene.rows]
+
+#: In this scene, `benchmarks.bare` takes the place of the registry.
+FLOOR = Scene("The bare application", scenes.one_server, {"bare_get": _KEYS["get_200k"]})

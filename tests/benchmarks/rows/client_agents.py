@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
 from msgspec import structs
 
@@ -41,15 +42,16 @@ _SERVICES = 5  # that an agent has, and watches
 _INSTANCES = 20  # of a service
 _STARTING_MAX = 32
 
+_T = TypeVar("_T")
 _Step = Callable[[], Awaitable[object]]
 
 
-class _ClientAgent(Subscriber):
+class ClientAgent(Subscriber):
     """Makes the calls of a client agent, for one member of the crowd."""
 
-    def __init__(self, number: int, count: int, member: CrowdMember, tls: RpcSecurity) -> None:
+    def __init__(self, number: int, member: CrowdMember, tls: RpcSecurity) -> None:
         app = number % len(scenes.TOKENS)
-        group = number % max(1, count // _INSTANCES)
+        group = number // _INSTANCES
         self._number = number
         self._member = member
         self._has_registered = asyncio.Event()
@@ -72,16 +74,26 @@ class _ClientAgent(Subscriber):
             with suppress(Unavailable):  # after seconds of tries; real agents go on too
                 epoch = await self._backend.ask(SyncReportCall(proof=proof, synced=epoch))
 
-    def steps(self) -> list[_Step]:
-        """What the agent and its programs do in `_SECONDS`."""
+    async def send_coordinate(self) -> None:
         name = self._member.name
         coordinates = CoordinateSync(
             self._backend, lambda: MASTER, name, "dc1", Coordinate, 15, 64, lambda: 1
         )
+        await coordinates.send()
+
+    async def read_own_services(self) -> None:
+        await self._read(NodeServices(node=self._member.name), MASTER)
+
+    async def read_own_checks(self) -> None:
+        await self._read(NodeChecks(node=self._member.name), MASTER)
+
+    def steps(self) -> list[_Step]:
+        """What the agent and its programs do in `_SECONDS`."""
+        name = self._member.name
         return [
-            coordinates.send,
-            partial(self._read, NodeServices(node=name), MASTER),
-            partial(self._read, NodeChecks(node=name), MASTER),
+            self.send_coordinate,
+            self.read_own_services,
+            self.read_own_checks,
             partial(
                 self._write, KvSet(key=self._folder + name.encode(), value=bytes(100)), self._token
             ),
@@ -101,9 +113,10 @@ class _ClientAgent(Subscriber):
         command = Register(node=node, skip_node_update=True, service=service, checks=(check,))
         await self._write(command, MASTER)
 
-    async def _write(self, command: Command, token: str) -> None:
+    async def _write(self, command: Command[_T], token: str) -> _T:
         if isinstance(result := await self._backend.write(command, token), Refused):
             raise RuntimeError(result.reason)
+        return result
 
     async def _read(self, query: Query, token: str) -> None:
         if not (await self._backend.read(query, ReadOptions(), token)).value:
@@ -129,13 +142,13 @@ async def _measure(side: Side) -> Figures:
     tls = security_of(scenes.secure(side.bench, "client"))
     members = crowd.running()
     servers = [f"{each.ip}:8300" for each in side.fleet.servers]
-    agents = [_ClientAgent(n, len(members), each, tls) for n, each in enumerate(members)]
-    steps = [partial(_timed, step) for each in agents for step in each.steps()]
+    agents = [ClientAgent(n, each, tls) for n, each in enumerate(members)]
+    steps = [partial(timed, step) for each in agents for step in each.steps()]
     async with asyncio.timeout(600), task_group() as group:
         running = [group.create_task(each.run(servers)) for each in agents]
         running += [group.create_task(each.report_syncs()) for each in agents]
-        await _in_groups([each.register for each in agents])
-        await _in_groups([each.open_views for each in agents])
+        await in_groups([each.register for each in agents])
+        await in_groups([each.open_views for each in agents])
         gc.freeze()  # no real agent would scan the objects of all agents
         load = pool.paced(steps, len(steps) / _SECONDS)
         figures = await asyncio.to_thread(pool.measured, lambda _: crowd.run(load), side)
@@ -144,12 +157,12 @@ async def _measure(side: Side) -> Figures:
     return figures
 
 
-async def _in_groups(steps: Sequence[_Step]) -> None:
+async def in_groups(steps: Sequence[_Step]) -> None:
     for start in range(0, len(steps), _STARTING_MAX):
         await pool.paced(steps[start : start + _STARTING_MAX], math.inf)
 
 
-async def _timed(step: _Step) -> float:
+async def timed(step: _Step) -> float:
     start = time.perf_counter()
     await step()
     return pool.ms_since(start)

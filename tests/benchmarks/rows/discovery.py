@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from benchmarks import data
+from benchmarks.agents import MASTER
 from benchmarks.generator import Job
 from benchmarks.results import Figures, median
 from benchmarks.rows.kv import transport
@@ -29,12 +30,27 @@ def health(query: str, instances: int = 30, *, https: bool = False, **job: Any) 
         which, count = ("<<r*21/200%100>>", 1000) if side.tokens else ("<<r>>", 100)
         path = f"/v1/health/service/d30-{which}?{query}"
         expect = f'"Service":"d30-{which}"'
-        if "cached" in query:
-            side.generate(path=path, count=count)  # fills the agent's cache
+        _fill_caches(side, path, count)
         more = transport(side, https) | job
         return side.load(path=path, n=count, expect=expect, times=instances, warm=1.0, **more)
 
     return Row(measure, _located_services if "near" in query else data.typical_services)
+
+
+@data.once
+def _fill_caches(side: Side, path: str, count: int) -> None:
+    for _ in range(2):  # a response is cached at its second use
+        side.generate(path=path, count=count)
+
+
+def register() -> Row:
+    """Register one of 3,000 instances in the catalog, each time with another tag."""
+    body = data.template(data.instance("new", 30, data.NODES, "r", tag="<<u>>"))
+    job: Job = {"method": "PUT", "path": "/v1/catalog/register", "body": body, "expect": "true"}
+    return Row(
+        lambda side: side.load(n=3000, tokens=[MASTER], **job),
+        lambda side: data.services(side, "new", 100, 30, data.NODES),
+    )
 
 
 def large_service(size: int) -> Row:
@@ -73,6 +89,7 @@ def dns(kind: str, size: int, **job: Any) -> Row:
 
     def measure(side: Side) -> Figures:
         questions = _questions(side, kind, size, data.typical_services(side, size))
+        side.generate(conns=16, count=8 * questions["n"], **questions)  # fills the cache
         return side.load(conns=16, **questions | job)
 
     return Row(measure, lambda side: data.typical_services(side, size))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -21,7 +22,12 @@ def transport(side: Side, https: bool) -> Job:
 
 
 def get(stored: int, read: int, query: str = "", *, https: bool = False, **job: Any) -> Row:
-    """Read one of the first `read` keys at random, with `stored` keys in the store."""
+    """Read one of the first `read` keys at random, with `stored` keys in the store.
+
+    The response for a single key always comes from the cache, and for several keys never.
+    """
+    if read > 1:
+        query += ("&" if query else "?") + data.UNCACHED
 
     def measure(side: Side) -> Figures:
         path = f"/v1/kv/app<<r%200>>/k/<<r>>{query}"
@@ -36,21 +42,37 @@ def get_large(size: int, count: int, **job: Any) -> Row:
     """Read one of `count` values of `size` bytes."""
 
     def measure(side: Side) -> Figures:
-        path = f"/v1/kv/big{size}/<<r>>"
+        path = f"/v1/kv/big{size}/<<r>>?{data.UNCACHED}"
         return side.load(path=path, n=count, expect='"Value":"<<r|b>>', size=size, **job)
 
     return Row(measure, lambda side: data.values(side, size, count))
 
 
-def get_tree(stored: int, **job: Any) -> Row:
-    """Read all keys of one of the 200 applications."""
+def get_tree(size: int, count: int, **job: Any) -> Row:
+    """Read each of `count` trees of `size` keys once. No cache has its response or its rows."""
 
     def measure(side: Side) -> Figures:
-        path = "/v1/kv/app<<r>>/k/?recurse"
-        expect = '"Key":"app<<r>>/k/'
-        return side.load(path=path, n=200, expect=expect, times=stored // 200, conns=8, **job)
+        if (folder := next(_unread_prefixes(side, size), None)) is None:
+            raise RuntimeError(f"this row has at most {len(data.TREE_FOLDER)} rounds")
+        prefix = f"app<<r%200>>/t{size}-<<r>>/{folder}"
+        path = f"/v1/kv/{prefix}?recurse"
+        return side.load(path=path, count=count, expect=prefix, times=size, conns=8, **job)
 
-    return Row(measure, lambda side: data.keys(side, stored))
+    return Row(measure, lambda side: data.trees(side, count, size))
+
+
+@data.once
+def _unread_prefixes(side: Side, size: int) -> Iterator[str]:
+    """Return different prefixes for the same keys, because a server caches rows by their prefix."""
+    return (data.TREE_FOLDER[:length] for length in range(len(data.TREE_FOLDER)))
+
+
+def get_changed_tree(size: int, count: int) -> Row:
+    """Write a key, then read its tree of `size` keys. Both count. The other rows are cached."""
+    prefix = f"app0/t{size}-0/{data.TREE_FOLDER}"
+    job: Job = {"path": f"/v1/kv/{prefix}?recurse", "expect": prefix, "times": size, "n": 1}
+    job |= {"writepath": f"/v1/kv/{prefix}<<i%{size}>>", "conns": 1}
+    return Row(lambda side: side.load(**job), lambda side: data.trees(side, count, size))
 
 
 def list_folders(count: int, size: int) -> Row:

@@ -28,8 +28,9 @@ def first_reads(path: str, expect: str, times: int, count: int) -> Row:
 
 
 def any_service_without_gzip() -> Row:
-    """Read any of the services. Their responses are more than fits into a cache."""
-    job: dict[str, Any] = {"path": "/v1/health/service/b-<<r>>?passing", "n": 2500, "conns": 8}
+    """Read all services in turn. Their rows are more than fits into the cache."""
+    path = f"/v1/health/service/b-<<r>>?passing&{data.UNCACHED}"
+    job: dict[str, Any] = {"path": path, "count": 2500, "conns": 8}
     job |= {"expect": '"Service":"b-<<r>>"', "times": 20, "nogzip": True}
     return Row(lambda side: side.load(**job), _fill)
 

@@ -108,11 +108,14 @@ def real_joins() -> Row:
     return Row(partial(measured, work), fill, is_repeatable=False)
 
 
-def idle_client() -> Row:
-    """A client agent has joined, and gets probes but no requests. An operation is one second."""
+def idle_client(*, is_early: bool = False) -> Row:
+    """A client agent has joined, and gets probes but no requests. An operation is one second.
+
+    If `is_early`, it has joined before the pool grew, and still passes on the news of all members.
+    """
 
     def measure(side: Side) -> Figures:
-        client = _settled_client(side)
+        client = _settled_client(side, is_early)
         crowd = crowd_of(side)
         rate = 2 if is_registry(side) else 1  # its agents also probe their successor in the ring
         probers = crowd.running()[: _IDLE_S * rate + 1]
@@ -123,15 +126,18 @@ def idle_client() -> Row:
             used_s = cpu_seconds(client.pid) - before
         return Figures(cpu_us=used_s / _IDLE_S * 1e6, rss_mib=client.rss_mib())
 
-    return Row(measure, _settled_client)
+    return Row(measure, lambda side: _settled_client(side, is_early))
 
 
 @data.once
-def _settled_client(side: Side) -> Agent:
-    fill(side)
+def _settled_client(side: Side, is_early: bool) -> Agent:
+    crowd = crowd_of(side)
+    if not is_early:
+        fill(side)
     client = scenes.start_client(side)
-    crowd_of(side).agents.append((client.ip, PORT))
+    crowd.agents.append((client.ip, PORT))
     client.ready()
+    fill(side)
     poll("the list of members", lambda: _member_count(client) > side.bench.members, pause_s=0.5)
     time.sleep(_SETTLE_S)
     return client
@@ -173,7 +179,7 @@ def _start_serf(side: Side) -> str:
 def fill(side: Side, share: float = 1) -> None:
     """Bring this share of the members into the pool and the catalog."""
     crowd = crowd_of(side)
-    wanted = list(crowd.members.values())[: int(share * len(crowd.members))]
+    wanted = list(crowd.members.values())[: round(share * len(crowd.members))]
     if missing := [each for each in wanted if not each.is_running]:
         crowd.run(crowd.add(missing))
     _wait_for_catalog(side)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import subprocess
 import time
+from contextlib import closing
+from dataclasses import replace
 
-from benchmarks.agents import cpu_seconds
+from benchmarks.agents import Config, Fleet, cpu_seconds
 from benchmarks.results import Figures, median
 from benchmarks.rows.row import Row
 from benchmarks.sides import Side
@@ -29,18 +31,30 @@ def idle(*, servers: bool) -> Row:
 
 def agent_start() -> Row:
     """Start a client agent three times, each until a write through it succeeds."""
-    return Row(lambda side: median([_start_client(side) for _ in range(3)]))
+    return Row(
+        lambda side: median([_start(side.fleet, {"retry_join": [side.back.ip]}) for _ in range(3)])
+    )
 
 
-def _start_client(side: Side) -> Figures:
+def _start(fleet: Fleet, config: Config) -> Figures:
     start = time.perf_counter()
-    agent = side.fleet.start({"retry_join": [side.back.ip]})
+    agent = fleet.start(config)
     try:
         cpu_us = cpu_seconds(agent.ready().pid) * 1e6
         took_ms = (time.perf_counter() - start) * 1e3
         return Figures(cpu_us=cpu_us, p99_ms=took_ms, rss_mib=agent.rss_mib())
     finally:
-        side.fleet.leave(agent)
+        fleet.leave(agent)
+
+
+def dev_start() -> Row:
+    """Start `agent -dev` three times, each until a write succeeds."""
+
+    def start(side: Side) -> Figures:
+        with closing(Fleet(replace(side.fleet.program, arguments=("-dev",)), side.bench)) as fleet:
+            return _start(fleet, {"data_dir": "", "performance": {}})
+
+    return Row(lambda side: median([start(side) for _ in range(3)]))
 
 
 def command_line() -> Row:

@@ -35,7 +35,7 @@ def saved(results: Results, directory: Path) -> str:
 LINES = {
     "medians": ("dns_a_3", row([9, 10, 99], [1, 20, 21]), "2.00 | required: 2, met | 10.0 / 20.0"),
     "just missed": ("dns_a_3", row([1000], [1999]), "1.99 | required: 2, MISSED"),
-    "a loss": ("put_traced", row([40], [10]), "**0.25** | aim: 1, MISSED"),
+    "a loss": ("put_10kb", row([40], [10]), "**0.25** | aim: 1, MISSED"),
     "no goal": ("put_cas", row([10], [30]), "3.00 |  |"),
     "one failed round": (
         "client_renew",
@@ -113,6 +113,22 @@ def test_the_published_page_leads_with_medians_and_losses(tmp_path: Path) -> Non
     assert "put_cas" in page.with_suffix(".svg").read_text()
 
 
+def test_the_page_has_the_main_jobs_the_floor_and_the_sizing(tmp_path: Path) -> None:
+    results = results_of(get_200k=row([10, 20, 40], [9, 10, 12]))
+    results.floor = {"bare_get": row([1], [100])}
+    step = Figures(rate=100, p99_ms=9, cpu_us_by_agent={"s1": 1000, "s2 (leader)": 5200})
+    results.sizing = {"sizing_raft": {1500: step}}
+    page = tmp_path / "benchmarks.md"
+    page.write_text("# Title\n\n## The main jobs\n\nstale\n\n## Results\n\nstale\n")
+    part = saved(results, tmp_path / "a")
+    assert main(["--merge", part, f"--out={tmp_path / 'c'}", f"--publish={page}"]) == 0
+    jobs, _, rest = page.read_text().partition("## Results")
+    assert "| Read one small key | `get_200k` | **0.50** | 0.30 to 0.90 | 20.0 / 10.0 |" in jobs
+    assert "| `bare_get` | 100.00 | one round |" in jobs
+    assert "the median ratio is 0.50" in rest  # the bare application does not count
+    assert "| raft | 1,500 | 100 | 52% | 9.0 |" in rest
+
+
 def test_runs_with_different_peers_are_not_merged(tmp_path: Path) -> None:
     other = results_of(msgspec.structs.replace(SETTING, peer="Consul v7"))
     parts = saved(results_of(), tmp_path / "a"), saved(other, tmp_path / "b")
@@ -132,11 +148,10 @@ def test_a_loss_is_as_long_as_the_inverse_win() -> None:
 
 
 def test_rows_are_chosen_by_patterns(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--list", "--only=required,put_c*", "--skip=*dns*,c*,pool_*,o*"]) == 0
+    assert main(["--list", "--only=required,put_c*", "--skip=*dns*,c*,pool_*,o*,get_*"]) == 0
     assert capsys.readouterr().out.split() == [
         "list_folders",
         "put_cas",
-        "session_renew",
         "release_5000",
         "lease_10000",
         "external_checks_2000",
