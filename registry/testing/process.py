@@ -15,6 +15,7 @@ from pathlib import Path
 from types import TracebackType
 
 from registry.client import AgentUnreachable, ApiError, Client, Settings
+from registry.testing.last_seen import LastSeen
 from registry.testing.ports import free_ports
 
 #: How much of the log is searched for the line that says that the agent is running.
@@ -31,14 +32,21 @@ def wait_until(
 ) -> None:
     """Poll a condition until it is true. Raises AssertionError with `what` on timeout.
 
-    `what` may be a function; it is called only for the error message.
+    `what` may be a function; it is called only for the error message. The message ends with the
+    values that the condition saw in its last try.
     """
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            missed = what if isinstance(what, str) else what()
-            raise AssertionError(f"not within {seconds:g} s: {missed}")
-        time.sleep(0.02)
+    began_s = time.monotonic()
+    while (waited_s := time.monotonic() - began_s) < seconds:
+        if condition():
+            return
+        # Most conditions send requests, so a long wait must not keep a core busy.
+        time.sleep(min(0.02 + waited_s / 20, 0.2))
+    seen = LastSeen(condition)
+    with seen.tracing():
+        if condition():
+            return
+    missed = what if isinstance(what, str) else what()
+    raise AssertionError(f"not within {seconds:g} s: {missed}{seen}")
 
 
 def _environment() -> dict[str, str]:

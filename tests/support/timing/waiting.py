@@ -5,19 +5,31 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from contextlib import suppress
+
+from registry.testing.last_seen import LastSeen
+
+_LAST_TRY_S = 1.0
 
 
 async def until(condition: Callable[[], object], what: str = "", *, seconds: float = 30.0) -> None:
-    """Poll a condition, which may be async. Raises AssertionError with `what` on timeout."""
-    try:
+    """Poll a condition, which may be async.
+
+    On timeout, raises AssertionError with `what`, and with the values that the last try saw.
+    """
+    with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
-            while True:
-                holds = condition()
-                pause_s = 0.002
-                if inspect.isawaitable(holds):
-                    holds, pause_s = await holds, 0.02  # such a condition usually sends a request
-                if holds:
-                    return
-                await asyncio.sleep(pause_s)
-    except TimeoutError:
-        raise AssertionError(f"not within {seconds:g} s: {what or condition}") from None
+            while not await _value_of(result := condition()):  # noqa: ASYNC110
+                # An async condition usually sends a request.
+                await asyncio.sleep(0.02 if inspect.isawaitable(result) else 0.002)
+            return
+    seen = LastSeen(condition)
+    with suppress(TimeoutError), seen.tracing():
+        async with asyncio.timeout(_LAST_TRY_S):
+            if await _value_of(condition()):
+                return
+    raise AssertionError(f"not within {seconds:g} s: {what or condition}{seen}")
+
+
+async def _value_of(result: object) -> object:
+    return await result if inspect.isawaitable(result) else result
