@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
+from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.agents.answers import always, over_dns, over_http, read
+from support.agents.answers import always, over_http, read
 from support.agents.commands import command
 from support.network.frame_relay import Link
 from support.network.netns import DEFAULT_PORTS, NamespaceNetwork, unavailable_reason
@@ -40,41 +40,8 @@ def degraded(agent: AgentProcess) -> str:
     return ""
 
 
-def from_view(agent: AgentProcess) -> int | None:
-    """DNS answers from views too, but its port is out of reach in a network namespace."""
-    found = read(agent, "health/service/web", passing=True, cached=True)
-    return None if found is None else len(found)
-
-
-def has_current_view(agent: AgentProcess) -> bool:
-    answer = agent.client.get("/v1/health/service/web", {"cached": True, "passing": True})
-    return answer.headers["x-consul-knownleader"] == "true"
-
-
-def has_new_port(agent: AgentProcess) -> bool:
-    found = read(agent, "health/service/web", passing=True, cached=True) or ()
-    return any(each["Service"]["Port"] for each in found)
-
-
 def status_of(member: AgentProcess, agent: AgentProcess) -> Any:
     return {each["Name"]: each["Status"] for each in read(agent, "agent/members")}.get(member.name)
-
-
-def test_a_rolling_restart_changes_no_answer(tmp_path: Path) -> None:
-    with AgentCluster(tmp_path, clients=1, config=SERVICE | LONG_GRACE) as cluster:
-        (client,) = cluster.clients
-        with always(4, cluster.agents, over_dns, over_http):
-            client.write_config("10-cluster.json", SERVICE | LONG_GRACE)  # no address to join
-            client.stop_for_restart()
-            leader = cluster.leader()
-            others = [each for each in cluster.servers if each is not leader]
-            leader.stop_for_restart()
-            away = dict.fromkeys((client.name, leader.name), "restarting")
-            wait_until(lambda: absent(others[0]) == away, "a new leader that waits", seconds=90)
-            cluster.start()
-            for server in others:
-                server.stop_for_restart()
-                cluster.start()
 
 
 def test_an_agent_that_stays_away_is_removed(tmp_path: Path) -> None:
@@ -133,75 +100,6 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
         client.stop_for_restart()
         client.start()
         wait_until(lambda: over_http(client) == 3, "a restart without gossip", seconds=60)
-
-
-@pytest.mark.parametrize("is_isolated", [False, True], ids=["together", "each alone"])
-def test_a_healed_partition_hides_no_instance(tmp_path: Path, is_isolated: bool) -> None:
-    if reason := unavailable_reason():
-        pytest.skip(reason)
-    with (
-        NamespaceNetwork(4, seed=1) as network,
-        network.cluster(tmp_path, clients=3, config=SERVICE | FAST_GOSSIP) as cluster,
-    ):
-        (server,), addresses = cluster.servers, [each.address for each in cluster.clients]
-        with always(4, cluster.clients, from_view):
-            wait_until(lambda: all(map(has_current_view, cluster.clients)), "views")
-            # Only an update tells an agent that it was healthy before the partition.
-            server.client.put(
-                "/v1/agent/service/register", json_body=SERVICE["service"] | {"port": 1}
-            )
-            wait_until(lambda: all(map(has_new_port, cluster.clients)), "the update")
-            groups = [[each] for each in addresses] if is_isolated else [addresses]
-            network.partition([server.address], *groups)
-            wait_until(lambda: over_http(server) == 1, "failed clients", seconds=60)
-            wait_until(lambda: not any(map(has_current_view, cluster.clients)), "an outage")
-            network.heal()
-            wait_until(lambda: all(map(has_current_view, cluster.clients)), "its end", seconds=60)
-
-
-@pytest.mark.parametrize(("servers", "moves"), [(1, False), (1, True), (3, True)])
-def test_restarted_servers_keep_the_running_clients_and_drop_the_others(
-    tmp_path: Path, servers: int, moves: bool
-) -> None:
-    with AgentCluster(tmp_path, servers=servers, clients=2, config=SERVICE) as cluster:
-        running, gone = cluster.clients
-        wait_until(lambda: over_http(running) == servers + 2, "all instances")
-        session = running.client.put("/v1/session/create").json()["ID"]
-        for agent in cluster.servers:
-            agent.stop()
-        gone.kill()
-        if moves:
-            hosts = [Host(loopback_address()) for _ in cluster.servers]
-            cluster.move([*hosts, *(Host(each.address, each.ports) for each in cluster.clients)])
-        for agent in cluster.servers:
-            agent.start(wait=False)
-        server = cluster.servers[0]
-
-        def clients() -> list[str]:
-            nodes = read(server, "catalog/nodes") or ()
-            return [each["Node"] for each in nodes if each["Node"].startswith("client")]
-
-        # The running client may tell the servers of the other, which gossip then has to lose.
-        def is_judged() -> bool:
-            found = read(server, "health/service/web", passing=True) or ()
-            return len(found) == servers + 1
-
-        wait_until(is_judged, lambda: f"only the living: {clients()}", seconds=60)
-        assert running.name in clients()
-        assert read(server, f"session/info/{session}")
-
-
-def test_a_restart_of_all_agents_at_once_loses_no_session(tmp_path: Path) -> None:
-    with AgentCluster(tmp_path, servers=1, clients=1, config=SERVICE | LONG_GRACE) as cluster:
-        server, client = cluster.agents
-        session = client.client.put("/v1/session/create").json()["ID"]
-        for agent in (client, server):
-            agent.stop_for_restart()
-        server.start()
-        wait_until(lambda: absent(server) == {client.name: "unknown"}, "a leader that waits")
-        assert read(server, "internal/ui/absent-nodes")[0]["SecondsLeft"] > 60
-        cluster.start()
-        assert read(server, f"session/info/{session}")
 
 
 def test_a_copy_of_a_client_takes_nothing_and_says_what_to_delete(tmp_path: Path) -> None:

@@ -71,19 +71,13 @@ class _SimulatedMachines:
         if kills:
             agent.crash(loses_power=False)
         else:
-            wait_for(_stop_for_restart(agent), STOP_S)
+            wait_for(agent.stop_for_restart(), STOP_S)
 
     def resolve(self, host: Host, service: str) -> list[str] | None:
         return wait_for(look_up(self._cluster, service, "A", self._agents[host]))
 
     def note(self, event: str, detail: object = "") -> None:
         self._cluster.note(event, detail)
-
-
-async def _stop_for_restart(agent: Agent) -> None:
-    agent.process.call_soon(agent.node.stop_for_restart)
-    while agent.process.is_alive:  # noqa: ASYNC110
-        await asyncio.sleep(0.1)
 
 
 async def _no_edits(*paths: object) -> AsyncIterator[set[str]]:

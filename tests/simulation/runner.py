@@ -6,6 +6,7 @@ import argparse
 import gc
 import multiprocessing
 import os
+import shlex
 import sys
 import time
 from collections import Counter, deque
@@ -51,7 +52,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--counts", action="store_true", help="print how often each event happened")
     add("--seconds", type=int, help="virtual time with faults; default: 60")
     add("--servers", type=int, choices=range(1, 8))
-    add("--clients", type=int, help="client agents of --fleet discovery; default: 20")
+    add("--clients", type=int, help="client agents; default: 1, or 20 with --fleet discovery")
     add("--engine", choices=("raft", *ENGINES), help="where the cluster starts")
     add("--restores", choices=("yes", "no"), help="restore snapshots under load")
     add("--drills", choices=("engine",), help="end each run with a drill on an engine")
@@ -59,6 +60,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--steps", nargs="+", choices=STEPS, help="of --fleet procedures")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
     add("--script", metavar="FILE::FUNCTION", help="run it in place of random faults and load")
+    add("--keys", metavar="JSON", help="settings of all agents, for --script")
     add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")
     return parser
@@ -70,7 +72,8 @@ def replay_command(seed: int, options: Options) -> str:
         words.insert(0, f"PYTHONHASHSEED={hash_seed}")
     for name, value in asdict(options).items():
         if name != "logs" and value != getattr(Options, name):
-            words += [f"--{name}", *(value if isinstance(value, list | tuple) else [str(value)])]
+            values = value if isinstance(value, list | tuple) else [str(value)]
+            words += [f"--{name}", shlex.join(values)]
     return " ".join([*words, "--logs"])
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import json
 import logging
 import random
 import runpy
@@ -63,12 +64,13 @@ class Options:
 
     seconds: int = 60
     servers: int = 0
-    clients: int = 20
+    clients: int = 0
     engine: str = ""
     restores: str = ""
     drills: str = ""
     fleet: str = ""
     script: str = ""
+    keys: str = ""
     faults: tuple[str, ...] = ()
     steps: tuple[str, ...] = ()
     without: tuple[str, ...] = ()
@@ -120,10 +122,12 @@ class Scenario:
         self._rng = rng = scheduler.rng("scenario")
         servers = options.servers or rng.choices((1, 2, 3, 5), (1, 1, 16, 2))[0]
         keys = _server_keys(rng, options)
-        self.cluster = cluster = Cluster(scheduler, servers, keys)
+        self.cluster = cluster = Cluster(scheduler, servers, keys, options.clients or 1)
         if rng.random() < 0.85:
             for agent in cluster.agents:
                 agent.keys |= _CHEAP_GOSSIP
+        for agent in cluster.agents:
+            agent.keys |= json.loads(options.keys or "{}")
         cluster.checks += [check(cluster) for check in CHECKS]
         cluster.has_restores = _has_restores(scheduler, options)
         self._workloads = _workloads(cluster, options)
@@ -290,7 +294,7 @@ def _outcome(scheduler: Scheduler, began_s: float) -> Outcome:
 
 def _discover(scheduler: Scheduler, seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
     keys = _server_keys(scheduler.rng("scenario"), options)
-    run = DiscoveryRun(scheduler, options.servers, options.clients, keys, options.faults)
+    run = DiscoveryRun(scheduler, options.servers, options.clients or 20, keys, options.faults)
     logging.root.handlers = [_LogReader(run.site)]
     scheduler.at(_OVERTIME_S, scheduler.fail, "stuck", "the run does not end")
     run.site.tester.spawn(run.start())

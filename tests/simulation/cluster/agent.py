@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import pkgutil
 import sys
@@ -136,6 +137,19 @@ class Agent(Host):
         self._has_node = False
         self.process = Process(self)
         self.task = self.process.spawn(self._supervise())
+
+    async def stop(self) -> None:
+        """Stop without leaving, as a server does after SIGTERM, and wait for the end."""
+        await self._end_by(lambda: self.node.stop("terminated", leave=False))
+
+    async def stop_for_restart(self) -> None:
+        """Do what SIGUSR2 does, and wait for the end."""
+        await self._end_by(self.node.stop_for_restart)
+
+    async def _end_by(self, stop: Callable[[], None]) -> None:
+        self.process.call_soon(stop)
+        while self.process.is_alive:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
 
     def crash(self, *, loses_power: bool) -> None:
         self.scheduler.note("power lost" if loses_power else "killed", self.name)
