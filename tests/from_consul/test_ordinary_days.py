@@ -1,7 +1,8 @@
 """The same ordinary days, with default settings, on the registry and on Consul.
 
-Instances and locks of a node that goes must go as soon as with Consul, and all others must stay.
-Each day has a cluster of each kind, and all run at the same time. `-k reboot` runs a single day.
+Instances and locks of a node that goes must go, and all others must stay. Each day has its own
+cluster, and all run at the same time. `-k reboot` runs a single day. The campaign `timing` also
+runs each day on Consul, and requires the registry to be as fast.
 
 A time counts from the signal. If the agent cannot say that it goes, it counts from gossip's
 verdict, because that comes after a random time.
@@ -22,10 +23,12 @@ from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support.from_consul.consul import ConsulCluster
 from support.from_consul.days import Site
+from support.runs.campaign import IS_CAMPAIGN, assert_in_time
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone]
+pytestmark = pytest.mark.slow
 
 LATER_S_MAX = 2
+KINDS = (ConsulCluster, AgentCluster) if IS_CAMPAIGN else (AgentCluster,)
 
 
 def wait_for_exit(agent: AgentProcess) -> None:
@@ -142,16 +145,16 @@ def results(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Results]:
     """Run the selected days. They begin when all clusters are up, because starts need the cores."""
-    names = [
+    names = {
         item.callspec.id
         for item in request.session.items
         if isinstance(item, pytest.Function) and item.path == request.path
-    ]
+    }
     with ThreadPoolExecutor(2 * len(names)) as threads, ExitStack() as stack:
         sites = {}
         for name in names:
             day = DAYS[name]
-            for make in (ConsulCluster, AgentCluster):
+            for make in KINDS:
                 root = tmp_path_factory.mktemp(f"{name}-{make.__name__}")
                 site = sites[name, make] = Site(
                     make,
@@ -166,6 +169,12 @@ def results(
 
 
 @pytest.mark.parametrize("name", DAYS)
+def test_a_day_removes_only_what_has_gone(name: str, results: Results) -> None:
+    assert "lock taken over" in results[name, AgentCluster].result()
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("name", DAYS)
 def test_a_day_is_as_fast_as_with_consul(
     name: str, results: Results, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -174,4 +183,5 @@ def test_a_day_is_as_fast_as_with_consul(
         print(f"\n{name:20} registry   Consul")
         for row in consul:
             print(f"  {row:18} {ours[row]:6.1f} s {consul[row]:6.1f} s")
-    assert not [row for row in consul if ours[row] > consul[row] + LATER_S_MAX]
+    for row in consul:
+        assert_in_time(ours[row], consul[row] + LATER_S_MAX, row)
