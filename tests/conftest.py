@@ -16,6 +16,7 @@ from collections.abc import Callable, Generator, Iterator
 import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from registry import builtins
 from registry.agent.process.collector import YOUNG_OBJECTS_MAX
@@ -44,11 +45,14 @@ settings.register_profile(
     deadline=None,
     derandomize=not seeds.is_random(),
     database=None,
-    # Examples also depend on the constants in all loaded modules, so a failure prints its replay.
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("tests")
+if not seeds.is_random():
+    # Hypothesis also draws the constants of all loaded modules, and has no setting against that.
+    # A test's examples would depend on the tests that its worker happened to run before.
+    providers._get_local_constants = lambda: providers._local_constants
 
 #: The folders with slow files, in `tests` or beside it, the slowest first.
 SLOW = [
@@ -74,6 +78,7 @@ pytest_plugins = [
     "support.forking.popen",
     "support.runs.file_times",
     "support.plugins.installed_plugins",
+    "support.runs.progress",
     "support.runs.selection",
 ]
 

@@ -10,7 +10,10 @@ import pytest
 from support.fixtures.options import Options
 from support.platforms.client_packages import CLIENTS, INSTALL_SECONDS, install, need
 
-GO_TEST = ("test", "-buildvcs=false", "-c", "-o", "calls", ".")
+#: Optimizations and debug information only make the builds longer. With equal flags, the programs
+#: share their compiled packages.
+GO_FLAGS = ("-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")
+GO_TEST = ("test", *GO_FLAGS, "-vet=off", "-c", "-o", "calls", ".")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -61,7 +64,7 @@ def spring_application() -> Path:
 @pytest.fixture(scope="session")
 def viper_program() -> Path:
     """Compiles the program in `viper/`."""
-    command = [need("go"), "build", "-buildvcs=false", "-ldflags=-s -w", "-o", "settings", "."]
+    command = [need("go"), "build", *GO_FLAGS, "-o", "settings", "."]
     return install("viper", "*", command) / "settings"
 
 
@@ -80,6 +83,6 @@ def prometheus_program() -> str:
 def prometheus_discovery() -> Path:
     """Compiles the program in `prometheus/`."""
     return (
-        install("prometheus", "*", [need("go"), "build", "-buildvcs=false", "-o", "discover", "."])
+        install("prometheus", "*", [need("go"), "build", *GO_FLAGS, "-o", "discover", "."])
         / "discover"
     )

@@ -31,7 +31,8 @@ def run(*command: str, timeout_s: float = 60) -> str:
 
 
 def test_the_client_of_the_jdk(agent: AgentProcess, program: Callable[[str], str]) -> None:
-    assert run(program("java"), str(CALLS), agent.http_address) == "all calls done\n"
+    java = program("java"), "-XX:TieredStopAtLevel=1"
+    assert run(*java, str(CALLS), agent.http_address) == "all calls done\n"
 
 
 @pytest.mark.parametrize("framing", ["Content-Length", "Transfer-Encoding"])

@@ -3,7 +3,7 @@
 A fork is a child of the test's process, so pipes, signals and exit statuses work as usual.
 A program gets a new interpreter if a fork would differ from it:
 
-* its command has a prefix such as `env`, or options for Python;
+* its command has options for Python, or another prefix than `env NAME=VALUE` and `ip netns exec`;
 * it has other values of the variables that a process reads at its start, such as `PYTHONPATH`;
 * `Popen` gets more than the streams, the directory and the environment;
 * its test or file has the marker `fresh_interpreter`, or runs in a campaign.
@@ -122,6 +122,15 @@ class _Forking:
         given = inspect.signature(_execute_child).bind(*arguments).arguments
         environment = dict(os.environ if given["env"] is None else given["env"])
         words = list(given["args"]) if isinstance(given["args"], list | tuple) else []
+        network = ""
+        match words:
+            case ["ip", "netns", "exec", name, *rest]:
+                network = name
+                words = rest
+            case ["env", str(assignment), *rest] if "=" in assignment:
+                name, _, value = assignment.partition("=")
+                environment[name] = value
+                words = rest
         if (
             words[:3] != [sys.executable, "-m", "registry"]
             or any(given[name] != plain for name, plain in _PLAIN_OPTIONS.items())
@@ -133,6 +142,7 @@ class _Forking:
             arguments=[os.fsdecode(word) for word in words[3:]],
             directory=str(Path(given["cwd"] or ".").absolute()),
             environment={name: os.fsdecode(value) for name, value in environment.items()},
+            network=network,
             open_files=resource.getrlimit(resource.RLIMIT_NOFILE),
             umask=_umask(),
         )

@@ -6,6 +6,7 @@ Its standard input is a unix socket. For each request on it, a fork continues as
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import io
 import os
@@ -40,19 +41,26 @@ class Request(TypedDict):
     arguments: list[str]
     directory: str
     environment: dict[str, str]
+    #: The name of a network namespace to enter, or "".
+    network: str
     open_files: tuple[int, int]
     umask: int
 
 
-def _import_modules(kind: str) -> None:
-    names = [*_COMMAND_MODULES]
-    if kind == "agent":
-        features = import_module("registry.features").__path__
-        names += _AGENT_MODULES
-        names += (each.name for each in pkgutil.walk_packages(features, "registry.features."))
-    for name in names:
+def _prepare_agents() -> None:
+    """Do the work that is the same at each start of an agent."""
+    from importlib.metadata import entry_points
+
+    from registry import builtins, features
+    from registry.plugins.discovery import GROUP
+    from registry.state.machine import SCHEMA
+
+    of_features = pkgutil.walk_packages(features.__path__, "registry.features.")
+    of_plugins = (each.module for each in entry_points(group=GROUP))
+    for name in (*_AGENT_MODULES, *(each.name for each in of_features), *of_plugins):
         import_module(name)
-    assert len(list(Path("/proc/self/task").iterdir())) == 1, "a fork would lose the other threads"
+    builtins.register_state()
+    _ = SCHEMA.command_decoder, SCHEMA.query_decoder
 
 
 def _serve(requests: socket.socket) -> tuple[Request, list[int]]:
@@ -81,6 +89,9 @@ def _inherit(request: Request, streams: list[int]) -> None:
     for number, descriptor in enumerate(streams):
         os.dup2(descriptor, number)
     os.closerange(3, max(streams) + 3)  # also the pipe to the server
+    if request["network"]:
+        with Path("/run/netns", request["network"]).open("rb") as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
     os.chdir(request["directory"])
     os.umask(request["umask"])
     resource.setrlimit(resource.RLIMIT_NOFILE, request["open_files"])
@@ -109,7 +120,11 @@ def _open_stream(number: int, old: io.TextIOWrapper) -> io.TextIOWrapper:
 
 def main() -> None:
     gc.disable()
-    _import_modules(sys.argv[1])
+    for name in _COMMAND_MODULES:
+        import_module(name)
+    if sys.argv[1] == "agent":
+        _prepare_agents()
+    assert len(list(Path("/proc/self/task").iterdir())) == 1, "a fork would lose the other threads"
     gc.freeze()
     gc.enable()
     with socket.socket(fileno=os.dup(0)) as requests:

@@ -27,6 +27,12 @@ TOO_OLD = re.compile(r"requires go >=|invalid go version")
 NO_NETWORK = re.compile(
     r"dial tcp|i/o timeout|GOPROXY|ECONN|ENOTFOUND|EAI_AGAIN|ETIMEDOUT|Could not transfer artifact"
 )
+#: Short builds spend much of their CPU time on Java's optimizer and on Go's garbage collector.
+_VARIABLES = {
+    "MAVEN_OPTS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
+    "GOGC": "400",
+    "NO_UPDATE_NOTIFIER": "1",
+}
 
 
 def need(program: str) -> str:
@@ -70,7 +76,7 @@ def _run(name: str, command: Sequence[str], directory: Path) -> None:
         subprocess.run(
             command,
             cwd=directory,
-            env={**os.environ, "NO_UPDATE_NOTIFIER": "1"},
+            env={**_VARIABLES, **os.environ},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -66,6 +66,10 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return True
     if re.search(r"class Test\w+\(", text):  # it may inherit tests from another file
         return None
+    required = config.getoption("markexpr").partition(" and ")[0]
+    is_in_text = required in ("slow", "alone") and not path.startswith(SLOW_FOLDERS)
+    if is_in_text and f"mark.{required}" not in text:
+        return True
     if not _has_word(config, path, *re.findall(r"(?:def test_|class Test)\w+", text)):
         return True
     return None  # False would overrule `--ignore`

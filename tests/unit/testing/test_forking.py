@@ -36,7 +36,9 @@ def is_forked(*prefix: str, **options: Any) -> bool:
 def test_only_a_plain_start_is_forked() -> None:
     assert is_forked()
     assert is_forked(env=os.environ | {"REGISTRY_HTTP_TOKEN": "a"})
-    assert not is_forked("env")
+    assert is_forked("env", "REGISTRY_HTTP_TOKEN=a")
+    assert not is_forked("env", "LC_ALL=C")
+    assert not is_forked("nice")
     assert not is_forked(env=os.environ | {"PYTHONPATH": "site"})
     assert not is_forked(start_new_session=True)
 

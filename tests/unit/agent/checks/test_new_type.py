@@ -56,7 +56,8 @@ asyncio.run(use())
 
 @pytest.mark.slow
 def test_a_new_type_is_known_everywhere(tmp_path: Path) -> None:
-    copy = shutil.copytree(Path(registry.__file__).parent, tmp_path / "registry")
+    unused = shutil.ignore_patterns("node_modules")
+    copy = shutil.copytree(Path(registry.__file__).parent, tmp_path / "registry", ignore=unused)
     (copy / "agent/checks/redis.py").write_text(MODULE)
     builtins = copy / "agent/checks/builtin.py"
     listed = builtins.read_text().replace("    tcp,\n", "    redis,\n    tcp,\n")
