@@ -11,6 +11,7 @@ import os
 import resource
 import signal
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
 
 import pytest
@@ -54,21 +55,8 @@ if not seeds.is_random():
     # A test's examples would depend on the tests that its worker happened to run before.
     providers._get_local_constants = lambda: providers._local_constants
 
-#: The folders with slow files, in `tests` or beside it, the slowest first.
-SLOW = [
-    "conformance",
-    "from_consul",
-    "browser",
-    "engines",
-    "simulation",
-    "clients",
-    "cluster",
-    "damage",
-    "security",
-    "upgrades",
-    "plugins",
-    "examples",
-]
+#: These files take minutes, so they start first.
+LONGEST_FILES = ("tests/conformance/test_recorded.py", "tests/examples/test_pages.py")
 
 pytest_plugins = [
     "registry.testing.pytest_plugin",
@@ -129,14 +117,25 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run slow files first, so that all workers finish at about the same time."""
+    """Mix the files of all folders evenly, and run the unit tests last.
 
-    def rank(item: pytest.Item) -> int:
-        path = item.nodeid.removeprefix("tests/")
-        folders = (path.startswith(f"{folder}/") for folder in SLOW)
-        return next((rank for rank, found in enumerate(folders) if found), len(SLOW))
+    The tests of some folders mostly wait, and those of others compute. A mix keeps the cores busy
+    without starving an agent. Unit tests are short, so all workers finish at about the same time.
+    """
+    folders = defaultdict[str, list[str]](list)
+    for file in dict.fromkeys(map(_file_of, items)):
+        folders[file.removeprefix("tests/").partition("/")[0]].append(file)
+    ranks = {
+        file: 1 if folder == "unit" else at / len(files)
+        for folder, files in folders.items()
+        for at, file in enumerate(files)
+    }
+    ranks |= dict.fromkeys(LONGEST_FILES, -1)
+    items.sort(key=lambda item: ranks[_file_of(item)])
 
-    items.sort(key=rank)
+
+def _file_of(item: pytest.Item) -> str:
+    return item.nodeid.partition("::")[0]
 
 
 @pytest.fixture(scope="module", autouse=True)

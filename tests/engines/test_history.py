@@ -6,12 +6,16 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.loads.history_load import wait_for_equal_state
 from support.log_engines.chosen_engine import skip_without
 from support.log_engines.engines import running_engine
+
+pytestmark = pytest.mark.fresh_interpreter
 
 CONFIG = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}
 KEYS = [f"lost/{number:02}" for number in range(20)]

@@ -22,6 +22,8 @@ from support.log_engines.engines import engine_of
 from support.runs.campaign import IS_LONG, assert_in_time
 from support.runs.seeds import seed_from
 
+pytestmark = pytest.mark.fresh_interpreter
+
 SEED = seed_from("REGISTRY_ENGINE_SEED")
 ROUTE = ["postgres", "etcd", "raft", *(["etcd", "postgres", "raft"] if IS_LONG else [])]
 DEFAULT_MULTIPLIER = 5

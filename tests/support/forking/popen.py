@@ -25,6 +25,7 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
+from weakref import ref
 
 import pytest
 
@@ -69,21 +70,24 @@ class _ForkServer:
         self._environment = dict(os.environ)
         self._process: subprocess.Popen[bytes] | None = None
         self._lock = threading.Lock()
-        self._forks: list[int] = []
+        self._forks: list[ref[subprocess.Popen[bytes]]] = []
 
     def count_forks(self) -> int:
-        """Return the number of forks that still exist."""
-        return sum(Path(f"/proc/{pid}").exists() for pid in self._forks)
+        """Return the number of forks whose exit status nobody has read yet."""
+        processes = filter(None, (each() for each in self._forks))
+        return sum(each.returncode is None for each in processes)
 
-    def fork(self, request: server.Request, streams: list[int]) -> int:
-        """Return the id of the new process."""
+    def fork(
+        self, process: subprocess.Popen[bytes], request: server.Request, streams: list[int]
+    ) -> None:
+        """Start a fork, and set the id of `process`."""
         with self._lock:
             if self._process is None:
                 self._start()
             with _adopting():
                 socket.send_fds(self._socket, [pickle.dumps(request)], streams)
-                self._forks.append(int(self._socket.recv(32)))
-            return self._forks[-1]
+                process.pid = int(self._socket.recv(32))
+            self._forks.append(ref(process))  # weak, so that a forgotten process still warns
 
     def _start(self) -> None:
         self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -152,7 +156,7 @@ class _Forking:
         if words[3:4] == ["agent"]:
             chosen = min(self._for_agents, key=_ForkServer.count_forks)
         process = given["self"]
-        process.pid = chosen.fork(request, streams)
+        chosen.fork(process, request, streams)
         process._child_created = True
         pipes = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
         process._close_pipe_fds(*(given[name] for name in pipes))
