@@ -79,7 +79,9 @@ def test_a_crash_of_a_client_changes_nothing_in_the_catalog(tmp_path: Path) -> N
 
 
 def test_a_dead_service_is_not_healthy_when_its_client_returns(tmp_path: Path) -> None:
-    with AgentCluster(tmp_path, servers=1, clients=1, config=FAST_GOSSIP) as cluster:
+    # The output of the first probe may come after the node's return, and raise the check's index.
+    config = {**FAST_GOSSIP, "discard_check_output": True}
+    with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
         server, client = cluster.agents
         with socket.create_server(("127.0.0.1", 0)) as listener:
             register_until_stored(client, listener)
