@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from registry.calls.cluster import AutopilotCall
@@ -9,9 +11,11 @@ from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
 from registry.server.peers.members import servers_of, validate_level
+from registry.server.writing.levels import FeatureLevels
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
 from registry.state.level import FEATURE_LEVEL
+from registry.storage.memory import MemoryStore
 from registry.values.fields.levels import Need
 from registry.values.members import Member, MemberStatus
 from support.agents.servers import client_of, cluster_of
@@ -69,3 +73,14 @@ async def test_no_agent_sends_a_request_to_a_server_without_its_level(
                 await sender.read(KvGet(key=b"a"), ReadOptions())
             with pytest.raises(ServerTooOld, match=r"server s. is too old for AutopilotCall"):
                 await sender.ask(AutopilotCall())
+
+
+def test_a_server_that_does_not_lead_leaves_the_other_servers_to_the_leader() -> None:
+    """Its gossip may not know of their upgrade yet."""
+    consensus = Mock(is_leader=False, configuration=Mock(servers=SERVERS))
+    members = Mock(servers=lambda: servers_of([member("a", 2), member("b", 1)], "dc1"))
+    levels = FeatureLevels(consensus, MemoryStore(), members, Mock(feature_level=2))
+    levels.validate(Need(2))
+    consensus.is_leader = True
+    with pytest.raises(ServerTooOld, match="server b"):
+        levels.validate(Need(2))

@@ -228,7 +228,7 @@ def test_ending_a_session_wakes_its_readers(replica: Replica) -> None:
     replica.apply(SessionDestroy(id=session.id))
     assert len(woken) == 1
     for query in (SessionInfo(id=session.id), SessionList(), SessionsOfNode(node="n1")):
-        assert woken[0] >= set(query.topics(replica.machine.reader))
+        assert woken[0] >= set(query.topics(replica.machine.reader)) > set()
     assert table_topic("sessions") in woken[0]
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import parse_rules
-from registry.errors import NoPath, Overloaded, PermissionDenied, PrimaryChanged
+from registry.errors import NoPath, Overloaded, PermissionDenied, PrimaryChanged, Rejected
 from registry.features.acl.expiry import reap_tokens
 from registry.features.acl.state.bootstrap import BootstrapAcl
 from registry.features.acl.state.legacy import ListLegacyTokens
@@ -25,6 +25,7 @@ from registry.runtime.supervisor import Supervisor
 from registry.server.acl.primary_grants import PrimaryGrants
 from registry.server.acl.primary_identity import ACCEPT_FILE, PrimaryIdentity
 from registry.server.acl.replication import AclReplication
+from registry.server.acl.secondary import SecondaryAcl
 from registry.server.acl.settings import AclSettings
 from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, grant_of, permissions_of
 from registry.state.acl.replicas import (
@@ -301,3 +302,16 @@ async def test_the_down_policy_applies_while_the_task_of_lookups_fails(
             pair.failure = None
             await until(lambda: grants._task_error is None)
             assert reads(await found(grants, pair.one.token(policies=MANAGEMENT_LINKS).secret_id))
+
+
+def test_a_secondary_creates_local_tokens_only_with_token_replication() -> None:
+    def is_forwarded(token: Token, **settings: Any) -> bool:
+        two = Datacenter()
+        chosen = AclSettings(primary="dc1", **settings)
+        secondary = SecondaryAcl(chosen, two.machine, two.propose, AsyncMock(), lambda: "")
+        return secondary.is_for_primary(CreateToken(token=token))
+
+    assert is_forwarded(Token(), replicates_tokens=False)
+    assert not is_forwarded(Token(local=True), replicates_tokens=True)
+    with pytest.raises(Rejected, match="Local tokens are disabled"):
+        is_forwarded(Token(local=True), replicates_tokens=False)

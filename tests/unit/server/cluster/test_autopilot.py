@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -237,7 +238,10 @@ class TestPromotion:
         await some.autopilot.act()
         assert some.changes == [Promote(id=server_id("b"), based_on=5)]
 
-    async def test_an_unhealthy_moment_restarts_the_waiting_time(self) -> None:
+    async def test_an_unhealthy_moment_restarts_the_waiting_time(
+        self, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        caplog.set_level("INFO", "registry")
         some = fake_cluster("a", "b")
         some.autopilot.report()
         await some.spend(8)
@@ -250,6 +254,7 @@ class TestPromotion:
         await some.spend(2)
         await some.autopilot.act()
         assert len(some.changes) == 1
+        assert re.findall(r"server is ([\w ]+)[,:]", caplog.text) == ["unhealthy", "healthy again"]
 
     async def test_one_learner_is_promoted_at_a_time(self) -> None:
         some = fake_cluster("a", "bc")

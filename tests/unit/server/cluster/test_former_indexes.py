@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from registry.errors import NotLeader
 from registry.server.cluster.former_indexes import RISES_MAX, FormerIndexes
 from registry.server.host import ReplicatedState
 from registry.server.reading import reads
@@ -15,7 +16,8 @@ from registry.state.acl.setup import bootstrap_index
 from registry.state.base import ReadOptions
 from registry.state.cluster import FORMER_INDEX_MAX, PassFormerIndex, RaiseIndexes
 from registry.state.kv import KvGet, KvSet
-from registry.testing.consensus import InstantBackend
+from registry.state.recent import LEADERSHIP
+from registry.testing.consensus import AlwaysLeader, InstantBackend
 from registry.testing.in_process import agent_in_process
 from support.agents.state import Replica
 from support.timing.waiting import until
@@ -105,3 +107,28 @@ def test_all_servers_raise_their_indexes_alike_and_that_is_no_restore() -> None:
     for each in (replica, single, installed):
         assert (each.machine.index_floor, each.index_of(KEY)) == (51, 52)
         assert (each.machine.restore_index, bootstrap_index(each.machine.reader)) == (1, 0)
+
+
+async def test_a_stale_read_beyond_the_state_goes_to_a_new_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Without a leader the read waits here, but it must not wait out its time after an election."""
+    monkeypatch.setattr(reads, "LAG_S", 0)
+    machine = Replica().machine
+    consensus = AlwaysLeader(machine)
+    consensus.is_leader = False
+    consensus.leader_id = ""
+    server = reads.Reads(
+        machine, consensus, hold_timeout_s=1, access=None, acl_mode_check=None, has_own_checks=None
+    )
+
+    async def elect() -> None:
+        await until(lambda: len(machine.topics) > 0)
+        consensus.leader_id = "s2"
+        machine.topics.publish(frozenset({LEADERSHIP}))
+
+    options = ReadOptions(mode="stale", min_index=1000, wait_ms=30_000)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(elect())
+        with pytest.raises(NotLeader):
+            await server.read(KvGet(key=b"a"), options, "")

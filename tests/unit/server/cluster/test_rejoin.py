@@ -161,6 +161,9 @@ async def test_a_server_with_a_restored_disk_asks_the_leader(cluster: LocalClust
     await until(lambda: not follower.driver.is_quarantined)
     leader = await cluster.leader()
     await until(lambda: follower.driver.applied_index == leader.driver.applied_index)
+    for each in (leader, follower):
+        answer = await each.server.ask(PeersCall(confirmed=True))
+        assert answer.leads is (each is leader)
 
 
 async def test_without_a_leader_it_waits_for_all_others(

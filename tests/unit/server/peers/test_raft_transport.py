@@ -314,7 +314,9 @@ def question(nonce: str, acceptor: str) -> bytes:
     return msgspec.msgpack.encode(peer_authenticator.VouchCall(nonce, acceptor))
 
 
-async def test_messages_from_unidentified_callers_are_ignored(ends: tuple[End, End]) -> None:
+async def test_messages_from_unidentified_callers_are_ignored(
+    ends: tuple[End, End], caplog: pytest.LogCaptureFixture
+) -> None:
     """Whatever they claim, they change neither the state nor the addresses of peers."""
     a, b = ends
     elsewhere = f"127.0.0.1:{free_ports(1)[0]}"
@@ -329,6 +331,7 @@ async def test_messages_from_unidentified_callers_are_ignored(ends: tuple[End, E
             await dial(b.address, Hello("dc1", "b", "b", elsewhere, nonce="guessed"))
         assert all(each.term == 1 for each in b.receiver.received)
         assert b.network.transport.statistics()["unidentified"] == 2
+        assert caplog.text.count("ignored raft messages") == 1
         b.send("a", 9)
         await until(lambda: 9 in a.numbers())
 

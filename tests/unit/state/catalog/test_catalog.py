@@ -9,6 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from registry.acl.permissions import Permissions
+from registry.acl.rules import AclRule
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog.commands import (
     Deregister,
@@ -16,8 +18,14 @@ from registry.state.catalog.commands import (
     connect_destination,
     set_service,
 )
-from registry.state.catalog.health import NodeChecks, ServiceHealth
-from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
+from registry.state.catalog.health import AllHealth, NodeChecks, ServiceHealth
+from registry.state.catalog.queries import (
+    ListNodes,
+    ListServices,
+    NodeServices,
+    ServiceNodes,
+    tagged_instances,
+)
 from registry.state.catalog.records import get_check, get_node, get_service
 from registry.state.sessions import SessionCreate, SessionInfo
 from registry.state.topics import Topic
@@ -703,3 +711,20 @@ def test_removing_a_node_takes_linear_time_for_its_instances() -> None:
     replica.apply(Deregister(node="n1"))
     assert store.pairs < 10 * count
     assert replica.ask(ListServices()) == {}
+
+
+def test_another_service_raises_the_index_only_of_a_hidden_service(replica: Replica) -> None:
+    replica.apply(node("n1", service=Service(name="web")))
+    own_index = replica.index
+    replica.apply(node("n2", service=Service(name="db")))
+    for level, index in (("read", own_index), ("deny", replica.index)):
+        permissions = Permissions([AclRule("service", "web", False, level)])
+        assert AllHealth(names=("web",)).run_as(permissions, replica.machine.reader)[0] == index
+
+
+def test_the_tags_of_one_service_are_read_without_the_other_services(replica: Replica) -> None:
+    """The cached list of services reads them after each change of that service."""
+    replica.apply_all([node("n1", service=Service(name=name)) for name in ("web", "db")])
+    reader = replica.machine.reader
+    assert [each.name for each in tagged_instances(reader, "Web")] == ["web"]
+    assert [each.name for each in tagged_instances(reader)] == ["db", "web"]
