@@ -88,8 +88,9 @@ def test_silent_connections_leave_files_for_the_store(
 
 @pytest.mark.slow
 def test_checks_and_recursors_leave_files_for_the_store(flood: Flood, tmp_path: Path) -> None:
-    silent = flood.enter_context(socket.create_server(("127.0.0.1", 0), backlog=1000))
-    address = f"127.0.0.1:{silent.getsockname()[1]}"
+    (port,) = free_ports(1)
+    silent = flood.enter_context(socket.create_server(("127.0.0.1", port), backlog=1000))
+    address = f"127.0.0.1:{port}"
     recursor = flood.enter_context(socket.socket(type=socket.SOCK_DGRAM))
     recursor.bind(silent.getsockname())
     config: dict[str, object] = {"recursors": [address], "dns_config": {"recursor_timeout": "1m"}}

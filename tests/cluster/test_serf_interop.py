@@ -10,7 +10,6 @@ import itertools
 import json
 import shutil
 import signal
-import socket
 import subprocess
 from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -34,6 +33,7 @@ from registry.membership.serf.values import (
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.pool import GossipPool
 from registry.state.regexp import compile_pattern
+from registry.testing.ports import free_ports
 from registry.values.encryption.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from support.gossip.gossip_profiles import SERF_LOCAL
@@ -65,9 +65,7 @@ if [ "$SERF_EVENT" = query ]; then printf 'I am %s' "$SERF_SELF_NAME"; fi
 def free_address() -> tuple[str, int]:
     """Return a loopback host that no other member uses, and a free port on it."""
     host = f"127.0.0.{next(_hosts) % 200 + 20}"
-    with socket.socket() as probe:
-        probe.bind((host, 0))
-        return host, probe.getsockname()[1]
+    return host, free_ports(1, host)[0]
 
 
 @dataclass
