@@ -251,8 +251,11 @@ class LeaderRateLimited(RateLimited):
         )
 
 
+FINISH_COMMAND = "`registry operator finish-upgrade`"
+
+
 class ServerTooOld(Unavailable):
-    """A server runs a version that does not support this request. Nothing was executed.
+    """The request needs newer servers, or a finished upgrade. Nothing was executed.
 
     `name` is the command, query, call or field that needs a higher feature level.
     """
@@ -263,8 +266,19 @@ class ServerTooOld(Unavailable):
         self.name = name
         super().__init__(
             f"server {server} is too old for {name or 'this change'}, or not known to the gossip "
-            f"pool: upgrade it first (it needs feature level {level}), or remove its "
-            "feature_level_max"
+            f"pool: upgrade it first (it needs feature level {level}), and then run "
+            f"{FINISH_COMMAND}"
+        )
+
+
+class UpgradeOpen(ServerTooOld):
+    """All servers support this request, but the operator has not finished the upgrade yet."""
+
+    def __init__(self, level: int, name: str = "") -> None:
+        super().__init__("", level, name)
+        self.args = (
+            f"{name or 'this change'} needs feature level {level}, and the upgrade is not "
+            f"finished: run {FINISH_COMMAND}, after which you cannot go back to the old version",
         )
 
 

@@ -12,6 +12,15 @@ class MigrationObject(TypedDict):
     ServersBehind: list[str]
 
 
+class FinishObject(TypedDict):
+    """The outcome of finishing an upgrade. With `Finished`, the `Objections` were overruled."""
+
+    Finished: bool
+    FormerLevel: int
+    Level: int
+    Objections: list[str]
+
+
 class VerdictObject(TypedDict):
     OK: bool
     Reasons: list[str]

@@ -94,6 +94,7 @@ COMMANDS = {
     "operator autopilot set-config": ("operator", "Change the autopilot settings"),
     "operator autopilot state": ("operator", "Show the health and the role of each server"),
     "operator compare": ("on_call.comparison", "Check that all servers have the same state"),
+    "operator finish-upgrade": ("operator", "Finish an upgrade, which rules out a downgrade"),
     "operator migrate": ("operator", "Move the log to PostgreSQL, etcd or Raft"),
     "operator ok-to-stop": ("operator", "Check whether an agent can safely be stopped"),
     "operator raft list-peers": ("operator", "List the servers in the Raft configuration"),

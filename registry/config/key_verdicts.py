@@ -29,6 +29,8 @@ agent its token and the gossip key
 refused: the bootstrap cannot be turned off; set acl.tokens.initial_management, which closes it
     acl.msp_disable_bootstrap  bool
 
+no effect: an upgrade can be undone until you run `registry operator finish-upgrade`
+    feature_level_max  int
 no effect without acl.enabled: access control is off, so nothing is denied; set acl.enabled = true
     acl
 no effect without acl.enabled: only access control has a primary datacenter

@@ -379,7 +379,6 @@ _RULES: tuple[_Rule, ...] = (
     partial(_at_least, "dns_config.a_record_limit", 0),
     partial(_at_least, "check_output_max_size", 1),
     partial(_at_least, "storage_cache_mb", 4),
-    partial(_at_least, "feature_level_max", 0),
     _raft_multiplier,
     _protocol,
     _times,
@@ -413,8 +412,6 @@ def config_warnings(config: AgentConfig) -> Iterator[str | Finding]:
             yield f"{key} is below 8h: a server that is down for longer is removed from the cluster"
     if config.bootstrap:
         yield "bootstrap = true: do not enable unless necessary"
-    if held := config.feature_level_max:
-        yield f"feature_level_max = {held}: newer features are off; remove it after the upgrade"
     if expect == 2:
         yield "bootstrap_expect = 2: two servers cannot survive the loss of either"
     elif expect and expect % 2 == 0:

@@ -775,9 +775,6 @@ class AgentConfig(Struct, frozen=True):
     #: The cluster's name in its log engine: up to 64 of `a-z`, `0-9`, `-` and `_`. Default:
     #: `datacenter`.
     log_engine_name: str = ""
-    #: The highest feature level that this agent uses, so that an upgrade can be undone; 0: no
-    #: limit.
-    feature_level_max: int = 0
     #: The Consul version that clients are told, for programs that demand a newer one. It changes no
     #: behaviour of the agent.
     reported_version: Annotated[str, flat("Version")] = COMPATIBLE_VERSION

@@ -270,3 +270,9 @@ def _validate_prefixed(tags: Mapping[str, str]) -> None:
             if not colon:
                 raise ValueError(f"not an address: {value!r}")
             _parse_count(port)
+
+
+def feature_level_of(tags: Mapping[str, str]) -> int:
+    """Return the feature level of any member: 0 for Consul's agents, and if it is unreadable."""
+    text = tags.get(_LEVEL_TAG, "")
+    return int(text) if re.fullmatch("[0-9]{1,9}", text) else 0

@@ -66,7 +66,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     cluster: str = ""
     #: The largest frame that the acceptor takes on this connection; 0 for the default limit.
     request_bytes_max: int = 0
-    #: The feature level of the server's version, even if `feature_level_max` is lower.
+    #: The feature level of the server's version.
     feature_level: int = 1
     #: The cluster that a client agent has just left, because its servers were replaced.
     former_cluster: str = ""

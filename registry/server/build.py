@@ -200,7 +200,7 @@ def build_server(
     )
     rpc.serve(endpoint.handlers())
 
-    housekeeping = Housekeeping(machine, state.propose, settings.facts.feature_level)
+    housekeeping = Housekeeping(machine, state.propose, core.levels)
     of_plugins = PluginLeaderTasks(state, host.plugins)
     leader = LeaderTasks(
         core.driver,
@@ -218,6 +218,7 @@ def build_server(
         ),
         others=(
             housekeeping.reap,
+            housekeeping.keep_level,
             cluster.reconciler.follow_restores,
             partial(warm_up, state, host.gossip, cluster.syncs),
             cluster.autopilot.run,
@@ -298,7 +299,7 @@ def _write_steps(
 
     No plugin or feature sees a write before it is authorized.
     """
-    restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
+    restore = partial(prepare_restore, core.machine, admit=core.proposer.admit)
     guards = [step for each in extensions for step in each.guards]
     preparations = [
         preparation("prepare restore", SwitchState, restore),
@@ -350,7 +351,7 @@ class _Core:
         self.members = Members(host.gossip, facts.datacenter, facts.node_id, facts.node_name)
         self.members.changes.subscribe(network.member_changed)
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
-        self.levels = FeatureLevels(driver, machine.reader, self.members, facts)
+        self.levels = FeatureLevels(driver, machine, self.members, self.peers, facts)
         self.proposer = Proposer(driver, machine, self.levels, recorder)
         self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
         self.departure = Departure(driver, self.peers, hold_s)

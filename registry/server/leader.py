@@ -27,10 +27,11 @@ from registry.hooks import LeaderTask
 from registry.raft.ready import RaftRole, RoleChange
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.supervisor import OnFailure, supervise, task_name
-from registry.runtime.tasks import is_set_within, main_cause, task_group
+from registry.runtime.tasks import main_cause, task_group
 from registry.runtime.wall_clock import now_ms
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState, ServerPlugins, try_write
+from registry.server.writing.levels import FeatureLevels
 from registry.state.base import Refused, WriteCommand
 from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.freeze import FREEZE_TOPIC
@@ -41,7 +42,6 @@ from registry.state.kv import (
     is_release_due,
     next_reap_ms,
 )
-from registry.state.level import RaiseLevel, state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
 from registry.values.reporting.recorder import Recorder, timed
@@ -210,16 +210,16 @@ class PluginLeaderTasks:
 class Housekeeping:
     """The leader's routine writes: the cluster id, the feature level, and KV cleanup."""
 
-    def __init__(self, machine: StateMachine, propose: WriteCommand, own_level: int) -> None:
+    def __init__(self, machine: StateMachine, propose: WriteCommand, levels: FeatureLevels) -> None:
         self._machine = machine
         self._propose = propose
-        self._own_level = own_level
+        self._levels = levels
 
     async def begin(self) -> None:
-        """Give the cluster its id. This runs first, because the id keeps other clusters out."""
+        """Give a new cluster its feature level, and the id that keeps other clusters out."""
+        await self._establish_level()  # first, because a cluster with an id is no longer new
         if not cluster_identity(self._machine.reader).id:
             await self._propose(CreateIdentity())
-        await self._raise_level()
 
     async def release_locks(self) -> None:
         """Release the locks of ended sessions in small steps. Sleeps while there are none."""
@@ -232,22 +232,23 @@ class Housekeeping:
             if not await try_write(self._propose(KvRelease()), logger, action):
                 await asyncio.sleep(RETRY_SECONDS)
 
-    async def _raise_level(self) -> None:
-        """Raise the feature level of the state to the highest one that all servers announce."""
-        for level in range(self._own_level, state_level(self._machine.reader), -1):
-            with suppress(ServerTooOld):
-                await self._propose(RaiseLevel(to=level))
-                return
+    async def _establish_level(self) -> None:
+        with suppress(ServerTooOld):  # an older server has just joined
+            await self._levels.establish(self._propose)
+
+    async def keep_level(self) -> None:
+        """Store the cluster's feature level again after each restore."""
+        while True:
+            with self._machine.topics.waiting((ALL,)) as restored:
+                await self._establish_level()
+                await restored.event.wait()
 
     async def reap(self) -> None:
-        """Periodically delete expired tombstones and lock delays, and raise the feature level."""
+        """Periodically delete expired tombstones and lock delays."""
         while True:
-            await self._raise_level()
             due_ms = next_reap_ms(self._machine.reader)
             is_due = due_ms is not None and due_ms <= now_ms()
             # After a failed reap, wait: it would fail again at once.
             if is_due and not isinstance(await self._propose(KvReap()), Refused):
                 continue
-            # Wake at a restore too, because it may lower the state's feature level.
-            with self._machine.topics.waiting((ALL,)) as restored:
-                await is_set_within(restored.event, REAP_INTERVAL_SECONDS)
+            await asyncio.sleep(REAP_INTERVAL_SECONDS)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import IO, Final
 
 import msgspec
@@ -29,7 +29,7 @@ from registry.state.backup.restore import (
     restore_progress,
 )
 from registry.state.backup.rows import BadRow, RowReader
-from registry.state.base import Refused, WriteCommand
+from registry.state.base import Command, Refused, WriteCommand
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.topics import ALL
 from registry.values.fields.levels import Need
@@ -60,13 +60,13 @@ ABANDONED_S: Final = 600.0
 async def prepare_restore(
     machine: StateMachine,
     command: SwitchState,
-    validate_level: Callable[[Need], None],
+    admit: Callable[[Command, Need], Awaitable[None]],
 ) -> SwitchState | Refused:
     """Validate all rows of an uploaded snapshot, which takes seconds for a large state.
 
     Returns the command that switches to the snapshot, or a refusal.
 
-    `validate_level` raises `ServerTooOld` unless all servers have the given feature level.
+    `admit` raises `ServerTooOld` unless the cluster has the given feature level.
     """
     rows = RowReader(SCHEMA.modules)
     read_all = machine.restores.preparation(command.digest, rows)
@@ -77,7 +77,7 @@ async def prepare_restore(
         await in_background(read_all, is_urgent=True)
     except (BadRow, BadDump) as error:
         return Refused(f"the snapshot cannot be restored: {error}", "bad-request")
-    validate_level(rows.need)
+    await admit(command, rows.need)
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
     return msgspec.structs.replace(command, highest_index=rows.highest_index)
 

@@ -33,6 +33,7 @@ from registry.calls.cluster import (
 from registry.calls.credentials import NO_ISSUER, AuthorityCall, CertificateCall, KeysCall
 from registry.calls.datacenters import DatacentersCall, FireCall, RelayCall
 from registry.calls.dumps import DumpCall
+from registry.calls.upgrades import ClusterLevelCall
 from registry.errors import NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
@@ -65,6 +66,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
     def handlers(self) -> CallHandlers:
         return {
             FactsCall: self.facts,
+            ClusterLevelCall: self.cluster_level,
             RemoveCall: self.remove_server,
             TransferCall: self.transfer_leader,
             AutopilotCall: self.autopilot_health,
@@ -99,6 +101,9 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
             autopilot=self.autopilot.configured,
             default_min_quorum=min_quorum(0, configuration, self.members.cached_servers()),
         )
+
+    async def cluster_level(self, call: ClusterLevelCall) -> int:
+        return self.state.machine.cluster_level
 
     async def remove_server(self, call: RemoveCall) -> None:
         driver = self.consensus

@@ -3,13 +3,15 @@
 A command in the log must keep its meaning; otherwise servers of different versions reach different
 states. So each new command, query, call and field declares the level that introduced it
 (`registry.values.fields.levels`), and each server announces the level of its version. The leader
-proposes a command only if all servers have the level that it needs
+proposes a command only if the state and all servers have the level that it needs
 (`registry.server.writing.levels`). An agent sends a request only to a server that has its level
 (`registry.calls.base.Call.need`).
 
-The state has a level too. The leader raises it once all servers support a higher level, and before
-any command needs it. Code in `apply` can check `state_level` to switch to a new behaviour, so that
-all servers switch at the same log entry. A server stops if the state's level exceeds its own.
+The state has a level too, and holds nothing above it. A new cluster begins at the highest level
+that all its servers have. After that, only an operator raises the level (`FinishUpgrade`), so an
+upgrade can be undone until then. Code in `apply` can check `state_level` to switch to a new
+behaviour, so that all servers switch at the same log entry. A server stops if the state's level
+exceeds its own.
 """
 
 from __future__ import annotations
@@ -17,8 +19,8 @@ from __future__ import annotations
 from typing import Final
 
 from registry.errors import OtherFormat
-from registry.state.acl.declarations import servers_only
-from registry.state.base import Command, Transaction
+from registry.state.acl.declarations import needs, servers_only
+from registry.state.base import Command, Event, Transaction
 from registry.state.invariants import Invariants
 from registry.state.tables import PlainRows, rows_under, u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
@@ -33,9 +35,9 @@ _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
 
 
-def announced_level(level_max: int) -> int:
-    """Return this version's feature level, capped by the setting `feature_level_max` unless 0."""
-    return min(level_max or FEATURE_LEVEL, FEATURE_LEVEL)
+def announced_level() -> int:
+    """Return the feature level that this agent announces to others."""
+    return FEATURE_LEVEL
 
 
 def state_level(reader: Reader) -> int:
@@ -87,9 +89,25 @@ class RaiseLevel(Command[bool], tag="state-level", frozen=True, kw_only=True):
         return True
 
 
+class FinishUpgrade(RaiseLevel, tag="finish-upgrade", frozen=True, kw_only=True):
+    """Raise the level of the state for an operator, and record that in the timeline."""
+
+    level = 3
+    authorize = needs("operator", "write")
+
+    def apply(self, tx: Transaction) -> bool:
+        before = state_level(tx)
+        # An older version cannot read this command in the log, so the level must keep it out.
+        RaiseLevel(to=max(self.to, self.level)).apply(tx)
+        if (after := state_level(tx)) > before:
+            tx.events.append(Event("upgrade", "finished", name=f"feature level {after}"))
+        return True
+
+
 def needed_level(command: Command) -> Need:
     """The level that all servers must have before the leader proposes this command."""
-    return Need(command.to) if type(command) is RaiseLevel else need_of(command)
+    need = need_of(command)
+    return max(need, Need(command.to)) if isinstance(command, RaiseLevel) else need
 
 
 @Invariants

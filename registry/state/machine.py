@@ -235,6 +235,7 @@ class StateMachine:
         self.restores = Restores(store)
         #: Who requested the last restore that this server has applied since it started.
         self.restored_by: WriteOrigin | None = None
+        self._level_before_restore = 1
         self._switch_index = 0  # log index of the last restore that was loaded in the background
         self._prepared: _Prepared | None = None
         self._applied_index = _applied_index(store)
@@ -475,7 +476,16 @@ class StateMachine:
         """Whether a restore is committed but not yet applied here, so this state is outdated."""
         return self._applied_index < self._switch_index
 
+    @property
+    def cluster_level(self) -> int:
+        """The feature level of the cluster, which a restore keeps. Do not use it in a command.
+
+        The state has the level of the restored snapshot until the leader has raised it again.
+        """
+        return max(self._level_before_restore, level.state_level(self.reader))
+
     def _switch(self, entry: LogEntry, command: SwitchState) -> Refused | None:
+        self._level_before_restore = self.cluster_level
         refused = freeze.FROZEN if self.freeze.is_on else self.restores.switch(entry.index, command)
         if refused is not None:
             self._write(Transaction(self._store), entry.index)

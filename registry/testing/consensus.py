@@ -21,6 +21,8 @@ from registry.calls.cluster import (
     TransferCall,
 )
 from registry.calls.dumps import DumpCall
+from registry.calls.self_checks import Findings
+from registry.calls.upgrades import UpgradePlan, UpgradePlanCall
 from registry.errors import Rejected
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, RoleChange
@@ -103,6 +105,7 @@ class InstantBackend:
             RestoreSpaceCall: lambda call: [],
             ReportCall: lambda call: ComparisonReport(Comparison(), []),
             CompareCall: lambda call: ComparisonReport(Comparison(), []),
+            UpgradePlanCall: lambda call: UpgradePlan(1, 1, Findings([])),
             RemoveCall: _remove_server,
             TransferCall: _transfer_leader,
             DumpCall: self._dump,

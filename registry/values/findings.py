@@ -18,6 +18,9 @@ SERVERS, LOG_ENGINE = "servers", "log-engine"
 #: Names of the self-checks for "a server could restart" and "it could reconnect over TLS".
 RESTART, TLS = "restart", "tls"
 
+#: The name of the note about an open upgrade.
+UPGRADE = "upgrade"
+
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """One problem and its remedy, in whole sentences and without secrets.

@@ -17,7 +17,7 @@ from registry.values.fields.levels import need_of
 MEMBER_RULES = {
     "old-joiner": Rule(
         "the leader adds a server that is too old for the state",
-        [(Reconciler._keeps_out, "state_level(self.machine.reader)", "1")],
+        [(Reconciler._keeps_out, "self.machine.cluster_level", "1")],
         "server/cluster/test_joining.py::test_a_server_below_the_level_of_the_state_joins_after_its_upgrade",
     ),
     "single-removal": Rule(
@@ -88,9 +88,8 @@ MEMBER_RULES = {
     ),
     "state-level-first": Rule(
         "the state has new data before its level keeps older servers out",
-        [(FeatureLevels.admit, "await propose(RaiseLevel(to=need.level))", "pass")],
-        "server/test_leader.py::"
-        "test_the_level_of_the_state_rises_before_the_first_command_that_needs_it",
+        [(FeatureLevels.admit, "raise UpgradeOpen(need.level, need.name)", "pass")],
+        "server/test_leader.py::test_a_command_above_the_level_of_the_state_waits_for_the_operator",
     ),
     "forged-leave": Rule(
         "gossip alone removes a server that still answers",

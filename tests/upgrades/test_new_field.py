@@ -15,6 +15,7 @@ from support.upgrades.versions import (
     NEW_WRITES,
     assert_equal_stores,
     cluster_of,
+    finish_upgrade,
     make_leader,
     next_version,
     present_version,
@@ -56,6 +57,8 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
             new.install(server)
             server.start()
         make_leader(cluster, others[1])
+        assert level_of_state(first.client) == old.level
+        finish_upgrade(client)
         wait_until(lambda: keepers(first, "web") == ["bob"], "the client's service", seconds=130)
         assert level_of_state(first.client) == new.level
         for _, request in NEW_WRITES:

@@ -1,35 +1,40 @@
-"""Three servers and a client go to a pretended next version and back, under load.
+"""Three servers and a client go to a new version, back, and forward again, under load.
 
-That version has a new field, command and query, which work when the upgrade has ended. The campaign
-also kills agents.
+The pretended next version has a new field, command and query, which work once the upgrade is
+finished. The campaign also starts from each real former version, and kills agents.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import closing, nullcontext, suppress
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from registry.client import ApiError
-from registry.server.leader import REAP_INTERVAL_SECONDS
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.services import register
 from support.loads.history_load import HistoryLoad, wait_for_equal_state
 from support.loads.kv_load import RetryingClient
+from support.log_engines.chosen_engine import skip_without
+from support.log_engines.engines import running_engine
 from support.runs.campaign import IS_LONG, size
 from support.runs.seeds import seed_from
 from support.upgrades.stored import answers_now, config_for, fill, level_of_state
 from support.upgrades.versions import (
+    FORMER_VERSIONS,
     NEW_QUERY,
     NEW_WRITES,
-    NEXT_LEVEL,
     Version,
     assert_equal_stores,
     cluster_of,
+    finish_upgrade,
+    former_version,
     next_version,
     present_version,
     send,
@@ -64,7 +69,9 @@ async def watch(agent: AgentProcess, mode: str, index: int, value: bytes) -> Non
 class Upgrade:
     """Restarts agents, and checks after each restart that nothing is lost."""
 
-    def __init__(self, cluster: AgentCluster) -> None:
+    def __init__(self, cluster: AgentCluster, secondary: Sequence[AgentProcess] = ()) -> None:
+        """`secondary` has the agents of a second datacenter, its server first."""
+        self.secondary = secondary
         self.cluster = cluster
         self.rng = random.Random(SEED)
         self.load = HistoryLoad(cluster.agents, "load/", self.rng)
@@ -83,7 +90,61 @@ class Upgrade:
         self.answers["kv/lock"] = client.get("/v1/kv/lock").json()
         wait_for_equal_state(cluster.servers)
 
-    async def roll(self, version: Version) -> None:
+    async def run(self, old: Version, new: Version, rounds: int) -> None:
+        """Upgrade and go back so many times, then upgrade and finish."""
+        cluster = self.cluster
+        async with self.load.running():
+            for version in [new, old] * rounds + [new]:
+                steps = (self._roll_secondary, self._roll)
+                for roll in steps if version is new else reversed(steps):
+                    await roll(version)
+                assert level_of_state(self.client) == old.level
+            for agent in [*self.secondary[:1], *cluster.clients]:
+                await asyncio.to_thread(finish_upgrade, agent)
+                assert level_of_state(agent.client) == new.level
+            await self.load.progress()
+        assert not self.load.violations(self.client)
+        self.client.put("/v1/release/promote/cart")  # this rollout has been running all the time
+        assert self.client.get("/v1/appconfig/cart").json() == {"pool": 2}
+        if new.is_pretended:
+            self._check_additions()
+        wait_for_equal_state(cluster.servers)
+        assert_equal_stores(cluster.servers)
+        assert "3 of 3 servers equal" in cluster.clients[0].run("operator", "compare")
+        self._check_no_way_back(old)
+        logs = "".join(agent.log_path.read_text() for agent in (*cluster.agents, *self.secondary))
+        snapshots = logs.count("installed a snapshot")
+        print(f"\n{self.restarts} restarts, {snapshots} snapshots sent; {self.load}; seed {SEED}")
+        assert "Traceback" not in logs
+
+    async def _roll_secondary(self, version: Version) -> None:
+        for agent in self.secondary:
+            assert not await asyncio.to_thread(agent.stop_for_restart)
+            version.install(agent)
+            await asyncio.to_thread(agent.start)
+            await asyncio.to_thread(self._check_secondary)
+
+    def _check_secondary(self) -> None:
+        """A new policy is copied to the other datacenter, and a write is forwarded to it."""
+        name = f"p{self.rng.getrandbits(32)}"
+        there = self.secondary[-1].client
+        self.client.put("/v1/acl/policy", json_body={"Name": name})
+
+        def has_both() -> bool:
+            with suppress(ApiError):
+                self.client.put(f"/v1/kv/{name}?dc=dc2", body=b"1")
+                return bool(there.kv_get(name) and name in there.get("/v1/acl/policies").text)
+            return False
+
+        wait_until(has_both, "the policy and the key in dc2", seconds=90)
+
+    def _check_no_way_back(self, old: Version) -> None:
+        server = self.cluster.servers[0]
+        old.install(server)
+        said = self.cluster.clients[0].run("operator", "ok-to-stop", server.name, status=2)
+        assert "the installed version cannot read" in said
+
+    async def _roll(self, version: Version) -> None:
         for agent in self.rng.sample(self.cluster.agents, len(self.cluster.agents)):
             self.restarts += 1
             index = self.client.get("/v1/kv/watched").index
@@ -104,7 +165,7 @@ class Upgrade:
             assert version.is_run_by(agent)
             await asyncio.to_thread(self._check, agent)
             await asyncio.to_thread(assert_equal_stores, self.cluster.servers)
-            if version.is_pretended and version.level < NEXT_LEVEL:
+            if version.is_pretended:
                 await asyncio.to_thread(self._check_refusals, agent)
 
     def _change_services(self, agent: AgentProcess) -> None:
@@ -138,17 +199,19 @@ class Upgrade:
         wait_until(is_in_catalog, f"the services of {agent.name} in the catalog")
         client.put(f"/v1/session/renew/{self.session}")
         assert answers_now(self.client, self.answers) == self.answers
+        if self.secondary:
+            self._check_secondary()
 
     def _check_refusals(self, agent: AgentProcess) -> None:
         for name, request in NEW_WRITES:
-            with pytest.raises(ApiError, match=f"is too old for {name}"):
+            with pytest.raises(ApiError, match=f"{name}.* operator finish-upgrade"):
                 send(agent, request)
         try:  # a query changes nothing, so only the server that answers must know it
             assert send(agent, NEW_QUERY) is False
         except ApiError as error:
             assert "is too old for NextQuery" in str(error)  # noqa: PT017 - both are right
 
-    def check_additions(self) -> None:
+    def _check_additions(self) -> None:
         for _, request in NEW_WRITES:
             assert send(self.cluster.clients[0], request)
         for agent in self.cluster.agents:
@@ -157,38 +220,41 @@ class Upgrade:
             assert found["ServiceKeeper"] == "ann"
 
 
+def primary_of(root: Path, version: Version, arguments: Sequence[str] = ()) -> AgentCluster:
+    config = CONFIG | config_for(root)
+    secrets = {"secrets": config.pop("secrets")}
+    cluster = cluster_of(root, [version] * 4, config, arguments)
+    for server in cluster.servers:
+        server.write_config("30-secrets.json", secrets)
+    return cluster
+
+
+def secondary_of(root: Path, version: Version, primary: AgentCluster) -> AgentCluster:
+    acl: Any = config_for(root)["acl"]
+    acl["tokens"]["replication"] = acl["tokens"].pop("master")
+    config = CONFIG | {"acl": acl, "datacenter": "dc2", "primary_datacenter": "dc1"}
+    joins = [f"-retry-join-wan={it.address}:{it.ports['serf_wan']}" for it in primary.servers]
+    return cluster_of(root / "dc2", [version] * 2, config, joins)
+
+
 async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
     old = present_version(tmp_path / "old")
-    new = next_version(tmp_path / "new")
-    held = new.held_at(old.level)
-    route = [held, old] * ROUNDS + [held] * IS_LONG + [new]
-    config = CONFIG | config_for(tmp_path)
-    secrets = {"secrets": config.pop("secrets")}
-    cluster = cluster_of(tmp_path, [old] * 4, config)
-    for agent in cluster.agents:
-        agent.write_config("30-secrets.json", secrets if agent in cluster.servers else {})
-    with cluster:
-        upgrade = Upgrade(cluster)
-        load = upgrade.load
-        async with load.running():
-            for version in route:
-                await upgrade.roll(version)
-                level = version.level
-                async with asyncio.timeout(2 * REAP_INTERVAL_SECONDS):  # the leader tries so often
-                    while level_of_state(upgrade.client) != level:  # noqa: ASYNC110 - a process
-                        await asyncio.sleep(1)
-                for server in cluster.servers:
-                    tags = server.client.get("/v1/agent/self").json()["Member"]["Tags"]
-                    assert int(tags["ft_level"]) == level
-            await asyncio.to_thread(upgrade.check_additions)
-            await load.progress()
-        assert not load.violations(upgrade.client)
-        wait_for_equal_state(cluster.servers)
-        assert_equal_stores(cluster.servers)
-        assert "3 of 3 servers equal" in cluster.clients[0].run("operator", "compare")
-    logs = "".join(agent.log_path.read_text() for agent in cluster.agents)
-    print(
-        f"\n{upgrade.restarts} restarts, {logs.count('installed a snapshot')} "
-        f"snapshots installed; {load}; seed {SEED}"
-    )
-    assert "Traceback" not in logs
+    with primary_of(tmp_path, old) as cluster:
+        await Upgrade(cluster).run(old, next_version(tmp_path / "new"), ROUNDS)
+
+
+@pytest.mark.skipif(not IS_LONG, reason="only in `make campaign NAME=upgrade`")
+@pytest.mark.parametrize("setup", ["raft", "postgres", "two datacenters"])
+@pytest.mark.parametrize("name", FORMER_VERSIONS)
+def test_from_a_former_version_and_back(tmp_path: Path, name: str, setup: str) -> None:
+    old = former_version(tmp_path / "old", name)
+    with ExitStack() as stack:
+        arguments: Sequence[str] = ()
+        if setup == "postgres":
+            skip_without(setup)
+            arguments = stack.enter_context(running_engine(setup)).founding_arguments
+        cluster = stack.enter_context(primary_of(tmp_path, old, arguments))
+        secondary = []
+        if setup == "two datacenters":
+            secondary = stack.enter_context(secondary_of(tmp_path, old, cluster)).agents
+        asyncio.run(Upgrade(cluster, secondary).run(old, present_version(tmp_path / "new"), 1))

@@ -108,25 +108,3 @@ def test_a_snapshot_of_a_higher_level_is_refused(
     message = f"the state has feature level {NEXT_LEVEL}"
     with server_in(tmp_path) as agent, pytest.raises(ApiError, match=message):
         agent.client.put("/v1/snapshot", body=next_snapshot)
-
-
-def test_a_snapshot_is_refused_while_a_server_is_too_old_for_it(
-    tmp_path: Path, next_snapshot: bytes
-) -> None:
-    with server_in(tmp_path, feature_level_max=FEATURE_LEVEL) as agent:
-        agent.client.kv_put("before", b"")
-        with pytest.raises(ApiError, match=rf"test-node is too old .* level {NEXT_LEVEL}"):
-            agent.client.put("/v1/snapshot", body=next_snapshot)
-        assert agent.client.kv_get("before") is not None
-        agent.client.put("/v1/snapshot", body=NEWEST.archive())
-        assert agent.client.kv_get("before") is None
-
-
-def test_a_server_goes_up_to_the_held_level_and_no_further(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", NEXT_LEVEL + 1)
-    with server_in(tmp_path, feature_level_max=NEXT_LEVEL) as agent:
-        wait_until(lambda: level_of_state(agent.client) > FEATURE_LEVEL, "a higher level")
-        agent.client.kv_put("a", b"")
-        assert level_of_state(agent.client) == NEXT_LEVEL

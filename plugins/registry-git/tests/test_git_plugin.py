@@ -35,6 +35,7 @@ from support.leaks.cluster import new_key, write_keys
 from support.platforms.client_packages import need
 from support.platforms.git_host import PASSWORD, GitHost, git_host
 from support.timing.waiting import until
+from support.upgrades.open_upgrade import upgraded_agent
 
 WEB = "web/default.yaml"
 ON_ANNOUNCEMENT = {"interval_s": 3600, "webhook_secret": "hook"}
@@ -211,7 +212,7 @@ async def test_during_an_upgrade_a_commit_is_fetched_once_and_a_bad_one_is_a_fin
     host.push({WEB: "pool: @", "jobs/default.yaml": "a: 1"})
     selection = {"settings": {"git": host.settings(token=ROOT, **ON_ANNOUNCEMENT)}}
     plugins = {"git": registry_git}
-    async with guarded_agent(plugins, selection=selection, feature_level_max=1) as agent:
+    async with upgraded_agent(1, plugins, selection=selection) as agent:
         await problem(agent, f"is stopped for web: {WEB}")
         fetches.reset_mock()
         await complete_a_look(agent, host)

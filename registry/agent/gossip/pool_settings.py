@@ -92,7 +92,7 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
         bootstrap=config.bootstrap or config.dev_mode,
         expect=config.bootstrap_expect,
         use_tls=bool(config.tls.internal_rpc.cert_file),
-        feature_level=announced_level(config.feature_level_max),
+        feature_level=announced_level(),
     )
 
 

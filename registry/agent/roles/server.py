@@ -33,12 +33,14 @@ from registry.agent.storage_engine import open_with_own_engine, validate_engine_
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.telemetry.slow_collector import SlowCollector
+from registry.agent.upgrades import plan_finish
 from registry.agent.views.local import LocalViews
 from registry.agent.views.restart_age import RestartAge
 from registry.calls.self_checks import (
     AllFindingsCall,
     OwnFindingsCall,
 )
+from registry.calls.upgrades import UpgradePlanCall
 from registry.config.data_dir import BARRIER, awaits_consul, has_consul_log
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
@@ -155,6 +157,9 @@ class ServerRole(AgentRole):
                 **{each.request: each.answer for each in plugins.call_handlers()},
                 **plugin_call_table(plugins, lambda node: self._self_checks.trial(node)),
                 AllFindingsCall: lambda _, call: self._self_checks.of_all(call),
+                UpgradePlanCall: lambda *_: plan_finish(
+                    self.server, config, self._self_checks.of_all
+                ),
                 OwnFindingsCall: lambda _, call: self._self_checks.own(call),
             }
             extensions = plugins.from_features(agent_hook, config)

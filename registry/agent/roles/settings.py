@@ -47,7 +47,7 @@ def server_settings(
         server_port=config.ports.server,
         tagged_addresses=node.tagged_addresses or {},
         node_meta=node.node_meta or {},
-        feature_level=announced_level(config.feature_level_max),
+        feature_level=announced_level(),
     )
     return ServerSettings(
         facts=facts,

@@ -19,6 +19,7 @@ from registry.agent.process.listening import server_ports
 from registry.agent.self_checks.core import RunCheck, core_checks
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
 from registry.agent.self_checks.trial_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
+from registry.agent.upgrades import open_upgrade
 from registry.calls.base import Call, encode
 from registry.calls.self_checks import (
     AllFindingsCall,
@@ -83,7 +84,8 @@ class SelfChecks:
             if agent.process.arguments is None or agent.config.dev_mode:
                 return encode(Trial())
             held = list(server_ports(agent.config))
-            work = partial(run_trial, agent.node_name, agent.process.arguments, held)
+            level = self._server.machine.cluster_level
+            work = partial(run_trial, agent.node_name, agent.process.arguments, held, level)
             return encode(await self._flights.queued("trial", work))
         names = self._server.members.server_names()
         for peer in self._server.driver.configuration.servers:
@@ -127,6 +129,7 @@ class SelfChecks:
             *(each for answer in answers for each in answer.found),
             *differences({name: it.settings for name, it in zip(names, answers, strict=True)}),
             *expiry_findings(self._server.members.pool.members(), time.time()),
+            *open_upgrade(self._server),
             *([] if any(each.leads for each in answers) else [_NO_LEADER]),
         ]
         self._kept = Findings(_worst_first(found), names)

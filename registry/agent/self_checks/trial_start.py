@@ -4,8 +4,7 @@ A running server keeps the code and the plugins that it has imported. So a new p
 first step of a start (`registry.app.agent.try_start`). That takes too long for `status`, whose
 check `restart` judges with the running code.
 
-The question travels as a call of the built-in plugin. A new type of call would raise the feature
-level of the cluster, which rules out a downgrade.
+The question travels as a call of the built-in plugin, because that is how 0.9.1 asks and answers.
 """
 
 from __future__ import annotations
@@ -35,8 +34,20 @@ TRIAL_ANSWER_S = 17.0
 
 _OUTPUT_BYTES_MAX = 8192
 
-#: A downgrade may have installed 0.9.0, which has no `try_start`, and so reports nothing.
-_PROGRAM = "import sys; from registry.app import agent; getattr(agent, 'try_start', sys.exit)()"
+#: The exit status of `_PROGRAM` if the installed version cannot read the data.
+_TOO_OLD = 78
+
+#: This may run in any version since 0.9.0, which has no `try_start` and only reads its settings.
+_PROGRAM = f"""
+import json, sys
+from registry.app import agent
+from registry.state.level import FEATURE_LEVEL
+if FEATURE_LEVEL < int(sys.argv.pop()):
+    sys.exit({_TOO_OLD})
+if hasattr(agent, "try_start"):
+    agent.try_start()
+agent.read_startup(json.load(sys.stdin)[0], agent.builtins.load())
+"""
 
 
 class Trial(msgspec.Struct, frozen=True):
@@ -65,16 +76,19 @@ async def ask_for_trial(caller: Caller, node: str) -> Trial:
         return _undecided(node, str(error))
 
 
-async def run_trial(name: str, arguments: Sequence[str], held: Sequence[PortUse] = ()) -> Trial:
+async def run_trial(
+    name: str, arguments: Sequence[str], held: Sequence[PortUse] = (), data_level: int = 1
+) -> Trial:
     """Try the arguments of `registry agent` in a new process, for at most `TRIAL_S`.
 
-    `held` has the ports of the running server, which its stop will free.
+    `held` has the ports of the running server, which its stop will free. `data_level` is the
+    feature level of its data.
     """
     request = json.dumps([arguments, msgspec.to_builtins(held)]).encode()
     output = OutputTail(_OUTPUT_BYTES_MAX)
     # Only `python -m registry` imports from the working directory.
     options = () if sys.modules["__main__"].__spec__ else ("-P",)
-    command = [sys.executable, "-Xutf8", *options, "-c", _PROGRAM]
+    command = [sys.executable, "-Xutf8", *options, "-c", _PROGRAM, str(data_level)]
     try:
         async with asyncio.timeout(TRIAL_S):
             status = await run_process(command, output, stdin=request)
@@ -85,10 +99,15 @@ async def run_trial(name: str, arguments: Sequence[str], held: Sequence[PortUse]
     printed, has_report, report = output.text().rpartition(TRIAL_REPORT)
     if status == 0:
         return Trial(has_passed=bool(has_report))
+    if status == _TOO_OLD:
+        return Trial(
+            objection=f"{name} would fail to restart, because the installed version cannot read "
+            f"data of feature level {data_level}. Install the newer version again."
+        )
     # The output may quote a secret, so only the log gets it.
     last_line = (printed or report).strip().rpartition("\n")[2]
     logger.warning("a trial start has failed: status=%d error=%s", status, last_line)
-    cause = report.partition("\n")[0] if has_report else "its installation"
+    cause = report.partition("\n")[0] if has_report else "its installation or settings"
     effect = "restart without" if cause.startswith(BROKEN_PLUGIN) else "fail to restart, because of"
     remedy = "Keep it running, and fix that. Its log has the reason."
     return Trial(objection=f"{name} would {effect} {cause}. {remedy}")

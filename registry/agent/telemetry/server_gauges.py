@@ -69,6 +69,7 @@ class ServerGauges:
         driver.set_gauges()
         metrics.gauge("server.isLeader", int(driver.is_leader))
         metrics.gauge("server.hasLeader", int(bool(driver.leader_id)))
+        metrics.gauge("server.feature_level", server.machine.cluster_level)
         metrics.gauge("raft.last_index", driver.last_index)
         metrics.gauge("raft.applied_index", driver.applied_index)
         metrics.gauge("rpc.queries_blocking", server.reads.blocking)

@@ -119,6 +119,7 @@ PLUGINS = (
 
 SERVER = (
     gauge("server.isLeader", FLAG, "1 on the leader."),
+    gauge("server.feature_level", "level", "The data's format. Finishing an upgrade raises it."),
     gauge("server.hasLeader", FLAG, "1 while this server leads, or knows a leader."),
     gauge(
         "autopilot.healthy",

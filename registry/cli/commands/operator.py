@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, TypedDict
 
 from registry.api_objects.operator import (
+    FinishObject,
     LogStatusObject,
     MigrationObject,
     RaftConfigurationObject,
@@ -25,6 +26,7 @@ from registry.values.text.goflags import Flag, boolean, switch, unsigned
 NO_CLIENT = "Error initializing client"
 
 AUTOPILOT_PATH = "/v1/operator/autopilot/configuration"
+FINISH_PATH = "/v1/operator/finish-upgrade"
 LOG_PATH = "/v1/operator/log"
 STOP_PATH = "/v1/operator/ok-to-stop"
 
@@ -245,6 +247,38 @@ def ok_to_stop(call: Invocation) -> int:
         for line in (*found["Reasons"], *(f"Warning: {each}" for each in found["Warnings"])):
             print(f"  {line}")
     return 0 if found["OK"] else 2
+
+
+@command(
+    "operator finish-upgrade [options]",
+    switch("force", "Finish despite old client agents and the problems that it names."),
+    no_client=NO_CLIENT,
+)
+def finish_upgrade(call: Invocation) -> int:
+    """Finishes an upgrade, and turns on the features that need the new format of the data. Until
+    then you can go back to the old version, one agent at a time. Afterwards you cannot.
+
+    All servers must run the new version. Run the command in each datacenter, and in the primary
+    datacenter last. It is safe to repeat it. `registry docs upgrade` has all steps.
+
+    The exit status is 2 if the upgrade stays open for a reason that -force would overrule.
+    """
+    with fails_as("Error finishing the upgrade"):
+        query = {"force": "true" if call["force"] else None}
+        answer = call.client.request("PUT", FINISH_PATH, query, accept=(200, 404, 412))
+        if answer.status == 404:
+            raise CommandError("Error finishing the upgrade: this agent still runs an old version")
+        done = decode(answer.json(), FinishObject)
+    if not done["Finished"]:
+        print("The upgrade stays open:", *done["Objections"], sep="\n  ")
+        print("Correct that while you can still go back, or repeat this command with -force.")
+        return 2
+    for each in done["Objections"]:
+        print(f"Warning: {each}")
+    is_raised = done["Level"] > done["FormerLevel"]
+    outcome = "The upgrade is finished" if is_raised else "No upgrade is open"
+    print(f"{outcome}. The data has feature level {done['Level']}.")
+    return 0
 
 
 def _duration_text(value: str) -> str:

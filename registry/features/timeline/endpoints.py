@@ -37,7 +37,7 @@ routes = Routes(is_namespaced=True)
 
 KINDS: Final = (
     *("check", "service", "node", "maintenance", "drain", "weight", "key", "lock", "release"),
-    *("commit", "member", "leader", "acl", "restore", "versions", "note"),
+    *("commit", "member", "leader", "acl", "restore", "upgrade", "versions", "note"),
 )
 LIMIT: Final = 100
 

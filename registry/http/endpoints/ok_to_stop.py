@@ -16,7 +16,7 @@ from registry.http.requests.targets import validate_datacenter
 from registry.server.cluster.readiness import Verdict, judge
 from registry.server.peers.members import server_of
 from registry.values.encryption.certificate_expiry import expiry_findings
-from registry.values.findings import LOG_ENGINE, RESTART, SERVERS, TLS, Finding
+from registry.values.findings import LOG_ENGINE, RESTART, SERVERS, TLS, UPGRADE, Finding
 from registry.values.members import Member
 
 routes = Routes()
@@ -110,7 +110,8 @@ def _with_findings(
     invalid = expired or [it for it in findings if (it.check, it.severity) == (TLS, "critical")]
     against = invalid + [x for x in own if x.check in (RESTART, TLS) and x.severity == "warning"]
     reasons = [f"{each.text} {each.remedy}" for each in against]
-    told = (SERVERS, LOG_ENGINE)  # the verdict already reports what these checks find
+    # The verdict already reports what the first two find, and an upgrade is a usual reason to stop.
+    told = (SERVERS, LOG_ENGINE, UPGRADE)
     warnings = [each.text for each in findings if each.check not in told and each not in against]
     return Verdict(
         verdict.ok and not reasons,

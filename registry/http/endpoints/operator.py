@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Any, TypedDict, get_args
 
 from registry.api_objects.operator import (
+    FinishObject,
     LogStatusObject,
     MigrationObject,
     RaftConfigurationObject,
@@ -13,16 +15,25 @@ from registry.api_objects.operator import (
 )
 from registry.calls.cluster import FactsCall, RemoveCall, TransferCall
 from registry.calls.log_engines import MigrateCall
+from registry.calls.upgrades import UpgradePlanCall
 from registry.errors import NotFound, PermissionDenied, Rejected
-from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
-from registry.http.operations import BOOLEAN, ErrorResponse, Parameter, SuccessResponse
+from registry.http.api import (
+    ApiRequest,
+    ApiResponse,
+    HttpError,
+    ReadResponse,
+    Routes,
+    json_response,
+)
+from registry.http.operations import BOOLEAN, ErrorResponse, Parameter, QueryFlag, SuccessResponse
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import DATACENTER, READ, uint_parameter
-from registry.http.requests.targets import denial_first
+from registry.http.requests.targets import denial_first, origin_of, write
 from registry.http.responses.errors import accepted
 from registry.http.schemas.log_status import log_object
 from registry.state.catalog.queries import CountUsage, Usage
 from registry.state.freeze import CHANGED, Freeze, GetFreeze, SetFreeze, Stage
+from registry.state.level import FinishUpgrade
 from registry.values.text.durations import MILLISECOND
 
 routes = Routes()
@@ -154,6 +165,39 @@ async def migrate(request: ApiRequest) -> MigrationObject:
         "FormerName": report.former.name,
         "ServersBehind": report.behind,
     }
+
+
+_FORCE = QueryFlag(
+    "force", "Finish despite objections. An old server always prevents it.", is_strict=True
+)
+
+
+@routes.put(
+    "/v1/operator/finish-upgrade",
+    DATACENTER,
+    _FORCE,
+    ErrorResponse(409, "server … is too old for …"),
+    SuccessResponse(FinishObject, "The upgrade is finished, or none was open"),
+    SuccessResponse(FinishObject, "The upgrade stays open because of the objections", 412),
+)
+async def finish_upgrade(request: ApiRequest) -> ApiResponse:
+    """Raise the feature level of the data, after which the old version cannot read it."""
+    is_forced = _FORCE.of(request)
+    plan = await request.caller.ask(UpgradePlanCall())
+    objections = [f"{each.text} {each.remedy}" for each in plan.objections.found]
+    is_finished = is_forced or not objections
+    level = plan.new_level if is_finished else plan.present_level
+    if level > plan.present_level:
+        await write(request, FinishUpgrade(to=level, origin=origin_of(request, "")))
+        logging.getLogger("registry.agent").info(
+            "the upgrade is finished: datacenter=%s feature_level=%d",
+            request.caller.datacenter,
+            level,
+        )
+    body = FinishObject(
+        Finished=is_finished, FormerLevel=plan.present_level, Level=level, Objections=objections
+    )
+    return json_response(body, status=200 if is_finished else 412)
 
 
 @routes.get("/v1/operator/freeze", *READ)

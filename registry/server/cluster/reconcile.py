@@ -54,7 +54,7 @@ from registry.state.catalog.commands import Deregister, DeregisterMember, Regist
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import WARM_TOPIC, fold, get_check, get_node, get_service
 from registry.state.data_loss import last_loss
-from registry.state.level import FEATURE_LEVEL, state_level
+from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
 from registry.storage.store import Reader
@@ -620,13 +620,12 @@ class Reconciler:
 
     def _keeps_out(self, server: ServerMember) -> bool:
         """Whether the server's feature level is lower than the state needs."""
-        needed = state_level(self.machine.reader)
+        needed = self.machine.cluster_level
         is_too_old = server.feature_level < needed
         if is_too_old and server.name not in self._too_old:
             self._too_old.add(server.name)
             logger.error(
-                "a server is kept out until it is upgraded, or its feature_level_max is removed: "
-                "server=%s feature_level=%d needed=%d",
+                "a server is kept out until it is upgraded: server=%s feature_level=%d needed=%d",
                 server.name,
                 server.feature_level,
                 needed,

@@ -64,7 +64,7 @@ class ServerNetwork:
             node=settings.node_name,
             server_id=settings.server_id,
             address=format_address((settings.advertise_host, settings.port)),
-            feature_level=announced_level(0),
+            feature_level=announced_level(),
         )
         self.addresses = AddressBook(settings.datacenter, stored_name)
         self.addresses.changes.subscribe(self._address_changed)

@@ -67,6 +67,16 @@ class Peers:
         except TimeoutError:
             raise TimedOut(f"no answer within {limit_s:g} s") from None
 
+    async def level_of(self, server_id: str, limit_s: float) -> int | None:
+        """Return the feature level in a server's handshake, or None if it cannot be reached."""
+        address = self.address_of(server_id)
+        self._pool.revive(address)
+        try:
+            async with asyncio.timeout(limit_s):
+                return (await self._pool.connect(address)).peer.feature_level
+        except (RegistryError, TimeoutError):
+            return None
+
     async def ask_at(self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address, whichever id it has."""
         return await _send(await self._pool.connect(address), call, "")

@@ -1,31 +1,41 @@
-"""Keeps a command out of the log until all servers have its feature level."""
+"""Keeps a command out of the log until the state and all servers have its feature level."""
 
 from __future__ import annotations
 
-from registry.errors import ServerTooOld
+import asyncio
+
+from registry.errors import ServerTooOld, UpgradeOpen
 from registry.raft.messages import Configuration
 from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.consensus import ClusterConsensus
-from registry.server.peers.members import (
-    Members,
-    validate_level,
-)
+from registry.server.peers.members import Members, validate_level
+from registry.server.peers.peers import Peers
 from registry.state.base import Command, WriteCommand
+from registry.state.cluster import cluster_identity
 from registry.state.level import RaiseLevel, state_level
-from registry.storage.store import Reader
+from registry.state.machine import StateMachine
 from registry.values.fields.levels import Need
 from registry.values.members import Member
 
+#: How long the leader of a new cluster waits for a server that gossip does not know yet.
+_CONNECT_S = 1.0
+
 
 class FeatureLevels:
-    """Compares the feature level that a command needs with the levels of the servers."""
+    """Compares the feature level that a command needs with the levels of the state and servers."""
 
     def __init__(
-        self, consensus: ClusterConsensus, reader: Reader, members: Members, own: LocalServerFacts
+        self,
+        consensus: ClusterConsensus,
+        machine: StateMachine,
+        members: Members,
+        peers: Peers,
+        own: LocalServerFacts,
     ) -> None:
         self._consensus = consensus
-        self._reader = reader
+        self._machine = machine
         self._members = members
+        self._peers = peers
         self._own = own
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is cached until a server changes.
@@ -35,16 +45,50 @@ class FeatureLevels:
     def _forget(self, member: Member) -> None:
         self._level_found = None
 
+    @property
+    def _is_new(self) -> bool:
+        return not cluster_identity(self._machine.reader).id
+
+    async def establish(self, propose: WriteCommand) -> None:
+        """Store the level that the cluster has without an upgrade, if the state lacks it.
+
+        That is the case in a new cluster, and after the restore of an older snapshot. Call this on
+        a leader that has applied its log. Raises `ServerTooOld`.
+        """
+        level = await self.first_level() if self._is_new else self._machine.cluster_level
+        if level > state_level(self._machine.reader):
+            await propose(RaiseLevel(to=level))
+
+    async def first_level(self) -> int:
+        """Return the level of a new cluster: the highest level that all its servers have.
+
+        After a move from Consul, gossip may still show Consul's tags, so those servers are asked.
+        A server that does not answer either counts as having the leader's version.
+        """
+        own = self._own.feature_level
+        known = {each.id: each.feature_level for each in self._members.servers()}
+        known.setdefault(self._own.node_id, own)
+
+        async def level_of(server_id: str) -> int:
+            return known.get(server_id) or await self._peers.level_of(server_id, _CONNECT_S) or own
+
+        ids = (each.id for each in self._consensus.configuration.servers)
+        return min([own, *await asyncio.gather(*map(level_of, ids))])
+
     async def admit(self, command: Command, need: Need, propose: WriteCommand) -> None:
-        """Check that all servers support a command, and raise the state's feature level to match.
+        """Raise `ServerTooOld` unless a command with this need may be proposed.
 
         The level of the state is what keeps older servers from joining, from opening the data
-        directory, and from restoring a snapshot. So it must rise before the state has anything new.
+        directory, and from restoring a snapshot. So the state gets nothing above its level.
         """
+        reader = self._machine.reader
         self.validate(need)
-        if type(command) is not RaiseLevel and state_level(self._reader) < need.level:
-            await propose(RaiseLevel(to=need.level))
-            self.validate(need)  # an older server may have joined meanwhile
+        if isinstance(command, RaiseLevel) or state_level(reader) >= need.level:
+            return
+        await self._consensus.read_barrier(consistent=False)  # a new leader may be behind
+        await self.establish(propose)
+        if state_level(reader) < need.level:
+            raise UpgradeOpen(need.level, need.name)
 
     def validate(self, need: Need) -> None:
         """Raise `ServerTooOld` if this server lacks the needed feature level. The leader also
@@ -61,10 +105,10 @@ class FeatureLevels:
         if needs != self._level_found:
             servers = needs[1].servers
             members = self._members.servers()
-            if state_level(self._reader) >= level:
-                # Skip servers that gossip has forgotten. They were checked when the state was
-                # raised to this level.
+            if self._machine.cluster_level >= level or self._is_new:
+                # Skip servers that gossip does not know. They were checked when the cluster got
+                # this level, or by `first_level`.
                 known = {member.id for member in members}
                 servers = tuple(server for server in servers if server.id in known)
             validate_level(need, servers, members)
-            self._level_found = needs
+            self._level_found = needs if self._machine.cluster_level >= level else None

@@ -35,6 +35,7 @@ from registry.state.limits import (
 )
 from registry.state.machine import StateMachine, encode_command
 from registry.state.txn import Txn, TxnOutcome
+from registry.values.fields.levels import Need
 from registry.values.reporting.recorder import Recorder
 
 T = TypeVar("T")
@@ -74,13 +75,13 @@ class Proposer:
         `checked` are the permissions that were verified for the command (see `Rechecked`).
 
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
-        not all servers know. In both cases nothing was proposed. Raises `NoLeader` if frozen.
+        needs a higher level. In both cases nothing was proposed. Raises `NoLeader` if frozen.
         """
         began_s = time.perf_counter()
         if self._machine.freeze.is_on and type(command) is not SetFreeze:
             raise NoLeader(FROZEN.reason)  # refuse early, or clients' retries would fill the log
         if (need := needed_level(command)).level > 1:
-            await self._levels.admit(command, need, self.propose)
+            await self.admit(command, need)
         if (
             isinstance(command, _NODE_COMMANDS)
             and self._consensus.is_leader
@@ -101,20 +102,24 @@ class Proposer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
 
+    async def admit(self, command: Command, need: Need) -> None:
+        """Raise `ServerTooOld` unless the cluster has the feature level that a command needs."""
+        await self._levels.admit(command, need, self.propose)
+
     def finish(self, write: Write) -> Awaitable[Any]:
         """The end of a client's write: propose it, unless it is a dry run."""
         if write.is_dry_run:
             return self._dry_run(write.command)
         return self.propose(write.command, write.checked)
 
-    def check_level(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
+    async def check_level(self, write: Write, proceed: Proceed) -> object:
         """The write step that raises `ServerTooOld` early, before any expensive preparation."""
-        self._levels.validate(needed_level(write.command))
-        return proceed(write)
+        await self.admit(write.command, needed_level(write.command))
+        return await proceed(write)
 
     async def _dry_run(self, command: Command[T]) -> T | Refused:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
-        self._levels.validate(needed_level(command))
+        await self.admit(command, needed_level(command))
         command = command.stamped(time.time_ns() // 1_000_000)
         self._encode(command, None)  # only to raise the size and range errors of a real write
         machine = self._machine

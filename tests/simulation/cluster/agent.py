@@ -85,6 +85,8 @@ class Agent(Host):
     _driver_process: Process | None = None
     _has_node = False  # right after a start, `node` is still that of the earlier process
     feature_level = PRETENDED_LEVEL
+    #: The feature level of the version that the next start runs.
+    installed_level = PRETENDED_LEVEL
     lost_batches = 0  # of its store, in its last crash
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:

@@ -23,8 +23,7 @@ async def further_server(cluster: Cluster) -> None:
     cluster.removals += 1
     number = len(cluster.guests) + 1
     keys = cluster.servers[0].keys_for_another_host()
-    for key in ("bootstrap_expect", "feature_level_max"):
-        keys.pop(key, None)
+    keys.pop("bootstrap_expect", None)
     cluster.guests.append(guest := Agent(cluster, f"g{number}", f"10.0.7.{number}", keys))
     await _visit(cluster, guest, cluster.rng.choice((1, 20, 20)))
     # If the leave has failed, the others may need the guest's vote to remove it.

@@ -22,15 +22,18 @@ async def rolling_restart(cluster: Cluster) -> None:
 
 
 async def rolling_upgrade(cluster: Cluster, span_s: float) -> None:
-    """Restart each server that has a `feature_level_max` without it, within about this time."""
-    old = [each for each in cluster.servers if "feature_level_max" in each.keys]
+    """Upgrade each old server within about this time. After each server, try to finish."""
+    old = [each for each in cluster.servers if each.installed_level < PRETENDED_LEVEL]
     for server in cluster.rng.sample(old, len(old)):
         await asyncio.sleep(cluster.rng.uniform(0, span_s / len(old)))
-        del server.keys["feature_level_max"]
+        server.installed_level = PRETENDED_LEVEL
         while server.feature_level < PRETENDED_LEVEL:
             await stop_and_start(cluster, server)
             await asyncio.sleep(0.5)
         cluster.note("upgraded", server.name)
+        await cluster.http(
+            cluster.rng.choice(cluster.servers), "PUT", "/v1/operator/finish-upgrade?force"
+        )
 
 
 async def leave(cluster: Cluster) -> None:

@@ -28,6 +28,7 @@ _SETTINGS = (
     "acl-",
     "authority-",
     "cluster-raise",
+    "finish-upgrade",
     "freeze-",
     "operator-",
     "state-level",

@@ -59,7 +59,7 @@ async def broken_start(cluster: Cluster) -> None:
 async def old_start(cluster: Cluster) -> None:
     """Some servers begin at a lower feature level, until `members.rolling_upgrade` lifts them."""
     for server in cluster.servers:
-        server.keys["feature_level_max"] = cluster.rng.randint(1, PRETENDED_LEVEL)
+        server.installed_level = cluster.rng.randint(1, PRETENDED_LEVEL)
     await plain_start(cluster)
 
 

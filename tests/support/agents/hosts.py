@@ -82,7 +82,7 @@ def settings_of(
     """The settings of a server that listens at "ip:port"."""
     host, _, port = address.rpartition(":")
     facts = LocalServerFacts(
-        feature_level=announced_level(0),
+        feature_level=announced_level(),
         node_id=server_id,
         node_name=name,
         address=host,

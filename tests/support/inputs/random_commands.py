@@ -59,7 +59,7 @@ from registry.state.kv import (
     KvRelease,
     KvSet,
 )
-from registry.state.level import FEATURE_LEVEL, RaiseLevel
+from registry.state.level import FEATURE_LEVEL, FinishUpgrade, RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.state.plugin_store import StoreWrite
@@ -248,6 +248,9 @@ class RandomCommands:
 
     def raise_level(self) -> Command:
         return RaiseLevel(to=FEATURE_LEVEL)
+
+    def finish_upgrade(self) -> Command:
+        return FinishUpgrade(to=FEATURE_LEVEL)
 
     def record_event(self) -> Command:
         if (node := self._one(*NODES)) == NODES[0]:
@@ -462,7 +465,8 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.delete_tree: 2,
     RandomCommands.reap: 1,
     RandomCommands.release: 2,
-    RandomCommands.raise_level: 4,
+    RandomCommands.raise_level: 2,
+    RandomCommands.finish_upgrade: 2,
     RandomCommands.record_event: 1,
     RandomCommands.write_lease: 4,
     RandomCommands.set_versioning: 2,

@@ -355,6 +355,7 @@ _OPERATOR = [
     AccessRow("GET /v1/operator/compare", "operator::read"),
     AccessRow("PUT /v1/operator/compare", OPERATOR_W),
     AccessRow("GET /v1/operator/secrets-keys", "operator::read"),
+    AccessRow("PUT /v1/operator/finish-upgrade", "operator::write"),
     AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read", allowed=404),
     *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
     AccessRow("PUT /v1/operator/reencrypt", "acl::write"),

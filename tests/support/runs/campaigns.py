@@ -269,8 +269,8 @@ CAMPAIGNS = {
         _tests("tests/browser/test_scale.py -s"),
     ),
     "upgrade": Campaign(
-        "from the last release, and to a pretended next one, and back, under load",
-        _tests("tests/upgrades/test_rolling.py -s --timeout=1800"),
+        "from each former version, and to a pretended next one, and back, under load",
+        _tests("tests/upgrades/test_rolling.py -s -rs --timeout=1800"),
     ),
 }
 

@@ -1,15 +1,18 @@
-"""Versions of the registry for real agents: the present one, and a pretended next one."""
+"""Versions for real agents: former ones, the present one, and a pretended next one."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import signal
+import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
+
+import pytest
 
 from registry.client import ApiError
 from registry.state.backup.dump import STATE_STOP
@@ -22,6 +25,9 @@ from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import REPOSITORY
 
 NEXT_LEVEL = FEATURE_LEVEL + 1
+
+#: The commit and the feature level of each former version.
+FORMER_VERSIONS = {"0.9.0": ("18f5dbf2", 1), "0.9.1": ("5859b4f36", 2)}
 
 #: Python runs this first. The package that it imports is the one that the agent runs.
 _SITECUSTOMIZE = """
@@ -85,22 +91,16 @@ def send(agent: AgentProcess, request: Request) -> object:
 
 
 class Version(NamedTuple):
-    """A folder with the package `registry`, and settings for the agents that run it."""
+    """A folder with the package `registry`, and its feature level."""
 
     site: Path
     level: int
-    config: Mapping[str, object] = {}
     is_pretended: bool = False
-
-    def held_at(self, level: int) -> Version:
-        """The same version with the way back open."""
-        return self._replace(level=level, config={"feature_level_max": level})
 
     def install(self, agent: AgentProcess) -> None:
         """Use this version from the next start."""
         (agent.root / "site").unlink(missing_ok=True)
         (agent.root / "site").symlink_to(self.site)
-        agent.write_config("20-version.json", dict(self.config))
 
     def is_run_by(self, agent: AgentProcess) -> bool:
         last_start = agent.log_path.read_text().rpartition("sources: ")[2]
@@ -112,6 +112,21 @@ def present_version(site: Path) -> Version:
     (site / "registry").symlink_to(REPOSITORY / "registry")
     (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
     return Version(site, FEATURE_LEVEL)
+
+
+def former_version(site: Path, name: str) -> Version:
+    """The agent and the plugins of a former version, from git's history."""
+    commit, level = FORMER_VERSIONS[name]
+    command = ["git", "-C", str(REPOSITORY), "archive", commit, "registry", "plugins"]
+    archive = subprocess.run(command, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"this clone lacks commit {commit} ({name}): try `git fetch --unshallow`")
+    site.mkdir()
+    subprocess.run(["tar", "-x", "-C", site], input=archive.stdout, check=True)
+    for package in site.glob("plugins/*/registry_*"):
+        (site / package.name).symlink_to(package)
+    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+    return Version(site, level)
 
 
 def next_version(site: Path) -> Version:
@@ -145,14 +160,37 @@ def next_version(site: Path) -> Version:
 
 
 def cluster_of(
-    root: Path, versions: Sequence[Version], config: Mapping[str, object]
+    root: Path,
+    versions: Sequence[Version],
+    config: Mapping[str, object],
+    server_arguments: Sequence[str] = (),
 ) -> AgentCluster:
-    """Three servers and a client, each with its version."""
+    """Servers and then one client, each with its version."""
     hosts = [Host(loopback_address(), prefix=("env", "PYTHONPATH=site")) for _ in versions]
-    cluster = AgentCluster(root, clients=1, hosts=hosts, config=config)
+    cluster = AgentCluster(
+        root,
+        servers=len(versions) - 1,
+        clients=1,
+        hosts=hosts,
+        config=config,
+        server_arguments=server_arguments,
+    )
     for agent, version in zip(cluster.agents, versions, strict=True):
         version.install(agent)
     return cluster
+
+
+def finish_upgrade(agent: AgentProcess) -> None:
+    """Finish without force, as soon as gossip has told the leader of all new versions."""
+    said = [b""]
+
+    def is_finished() -> bool:
+        path = "/v1/operator/finish-upgrade"
+        answer = agent.client.request("PUT", path, accept=(200, 409, 412))
+        said.append(answer.body)
+        return answer.status == 200
+
+    wait_until(is_finished, lambda: f"the finish of the upgrade: {said[-1]!r}", seconds=60)
 
 
 def make_leader(cluster: AgentCluster, server: AgentProcess) -> None:

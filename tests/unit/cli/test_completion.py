@@ -28,7 +28,16 @@ KV_COMMANDS = ["delete", "export", "get", "history", "import", "purge", "put", "
         pytest.param(
             "registry operator ",
             "",
-            ["autopilot", "compare", "migrate", "ok-to-stop", "raft", "take-over", "usage"],
+            [
+                "autopilot",
+                "compare",
+                "finish-upgrade",
+                "migrate",
+                "ok-to-stop",
+                "raft",
+                "take-over",
+                "usage",
+            ],
             id="group-of-groups",
         ),
         pytest.param("registry kv get -ke", "", ["-keys"], id="flag"),

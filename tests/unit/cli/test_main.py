@@ -192,6 +192,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "operator autopilot state": ("format", SERVER_FLAGS),
     "operator migrate": ("to", SERVER_FLAGS),
     "operator compare": ("format", SERVER_FLAGS),
+    "operator finish-upgrade": ("force", SERVER_FLAGS),
     "operator ok-to-stop": ("format", SERVER_FLAGS),
     "operator raft list-peers": ("detailed format", SERVER_FLAGS),
     "operator raft remove-peer": ("address id", SERVER_FLAGS),
@@ -294,7 +295,7 @@ def test_the_overview_lists_all_commands(cli: RunCommand, words: list[str]) -> N
         ),
         pytest.param(["kv"], 1, "Usage: registry kv <subcommand>", id="group"),
         pytest.param(["kv", "nope"], 1, 'There is no command "registry kv nope";', id="in-group"),
-        pytest.param(["operator"], 1, "    raft          Show or change", id="group-of-groups"),
+        pytest.param(["operator"], 1, "    raft              Show or change", id="group-of-groups"),
         pytest.param(["operator", "raft"], 1, "    list-peers         List", id="inner-group"),
         pytest.param(
             ["operator", "raft", "x"], 1, 'no command "registry operator raft x";', id="in-inner"

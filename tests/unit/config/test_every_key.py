@@ -82,7 +82,6 @@ SAMPLES: dict[str, Any] = {
     "enable_agent_tls_for_checks": False,
     "dns_config.enable_additional_node_meta_txt": False,
     "dns_config.recursor_strategy": "random",
-    "feature_level_max": 4,
     "node_id": "11111111-2222-3333-4444-555555555555",
     "plugins.settings": {"x": {"y": 1}},
     "protocol": 3,

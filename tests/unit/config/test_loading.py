@@ -451,7 +451,6 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
             "acl.default_policy: 'x' is not one of allow, deny",
             id="policy",
         ),
-        pytest.param("feature_level_max = -1", "feature_level_max cannot be -1", id="level"),
         pytest.param('tls_min_version = "tls9"', "tls_min_version: 'tls9' is not one of", id="tls"),
         pytest.param(
             'enable_syslog = true syslog_facility = "x"',

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -18,7 +17,6 @@ from registry.raft.messages import Configuration, VotingRole
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
-from registry.server.leader import Housekeeping
 from registry.server.server import Server
 from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.commands import Deregister, Register
@@ -26,7 +24,7 @@ from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_ms
-from registry.state.level import FEATURE_LEVEL, RaiseLevel, state_level
+from registry.state.level import FEATURE_LEVEL, FinishUpgrade, RaiseLevel, state_level
 from registry.state.locks import KvLock
 from registry.state.machine import encode_command
 from registry.state.operator import SetAutopilot
@@ -37,6 +35,7 @@ from registry.values.members import MemberStatus
 from support.agents.hosts import attach, server_without_agent, settings_of
 from support.gossip.pool import FakePool, client_member, server_id, server_member
 from support.timing.waiting import until
+from support.upgrades.open_upgrade import founded_at
 
 ME = server_id("a")
 
@@ -341,21 +340,18 @@ async def test_a_leader_notices_that_a_server_was_downgraded(
             await server.write(KvSet(key=b"k"))
 
 
-async def test_the_level_of_the_state_rises_before_the_first_command_that_needs_it(
+async def test_a_command_above_the_level_of_the_state_waits_for_the_operator(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Otherwise an older server could join, or restore a snapshot with the new data."""
-    monkeypatch.setattr(Housekeeping, "_raise_level", AsyncMock())  # it could come first
-    monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", level := FEATURE_LEVEL + 1)
-    server = make_server(MemoryStore())
-    attach(server, FakePool(server_member("a", ft_level=str(level - 1))))
-    async with running(server):
-        assert await server.write(KvSet(key=b"k"))
-        assert state_level(server.machine.reader) < level
-        attach(server, FakePool(server_member("a", ft_level=str(level))))
-        monkeypatch.setattr(KvSet, "level", level)
-        assert await server.write(KvSet(key=b"k"))
-        assert state_level(server.machine.reader) == level
+    """Otherwise the old version would start on data that it cannot read."""
+    with founded_at(FEATURE_LEVEL - 1):
+        async with one_server() as server:
+            monkeypatch.setattr(KvSet, "level", FEATURE_LEVEL)
+            with pytest.raises(ServerTooOld, match=r"KvSet needs .* operator finish-upgrade"):
+                await server.write(KvSet(key=b"k"))
+            assert state_level(server.machine.reader) == FEATURE_LEVEL - 1
+            await server.write(FinishUpgrade(to=FEATURE_LEVEL))
+            assert await server.write(KvSet(key=b"k"))
 
 
 async def test_a_leader_proposes_no_level_above_its_own() -> None:

@@ -13,13 +13,16 @@ from registry.raft.messages import Peer as RaftServer
 from registry.server.peers.members import servers_of, validate_level
 from registry.server.writing.levels import FeatureLevels
 from registry.state.base import ReadOptions
+from registry.state.cluster import cluster_identity
 from registry.state.kv import KvGet
-from registry.state.level import FEATURE_LEVEL
+from registry.state.level import FEATURE_LEVEL, state_level
+from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.values.fields.levels import Need
 from registry.values.members import Member, MemberStatus
 from support.agents.servers import client_of, cluster_of
 from support.gossip.pool import server_id
+from support.timing.waiting import until
 
 SERVERS = tuple(RaftServer(server_id(name), f"{name}:8300") for name in "ab")
 
@@ -79,8 +82,28 @@ def test_a_server_that_does_not_lead_leaves_the_other_servers_to_the_leader() ->
     """Its gossip may not know of their upgrade yet."""
     consensus = Mock(is_leader=False, configuration=Mock(servers=SERVERS))
     members = Mock(servers=lambda: servers_of([member("a", 2), member("b", 1)], "dc1"))
-    levels = FeatureLevels(consensus, MemoryStore(), members, Mock(feature_level=2))
+    levels = FeatureLevels(
+        consensus,
+        StateMachine(MemoryStore(), report=Mock()),
+        members,
+        Mock(),
+        Mock(feature_level=2),
+    )
     levels.validate(Need(2))
     consensus.is_leader = True
     with pytest.raises(ServerTooOld, match="server b"):
         levels.validate(Need(2))
+
+
+@pytest.mark.parametrize("oldest", [FEATURE_LEVEL - 1, FEATURE_LEVEL])
+async def test_a_new_cluster_asks_the_servers_that_gossip_does_not_know(
+    monkeypatch: pytest.MonkeyPatch, oldest: int
+) -> None:
+    """As after a move from Consul. Two servers are old, so the leader has an old peer."""
+    levels = iter([oldest, oldest, FEATURE_LEVEL])
+    monkeypatch.setattr("registry.server.peers.network.announced_level", lambda: next(levels))
+    monkeypatch.setattr("support.agents.servers._configured_servers", lambda _: [])
+    async with cluster_of(3) as cluster:
+        reader = (await cluster.leader()).server.machine.reader
+        await until(lambda: cluster_identity(reader).id)
+        assert state_level(reader) == oldest

@@ -81,7 +81,7 @@ def as_received(sent: Command) -> Command:
 
 def at_known_level(command: Command) -> Command:
     """No leader proposes a level above its own, and a server stops at one (`test_failures.py`)."""
-    if type(command) is RaiseLevel:
+    if isinstance(command, RaiseLevel):
         return msgspec.structs.replace(command, to=min(command.to, FEATURE_LEVEL))
     return command
 

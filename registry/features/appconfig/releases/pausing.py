@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from registry.api_objects.rollouts import State
+from registry.errors import FINISH_COMMAND
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.releases.branches import RESUME
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
@@ -110,7 +111,7 @@ def _pause(attempt: Attempt, draft: AppDraft, reader: Reader) -> None:
         text = f"its files are paused until a revert, or `registry release resume {draft.app}`"
     else:
         text = (
-            f"its files cannot be paused until all servers have feature level {PAUSE_LEVEL}. "
+            f"its files cannot be paused until the upgrade is finished with {FINISH_COMMAND}. "
             "Revert them now, or their next change brings the unwanted values back"
         )
     attempt.plan.warnings.append(f"{draft.app}: {text}")

@@ -56,7 +56,7 @@ class Meeting:
         self._config = config
         self._offer = offer
         self._hello = Hello(
-            config.datacenter, config.node_name, offer().server_id, feature_level=announced_level(0)
+            config.datacenter, config.node_name, offer().server_id, feature_level=announced_level()
         )
         ring = open_keyring(lan_settings(config, offer().server_id, own, NullRecorder()), logger)
         keys = ring.keys if ring else ()

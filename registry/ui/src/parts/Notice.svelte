@@ -2,14 +2,14 @@
   import type { Snippet } from "svelte";
   import Icon, { type IconName } from "./Icon.svelte";
 
-  /** A message for an empty result, a warning or an error. */
+  /** A message for an empty result, a fact, a warning or an error. */
   const {
     kind = "empty",
     title,
     icon = kind === "empty" ? "search" : "warning",
     children,
   }: {
-    kind?: "empty" | "warn" | "bad";
+    kind?: "empty" | "info" | "warn" | "bad";
     title: string;
     icon?: IconName;
     children?: Snippet;

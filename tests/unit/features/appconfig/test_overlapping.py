@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from registry.plugin_api import ReleasedApplication
-from support.access.guarded import Guarded, guarded_agent, rules
+from support.access.guarded import Guarded, rules
 from support.inputs.release_api import (
     APPLY,
     apply,
@@ -21,6 +21,7 @@ from support.inputs.release_api import (
     stops,
 )
 from support.leaks.cluster import new_key, write_keys
+from support.upgrades.open_upgrade import upgraded_agent
 
 NOW = {"Now": True}
 
@@ -264,7 +265,7 @@ async def test_files_that_went_back_with_a_wrong_secret_can_be_tried_again(team:
 
 async def test_during_an_upgrade_a_release_replaces_the_running_one(tmp_path: Path) -> None:
     secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
-    async with guarded_agent(secrets=secrets, feature_level_max=1) as agent:
+    async with upgraded_agent(1, secrets=secrets) as agent:
         team = Team(agent)
         await team.send(files(1))
         await follow(agent, "web")
@@ -412,10 +413,10 @@ async def test_untried_files_that_fail_are_paused(agent: Guarded) -> None:
 
 @pytest.mark.parametrize("level", [1, 2])
 async def test_during_an_upgrade_a_rollback_says_that_it_cannot_pause(level: int) -> None:
-    async with guarded_agent(feature_level_max=level) as agent:
+    async with upgraded_agent(level) as agent:
         team = Team(agent)
         for value in (1, 2):
             await team.send(files(value))
-        assert "feature level 3" in str((await team.send(rollback()))["Warnings"])
+        assert "operator finish-upgrade" in str((await team.send(rollback()))["Warnings"])
         assert stops(await team.send(files(2))) == {"web": "withdrawn"}
         assert states(await team.send(resume())) == {"web": "applied"}

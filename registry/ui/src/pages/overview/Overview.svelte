@@ -25,6 +25,7 @@
       { title: t("recovered"), found: triage ? recovered(triage) : [], step: 5 },
     ].filter((each) => each.found.length),
   );
+  const upgrade = $derived(now.findings.value?.find((each) => each.Check === "upgrade"));
   const isFiltered = $derived(["service", "node", "key"].some((each) => readable(each) !== "all"));
   const isEmpty = $derived(!isFiltered && now.summary !== null && now.summary.Services <= 1 && !now.summary.Keys);
 </script>
@@ -32,6 +33,14 @@
 <div class="stack">
   <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isLoaded && (now.isReady || found.length > 0)} />
   {#if now.summary}<Counts summary={now.summary} {triage} />{/if}
+  {#if upgrade}
+    <div class="card">
+      <Notice kind="info" icon="cluster" title={t("openUpgrade")}>
+        {upgrade.Text}
+        {#each upgrade.Remedy.split("`") as part, at (at)}{#if at % 2}<code>{part}</code>{:else}{part}{/if}{/each}
+      </Notice>
+    </div>
+  {/if}
   <Unfinished />
   {#if isEmpty && !found.length}
     <div class="card"><Notice icon="services" title={t("firstSteps")}>{t("firstStepsAbout")}</Notice></div>

@@ -49,6 +49,7 @@ export const t = words(
     unhealthy: "Unreachable",
     tolerance: "Can tolerate {n} server {n|failure|failures}",
     noTolerance: "No fault tolerance",
+    openUpgrade: "An upgrade is open",
     firstSteps: "Nothing is registered yet",
     firstStepsAbout:
       "Register a service with a file in the configuration directory, the command line or the HTTP API. It appears here immediately.",
@@ -103,6 +104,7 @@ export const t = words(
     unhealthy: "失去联系",
     tolerance: "可容许 {n} 台服务器故障",
     noTolerance: "不能再有服务器故障",
+    openUpgrade: "升级尚未完成",
     firstSteps: "尚未注册任何内容",
     firstStepsAbout: "可通过配置目录中的文件、命令行或 HTTP API 注册服务，注册后会立即显示在这里。",
     partial: "未发现问题",

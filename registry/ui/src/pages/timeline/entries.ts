@@ -19,7 +19,7 @@ export const GROUPS = {
   catalog: ["service", "node"],
   maintenance: ["maintenance", "drain", "weight"],
   locks: ["lock"],
-  cluster: ["leader", "restore"],
+  cluster: ["leader", "restore", "upgrade"],
   access: ["acl"],
 };
 
@@ -41,6 +41,7 @@ const ICONS = new Map<string, IconName>([
   ["lock", "sessions"],
   ["leader", "cluster"],
   ["restore", "restart"],
+  ["upgrade", "cluster"],
   ["acl", "shield"],
 ]);
 

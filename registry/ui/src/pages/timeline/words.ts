@@ -111,6 +111,8 @@ const TERMS: Record<string, [en: string, zh: string]> = {
   lock: ["Lock", "锁"],
   leader: ["Leader", "领导者"],
   restore: ["Snapshot", "快照"],
+  upgrade: ["Upgrade", "升级"],
+  finished: ["finished", "已完成"],
   versions: ["Key versions", "键的版本"],
   note: ["Note", "备注"],
   noted: ["added", "已添加"],

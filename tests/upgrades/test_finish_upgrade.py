@@ -1,0 +1,121 @@
+"""An upgrade can be undone until the operator finishes it, and nothing else raises the level."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from registry.agent.self_checks.trial_start import run_trial
+from registry.hooks import hookimpl
+from registry.state.level import FEATURE_LEVEL
+from registry.testing.process import wait_until
+from support.access.configured import client_of
+from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded, guarded_agent
+from support.upgrades.open_upgrade import upgraded_agent
+from support.upgrades.stored import DIRECTORY, level_of_state, recorded_in, server_in
+
+FORMER_LEVEL = FEATURE_LEVEL - 1
+FINISH = "operator finish-upgrade"
+VERSIONS = recorded_in(DIRECTORY)
+
+Capture = pytest.CaptureFixture[str]
+
+
+async def is_open(agent: Guarded) -> bool:
+    return FINISH in str(await agent.ok("GET operator/findings"))
+
+
+@asynccontextmanager
+async def old_client(server: Guarded, data_dir: Path) -> AsyncIterator[str]:
+    with patch("registry.agent.gossip.pool_settings.announced_level", lambda: FORMER_LEVEL):
+        async with client_of(server, data_dir) as client:
+            yield client.agent.node.config.node_name
+
+
+@pytest.mark.parametrize("name", VERSIONS)
+def test_old_data_keeps_its_level_until_the_finish(tmp_path: Path, name: str) -> None:
+    VERSIONS[name].write_directory(tmp_path / "data")
+    with server_in(tmp_path, feature_level_max=1) as agent:  # a setting of 0.9
+        agent.client.put("/v1/release/promote/cart")
+        agent.client.put("/v1/release/apply", json_body={"Files": {"new/default.yaml": "a: 1"}})
+        assert level_of_state(agent.client) == VERSIONS[name].level
+        agent.client.put("/v1/operator/finish-upgrade?force")
+        assert level_of_state(agent.client) == FEATURE_LEVEL
+
+
+async def test_status_shows_an_open_upgrade_and_the_timeline_its_finish(capsys: Capture) -> None:
+    async with upgraded_agent(FORMER_LEVEL) as agent:
+        assert await agent.run_command(ROOT, "status") == 0
+        assert FINISH in capsys.readouterr().out
+        assert await agent.run_command(await agent.token(operator="read"), FINISH, "-force") == 1
+        assert await is_open(agent)
+
+        operator = await agent.issue('operator = "write"')
+        for outcome in ("The upgrade is finished", "No upgrade is open"):
+            assert await agent.run_command(operator.secret, FINISH) == 0
+            assert outcome in capsys.readouterr().out
+        assert not await is_open(agent)
+        (entry,) = (await agent.ok("GET timeline?kind=upgrade"))["Entries"]
+        assert operator.accessor in str(entry["Author"])
+
+
+async def test_an_old_client_and_a_dead_plugin_need_force(tmp_path: Path, capsys: Capture) -> None:
+    plugins = {"dead": SimpleNamespace(registry_check_types=hookimpl(lambda: None))}
+    async with upgraded_agent(FORMER_LEVEL, plugins) as agent, old_client(agent, tmp_path) as name:
+        await agent.until("operator/findings", lambda it: "plugin dead" in str(it))
+        assert await agent.run_command(ROOT, FINISH) == 2
+        printed = capsys.readouterr().out
+        assert f"{name} still runs an old version" in printed
+        assert "the plugin dead cannot be loaded" in printed
+
+        without_nodes = await agent.token(operator="write")
+        assert await agent.run_command(without_nodes, FINISH) == 2
+        assert f"{name} still runs" not in capsys.readouterr().out
+        assert await is_open(agent)
+        assert await agent.run_command(without_nodes, FINISH, "-force") == 0
+        assert not await is_open(agent)
+
+
+async def test_the_primary_datacenter_finishes_last(capsys: Capture) -> None:
+    tokens = {"agent": ROOT, "replication": ROOT}
+    second: dict[str, Any] = {"acl": ACL | {"tokens": tokens}, "primary_datacenter": "dc1"}
+    async with upgraded_agent(FORMER_LEVEL) as primary:
+        second["retry_join_wan"] = [f"127.0.0.1:{primary.ports.serf_wan}"]
+        async with upgraded_agent(FORMER_LEVEL, datacenter="dc2", **second) as secondary:
+            assert await primary.run_command(ROOT, FINISH) == 2
+            assert "dc2 has not finished its upgrade" in capsys.readouterr().out
+            assert await primary.run_command(ROOT, FINISH, "-datacenter=dc2", "-force") == 0
+            assert [await is_open(each) for each in (primary, secondary)] == [True, False]
+            assert await primary.run_command(ROOT, FINISH) == 0
+
+
+def test_a_restore_keeps_the_level_of_the_cluster(tmp_path: Path) -> None:
+    with server_in(tmp_path) as agent:
+        agent.client.put("/v1/snapshot", body=VERSIONS["0.9.0"].archive())
+        assert FINISH not in str(agent.client.get("/v1/operator/findings").json())
+        wait_until(lambda: level_of_state(agent.client) == FEATURE_LEVEL, "the stored level")
+
+
+async def test_a_newer_snapshot_is_refused_until_the_finish() -> None:
+    async with guarded_agent() as new:
+        assert not await is_open(new)
+        snapshot = (await new.send("GET snapshot")).content
+    async with upgraded_agent(FORMER_LEVEL) as agent:
+        await agent.ok("PUT kv/before")
+        refusal = await agent.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)
+        assert (refusal.status_code, FINISH in refusal.text) == (409, True)
+        assert await agent.status("GET kv/before") == 200
+        await agent.ok("PUT operator/finish-upgrade")
+        await agent.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)
+        assert await agent.status("GET kv/before") == 404
+
+
+async def test_a_trial_start_refuses_a_version_that_cannot_read_the_data() -> None:
+    trial = await run_trial("a", ["-dev"], data_level=FEATURE_LEVEL + 1)
+    assert "the installed version cannot read" in trial.objection
