@@ -17,6 +17,7 @@ pytestmark = pytest.mark.slow
 
 #: Tests that need an agent that is the only server.
 OF_A_LONE_SERVER = {"TestAgentItself", "TestCatalogAndHealth", "TestOperator"}
+WITH_OWN_SERVER = {"TestServerOfTheTestLibrary"}
 
 
 def run(program: Path, agent: AgentProcess, *arguments: str, **environment: str) -> str:
@@ -55,19 +56,23 @@ def test_calls_of_the_go_client(agent: AgentProcess, go_calls: Path) -> None:
 
 
 def test_calls_of_the_newest_go_client(tmp_path: Path, latest_go_calls: Path) -> None:
-    """Uses a new agent, because the calls expect one without data.
-
-    The client's test library starts another agent, with the command `consul`.
-    """
-    program = tmp_path / "bin" / "consul"
-    program.parent.mkdir()
-    program.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m registry "$@"\n')
-    program.chmod(0o755)
-    path = f"{program.parent}{os.pathsep}{os.environ['PATH']}"
+    """Uses a new agent, because the calls expect one without data."""
     arguments = ("-server", "-bootstrap", "-enable-script-checks")
     config: dict[str, object] = {"node_meta": {"rack": "r1"}}
     with AgentProcess(tmp_path, arguments=arguments, config=config, name="n1") as agent:
-        assert_passed(latest_go_calls, agent, names_of(latest_go_calls, agent), PATH=path)
+        assert_passed(latest_go_calls, agent, names_of(latest_go_calls, agent) - WITH_OWN_SERVER)
+
+
+@pytest.mark.alone
+def test_the_test_library_starts_an_agent(
+    tmp_path: Path, agent: AgentProcess, latest_go_calls: Path
+) -> None:
+    """The library runs the command `consul`, and gives that agent only two seconds to start."""
+    program = tmp_path / "consul"
+    program.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m registry "$@"\n')
+    program.chmod(0o755)
+    path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
+    assert_passed(latest_go_calls, agent, WITH_OWN_SERVER, PATH=path)
 
 
 def test_calls_through_a_client_agent(tmp_path: Path, go_calls: Path) -> None:
