@@ -224,7 +224,7 @@ async def answer_listing(
 
     def finish(reader: ThrottledReader) -> tuple[int, Any]:
         rows = read.resume(reader)
-        value = list_or_pages(kind, rows, reader) if takes_pages else list(rows)
+        value = list_or_pages(kind, rows, reader, len(read.rows)) if takes_pages else list(rows)
         return index, value
 
     read = ResumableRead(machine.reader, produce)
@@ -235,11 +235,14 @@ async def answer_listing(
 
 
 def list_or_pages(
-    kind: type[Query], rows: Iterable[T], reader: ThrottledReader
+    kind: type[Query], rows: Iterable[T], reader: ThrottledReader, from_loop: int = 0
 ) -> list[T] | Pages[T]:
-    """Collect the rows: as pages if they are large, else as they are. Empties a given list."""
+    """Collect the rows: as pages if they are large, else as they are. Empties a given list.
+
+    The first `from_loop` rows were read within one slice, which has limited their size already.
+    """
     rest = _drained(rows) if isinstance(rows, list) else iter(rows)
-    kept: list[T] = []
+    kept = list(islice(rest, from_loop))
     size = 0
     for row in reader.through(rest):
         kept.append(row)

@@ -30,6 +30,7 @@ class _EntryIndex(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 _decode_entry_index = msgspec.msgpack.Decoder(_EntryIndex).decode
+_without_table = itemgetter(slice(len(ENTRIES), None))
 
 
 def _shown_index(
@@ -168,8 +169,9 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
                 highest = known
                 needs_entries = False
             if reads_all and not (needs_entries or self.separator):
-                yield key
-                yield from map(itemgetter(0), rows)  # nothing to check, decode or cut
+                # Nothing is left to check or decode, so run no Python code for each key.
+                rest = reader.scan(ENTRIES + key, prefix_stop(ENTRIES + self.prefix))
+                yield from map(_without_table, map(itemgetter(0), rest))
                 break
             name = self._cut(key) if self.separator else key
             if (reads_all or permissions.allows("key", key, "read")) and name != last:
