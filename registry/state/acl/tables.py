@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
 from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
-from registry.state.invariants import Invariants, assert_index, assert_keyed, assert_owned
+from registry.state.invariants import Invariants, assert_index, assert_keyed
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -206,13 +206,15 @@ class NamedTable(Table[_Named], Generic[_Named]):
         tx.mark_changed(RULES_INDEX, PERMISSIONS_TOPIC, self.topic, *own)
 
     def assert_invariants(self, reader: Reader) -> None:
-        """Each name leads to a record of that name. During replication, two may share a name."""
-        records = assert_keyed(reader, self, lambda each: (each.id,)).values()
-        names = {each.name.lower() for each in records}
-        assert_owned(reader, self.names, ((name,) for name in names))
-        for name in names:
-            found = self.named(reader, name)
-            assert (found and found.name.lower()) == name, f"a name finds its {self.noun}: {name}"
+        """Each name leads to a record of that name.
+
+        The reverse need not hold in a secondary datacenter. A replica can take over the name of an
+        outdated record, which has no name row until it is replicated again.
+        """
+        records = assert_keyed(reader, self, lambda each: (each.id,))
+        for pointer in self.names.scan(reader):
+            assert (pointer.id,) in records, f"a name has its {self.noun}: {pointer.id}"
+        assert_keyed(reader, self.names, lambda each: (records[each.id,].name.lower(),))
 
 
 POLICIES: Final = NamedTable("acl-policies", Policy, "policy", snapshot_type="ACLPolicy")

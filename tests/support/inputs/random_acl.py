@@ -60,7 +60,8 @@ def _one_of_each(rng: random.Random, number: int) -> list[Command]:
         login.SetAuthMethod(method=AclAuthMethod(name=name, type="jwt")),
         login.DeleteAuthMethod(name=name),
         login.ShrinkAuthMethod(name=name),
-        login.SetBindingRule(rule=rule, new_id=some_id),
+        # A leader never gives the same new id to rules of two methods.
+        login.SetBindingRule(rule=rule, new_id=ACL_IDS[ACL_NAMES.index(name)]),
         login.DeleteBindingRule(id=some_id),
         login.CompleteLogin(token=Token(auth_method=name), method_index=number, rules=(), **new),
         login.Logout(accessor=some_id),
