@@ -59,5 +59,5 @@ Verb = Words[Literal[
 #: What an entry of the timeline is about.
 TimelineKind = Words[Literal[
     "check", "service", "node", "maintenance", "drain", "weight", "key", "lock", "release",
-    "commit", "member", "leader", "acl", "restore", "versions", "note",
+    "commit", "member", "leader", "acl", "restore", "versions", "note", "upgrade",
 ]]  # fmt: skip
