@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from registry import builtins
+from registry.agent.facade import CatalogSync
 from registry.http.endpoints import kv
 from registry.http.requests.costly_writes import change_local
 from registry.http.server import HttpServer
@@ -56,9 +57,8 @@ async def test_the_excess_waits_before_its_effect(
 
     monkeypatch.setattr(kv, "write_or_try", hang)
     plugins = Plugins.load(builtins=builtins.load())
-    server = await serve(
-        local=local, plugins=plugins, parts=parts, sync_local=hang, is_in_outage=lambda: is_outage
-    )
+    server = await serve(local=local, plugins=plugins, _parts=parts)
+    server.agent.sync = CatalogSync(hang, lambda: is_outage)
     check = {"TTL": "1h", "Notes": "x" * padding}
     body = {"Check": check} if "service" in path else check
     async with plain_client(f"http://127.0.0.1:{server.port}/v1") as client:
@@ -83,7 +83,7 @@ async def test_a_change_keeps_its_slot_for_the_sync_when_its_client_leaves() -> 
         if len(held) == 1:
             raise asyncio.CancelledError
 
-    agent = Mock(part=lambda kind: slots, sync_local=sync, is_in_outage=lambda: False)
+    agent = Mock(part=lambda kind: slots, sync=CatalogSync(sync))
     with pytest.raises(asyncio.CancelledError):
         await change_local(Mock(agent=agent), AsyncMock())
     assert (held, slots.working) == ([True, True], {})

@@ -19,6 +19,7 @@ from registry.calls.self_checks import (
     AllFindingsCall,
     OwnFindingsCall,
 )
+from registry.calls.upgrades import UpgradePlanCall
 from registry.errors import RegistryError
 from registry.rpc.connection import Connection, dial
 from registry.rpc.stream import Hello
@@ -100,7 +101,7 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
 ) -> None:
     leader = await cluster.leader()
     with_acl_only = {ServerTokenCall.method}
-    of_agents_only = {AllFindingsCall.method, OwnFindingsCall.method}
+    of_agents_only = {AllFindingsCall.method, OwnFindingsCall.method, UpgradePlanCall.method}
     expected = {*methods, peer_authenticator.METHOD} - with_acl_only - of_agents_only
     assert set(leader.network.rpc.handlers) == expected
     term = leader.driver.term

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.operations import EACH
+from registry.http.operations import EACH, OPEN
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.http_api.endpoints import TABLES
 
@@ -38,7 +38,7 @@ async def test_no_operation_serves_a_token_without_permissions(agent: Guarded) -
     tables = (item for routes in TABLES for item in routes.table.items())
     for pattern, method, route in ((path, *item) for path, each in tables for item in each.items()):
         guard = route.operations[0].requires if route.operations else None
-        if guard is None or not guard.resource:
+        if guard is None or guard is OPEN:
             continue
         name = ("service:s1" if "/check/" in pattern else "s1") if pattern.endswith("/") else ""
         bodies = {

@@ -139,7 +139,7 @@ async def test_a_cut_off_server_does_not_undo_a_known_revocation() -> None:
     cluster.has_leader = False
     answer = cluster.read
 
-    async def only_stale(query: ResolveToken, options: ReadOptions) -> ReadResult:
+    async def only_stale(query: ResolveToken, options: ReadOptions, token: str) -> ReadResult:
         if options.mode != "stale":
             raise NoLeader
         return await answer(query, options)
@@ -272,7 +272,7 @@ async def test_a_changed_token_is_known_again_before_its_next_request(changes: i
     read = cluster.read
     arrives = asyncio.Event()
 
-    async def read_slowly(query: ResolveToken, options: ReadOptions) -> ReadResult:
+    async def read_slowly(query: ResolveToken, options: ReadOptions, token: str) -> ReadResult:
         found = await read(query, options)
         await arrives.wait()
         return found

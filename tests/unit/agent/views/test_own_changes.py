@@ -166,4 +166,5 @@ async def test_a_stale_read_needs_no_leader_after_a_change() -> None:
     own = OwnChanges()
     stale = ReadResult(index=1, value=[])
     own.note("web")
-    assert await own.read(Mock(read=AsyncMock(side_effect=[NoLeader, stale])), WEB, STALE) is stale
+    backend = Mock(read=AsyncMock(side_effect=[NoLeader, stale]))
+    assert await own.read(backend, WEB, STALE, "") is stale
