@@ -11,8 +11,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-import registry_agent_client
-
 from registry.app.reference import metrics, settings
 from registry.app.reference.hooks import PUBLIC_MODULES
 from registry.cli.table import COMMANDS, load
@@ -82,7 +80,7 @@ def _metrics() -> _Things:
 
 
 def _python() -> _Things:
-    for module in (*map(import_module, PUBLIC_MODULES), registry_agent_client):
+    for module in map(import_module, (*PUBLIC_MODULES, "registry_agent_client")):
         for name in module.__all__:
             value = getattr(module, name)
             title = f"python {module.__name__}.{name}"
