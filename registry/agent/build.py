@@ -110,9 +110,6 @@ class Resources:
         self.plugins = startup.plugins
         self.metrics = Metrics.from_config(config)
         declare_well_known(config, self.metrics)
-        self.plugins.events.subscribe(
-            lambda event: self.metrics.count(event.metric, plugin=event.plugin, hook=event.hook)
-        )
         #: The directory of this agent's files; None if it stores nothing.
         self.data_dir: Path | None = None
         if config.data_dir and not config.dev_mode:

@@ -31,7 +31,7 @@ from registry.agent.process.systemd import Systemd
 from registry.agent.protocols import Membership
 from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
-from registry.agent.telemetry.reporting import add_collectors
+from registry.agent.telemetry.reporting import add_collectors, count_hook_events
 from registry.calls.syncs import OWN_CHECKS_WAIT_S
 from registry.errors import RegistryError
 from registry.membership.agent_tags import PROOF_TAG, proof_tag
@@ -107,6 +107,7 @@ class AgentNode:
 
     async def run(self) -> None:
         """Run until `stop`. Raises `ConfigError` or `StorageError` if the agent fails."""
+        count_hook_events(self.resources.plugins.events, self.resources.metrics)
         role = self._role()
         self._diagnose = role.diagnose
         with Supervisor(partial(self._fatal_error, role)).as_current():

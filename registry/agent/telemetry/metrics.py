@@ -261,8 +261,7 @@ class Metrics:
         """Remove all series of a gauge, so that old labels do not use up `SERIES_MAX`."""
         name = self._prefix + name
         self._gauges = {it: value for it, value in self._gauges.items() if it[0] != name}
-        verdicts = self._verdicts.copy()  # another thread may add a series meanwhile
-        self._verdicts = {it: keeps for it, keeps in verdicts.items() if it[0] != name}
+        self._verdicts = {it: keeps for it, keeps in self._verdicts.items() if it[0] != name}
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         if self.keeps(series := self.series(name, **labels)):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import threading
+from contextlib import suppress
 from functools import partial
 
 from registry.agent.gossip.pools import Pools
@@ -11,8 +13,10 @@ from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.telemetry.statsd import configured_sinks
 from registry.config.values import AgentConfig
 from registry.membership.shell.pool import GossipPool
+from registry.plugins.record import HookEvent
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import task_group
+from registry.values.reporting.publisher import Publisher
 
 
 async def report(config: AgentConfig, metrics: Metrics) -> None:
@@ -23,6 +27,24 @@ async def report(config: AgentConfig, metrics: Metrics) -> None:
         if config.telemetry.pushes:
             for sink in configured_sinks(config.telemetry, metrics):
                 group.create_task(supervise(sink.run))
+
+
+def count_hook_events(events: Publisher[HookEvent], metrics: Metrics) -> None:
+    """Count the calls and failures of hooks on the running event loop.
+
+    Threads call hooks too, for example during a reload, and `Metrics` is not thread-safe.
+    """
+    loop = asyncio.get_running_loop()
+    loop_thread = threading.get_ident()
+
+    def count(event: HookEvent) -> None:
+        if threading.get_ident() == loop_thread:
+            metrics.count(event.metric, plugin=event.plugin, hook=event.hook)
+        else:
+            with suppress(RuntimeError):  # the agent has stopped, and its loop is closed
+                loop.call_soon_threadsafe(count, event)
+
+    events.subscribe(count)
 
 
 def add_collectors(config: AgentConfig, pools: Pools, metrics: Metrics) -> None:
