@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import os
+import random
 import re
 import shlex
 import subprocess
@@ -43,41 +44,43 @@ def _files_with(pattern: str, *folders: str) -> str:
     return shlex.join(str(path.relative_to(REPOSITORY)) for path in found)
 
 
+def _new_seeds(count: float) -> str:
+    """Return the simulator's options for that many seeds, from a random start."""
+    first = random.randrange(1, 100_000) * 10_000
+    return f"--seeds {first}-{first + math.ceil(count) - 1} --keep-going"
+
+
 def _simulation(scale: float) -> Iterator[str]:
-    yield f"simulation --seeds 0-{math.ceil(10_000 * scale) - 1} --keep-going --counts"
+    yield f"simulation {_new_seeds(10_000 * scale)} --counts"
     if count := round(100 * scale):
-        yield f"simulation --seeds 10000-{9_999 + count} --seconds 1200 --keep-going"
+        yield f"simulation {_new_seeds(count)} --seconds 1200"
 
 
 def _engine_simulation(scale: float) -> Iterator[str]:
-    count = math.ceil(1000 * scale)
-    for first, engine in ((0, "postgres"), (count, "etcd")):
-        options = f"--engine {engine} --seconds 5 --drills engine --keep-going --counts"
-        yield f"simulation --seeds {first}-{first + count - 1} {options}"
+    for engine in ("postgres", "etcd"):
+        options = f"--engine {engine} --seconds 5 --drills engine --counts"
+        yield f"simulation {_new_seeds(1000 * scale)} {options}"
 
 
 def _overload(scale: float) -> Iterator[str]:
     options = "--seconds 1 --servers 3 --engine raft --faults transfer guarded_start flood"
-    yield f"simulation --seeds 0-{math.ceil(20 * scale) - 1} {options} --keep-going"
+    yield f"simulation {_new_seeds(20 * scale)} {options}"
 
 
 def _rollouts(scale: float) -> Iterator[str]:
     for depth, count in (("state", 2000), ("agents", 200)):
-        last = math.ceil(count * scale) - 1
-        yield f"simulation --fleet {depth} --seeds 0-{last} --keep-going --counts"
+        yield f"simulation --fleet {depth} {_new_seeds(count * scale)} --counts"
     week = "--script tests/simulation/fleets/overlaps.py::week --servers 1 --engine raft"
-    yield f"simulation {week} --seeds 0-{math.ceil(300 * scale) - 1} --keep-going --counts"
+    yield f"simulation {week} {_new_seeds(300 * scale)} --counts"
     yield from _tests("tests/unit/features/appconfig/test_approval.py")(scale)
 
 
 def _discovery(scale: float) -> Iterator[str]:
-    last = math.ceil(2000 * scale) - 1
-    yield f"simulation --fleet discovery --seeds 0-{last} --keep-going --counts"
+    yield f"simulation --fleet discovery {_new_seeds(2000 * scale)} --counts"
 
 
 def _procedures(scale: float) -> Iterator[str]:
-    last = math.ceil(200 * scale) - 1
-    yield f"simulation --fleet procedures --seeds 0-{last} --keep-going --counts"
+    yield f"simulation --fleet procedures {_new_seeds(200 * scale)} --counts"
     yield "pytest tests/cluster/test_procedures.py"
 
 
@@ -277,6 +280,7 @@ CAMPAIGNS = {
 
 def _run(line: str, scale: float, arguments: list[str]) -> bool:
     """Run a line of a campaign, and return whether it passed."""
+    print(f"== {line}", flush=True)
     variables = {SCALE_VARIABLE: str(scale), seeds.EVERYWHERE: "random", "PYTHONPATH": "tests"}
     words = shlex.split(line)
     while "=" in words[0]:
