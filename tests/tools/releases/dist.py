@@ -25,6 +25,8 @@ def copy_sources(project: Path, directory: Path) -> Path:
     """Copy the files of a project that a build needs into `directory`, and return that."""
     for name in ("pyproject.toml", "README.md"):
         shutil.copy(project / name, directory)
+    for licence in REPOSITORY.glob("LICENSE*"):
+        shutil.copy(licence, directory)
     package = package_of(project)
     shutil.copytree(package, directory / package.name, ignore=_LEAVE_OUT)
     return directory
