@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.calls.datacenters import DatacenterServers
 from registry.features.queries import endpoints
 from registry.http.endpoints import catalog
 from registry.state.base import Query, ReadOptions, ReadResult
@@ -301,3 +302,25 @@ async def test_the_last_contact_is_milliseconds_in_the_header_nanoseconds_in_the
         response = await api.request("GET", f"/v1/query/q/{path}?stale")
         assert header(response, "X-Consul-Lastcontact") == "50"
         assert json.loads(response.body)["LastContact"] == 50_000_000
+
+
+class TwoDatacenters:
+    """Like a server of dc1, it has a path only to the other datacenter."""
+
+    def __init__(self) -> None:
+        self._other = InstantBackend()
+
+    def path(self, name: str) -> InstantBackend | None:
+        return self._other if name == "dc2" else None
+
+    async def known(self) -> list[DatacenterServers]:
+        return [DatacenterServers(name, ()) for name in ("dc1", "dc2")]
+
+
+async def test_a_query_of_another_datacenter_fails_over_to_this_one() -> None:
+    api = Handlers(make_facade(datacenters=TwoDatacenters()), catalog.routes, endpoints.routes)
+    await three_instances(api)
+    service = {"Service": "web", "Failover": {"Datacenters": ["dc1"]}}
+    await api.json("POST", "/v1/query?dc=dc2", json={"Name": "q", "Service": service})
+    found = await api.json("GET", "/v1/query/q/execute?dc=dc2")
+    assert (found["Datacenter"], found["Failovers"], len(found["Nodes"])) == ("dc1", 1, 3)
