@@ -439,7 +439,7 @@ def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
 def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
     app = rollout.app
     fallback = activity_of(tx, app).fallback
-    if fallback is None:  # a restored backup may lack the activity
+    if fallback is None:  # a restored backup may lack it
         raise LookupError(f"the release to which {app} returns is missing from the state")
     retain(tx, fallback.revision, {})  # keep the revision alive: `_begin_return` drops a reference
     rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)

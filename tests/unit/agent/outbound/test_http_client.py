@@ -11,6 +11,7 @@ import zlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -174,6 +175,14 @@ async def test_a_long_response_over_tls_is_complete(tmp_path: Path) -> None:
         url = f"https://127.0.0.1:{listener.getsockname()[1]}"
         outcome, _ = await asyncio.gather(fetch(url), asyncio.to_thread(serve))
     assert outcome == (200, "the end.")
+
+
+async def test_a_connection_that_ends_with_the_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`start_tls` returns None if the connection is lost before the waiting task runs again."""
+    monkeypatch.setattr(asyncio.get_running_loop(), "start_tls", AsyncMock(return_value=None))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        outcome = await fetch(f"https://127.0.0.1:{listener.getsockname()[1]}")
+    assert str(outcome).endswith("EOF")
 
 
 @pytest.mark.parametrize(
