@@ -41,7 +41,7 @@ class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 #: Finds the instances for a name. It reads with the token and in the datacenter of the caller.
-#: Raises the errors of `AgentFacade.read`, `Rejected` for an invalid name, and `Unavailable`.
+#: Raises the errors of `Caller.read`, `Rejected` for an invalid name, and `Unavailable`.
 InstanceLookup = Callable[[Caller, LookupRequest, ReadOptions], Awaitable[LookupResult]]
 
 

@@ -24,6 +24,7 @@ from registry.agent.facade import AgentFacade
 from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
+    AnyToken,
     Body,
     ErrorResponse,
     Operation,
@@ -136,13 +137,14 @@ class ApiRequest(msgspec.Struct, frozen=True):
     def team(self) -> str:
         return team_of(self.token, self.client[0])
 
-    async def authorize(self, requires: Requires) -> Permissions:
+    async def authorize(self, requires: Requires | AnyToken) -> Permissions:
         """Check that the token has the required permission, and return all of its permissions.
 
         Raises `PermissionDenied`, or `requires.denial` if that is set.
         """
         permissions = await self.caller.permissions()
-        requires.validate(permissions, node=self.agent.node_name, argument=self.argument)
+        if isinstance(requires, Requires):
+            requires.validate(permissions, node=self.agent.node_name, argument=self.argument)
         return permissions
 
     async def body(self, limit: int | None = None) -> bytes:
@@ -259,7 +261,7 @@ def filter_headers(
 Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]
 #: A handler, or a function that returns the value of a JSON response (None: no body).
 Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
-Part = Operation | Parameter | str | Body | SuccessResponse | ErrorResponse | Requires
+Part = Operation | Parameter | str | Body | SuccessResponse | ErrorResponse | Requires | AnyToken
 Parts = tuple[Part, ...]
 
 #: The agent answers these paths itself, so no server checks the token. Each operation needs a
@@ -348,7 +350,7 @@ def _operation(doc: str, returned: Any, parts: Parts, more: dict[str, Any]) -> O
         body=next(iter(_only(Body, parts)), None),
         responses=_only(SuccessResponse, parts) or _success_responses(returned),
         errors=_only(ErrorResponse, parts),
-        requires=next(iter(_only(Requires, parts)), None),
+        requires=next((part for part in parts if isinstance(part, Requires | AnyToken)), None),
     )
     return msgspec.structs.replace(operation, **more)
 
@@ -373,7 +375,9 @@ def _handler(function: Callable[[ApiRequest], Awaitable[Any]], returned: Any) ->
     return handle
 
 
-def authorized(handler: Handler, requires: Requires, path: tuple[Parameter, ...] = ()) -> Handler:
+def authorized(
+    handler: Handler, requires: Requires | AnyToken, path: tuple[Parameter, ...] = ()
+) -> Handler:
     """Wrap `handler` so that it first checks the permission `requires`.
 
     If a parameter in `path` is missing, that error takes precedence over a denial.

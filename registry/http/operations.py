@@ -287,8 +287,14 @@ class Requires(msgspec.Struct, frozen=True):
                 raise self.denial.error() from denied
 
 
-#: For an operation that needs no permission. With `EACH`, the resource is never checked.
-OPEN: Final = Requires("agent", EACH, "read")
+class AnyToken:
+    """Takes the place of `Requires` in an operation that needs no permission.
+
+    A request without a token is served. An unknown token is still rejected.
+    """
+
+
+ANY_TOKEN: Final = AnyToken()
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
@@ -307,7 +313,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     #: Parameters that apply only with certain bodies, such as `?stale` for a read-only transaction.
     #: The handler evaluates them, not the pipeline.
     conditional: tuple[Parameter, ...] = ()
-    requires: Requires | None = None
+    requires: Requires | AnyToken | None = None
     #: Whether Consul scopes this data by namespace, partition or peer. If so, a request that names
     #: such a scope is rejected.
     is_namespaced: bool = False
@@ -332,7 +338,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
             found.extend(parameter.all_errors())
         if self.body is not None:
             found.extend(self.body.errors)
-        if self.requires is not None and self.requires.denial is not None:
+        if isinstance(self.requires, Requires) and self.requires.denial is not None:
             found.append(self.requires.denial)
         return list(dict.fromkeys(found))
 

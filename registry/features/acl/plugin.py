@@ -33,7 +33,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
         return AgentExtension()
     from registry.features.acl.usage_reports import report_usage
 
-    return AgentExtension(tasks=[report_usage])
+    return AgentExtension(tasks=[lambda agent: report_usage(agent.acl)])
 
 
 @hookimpl

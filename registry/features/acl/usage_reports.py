@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from registry.agent.facade import AgentFacade
+from registry.agent.facade import AccessControl
 from registry.agent.protocols import Backend
 from registry.errors import RegistryError, Unavailable
 from registry.features.acl.usage import REPORTED_MAX, ReportUsageCall
@@ -16,9 +16,9 @@ logger = logging.getLogger("registry.agent.acl")
 PAUSE_S, RETRY_S = 0.1, 1.0
 
 
-async def report_usage(agent: AgentFacade) -> None:
+async def report_usage(acl: AccessControl) -> None:
     """Send usage reports until cancelled. Each report is sent with the token that it is about."""
-    uses = agent.acl.used_permissions
+    uses = acl.used_permissions
     assert uses is not None, "the configuration asks for the use of permissions"
     while True:
         for token, used in (await uses.take()).items():

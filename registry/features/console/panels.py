@@ -22,13 +22,13 @@ from registry.features.console.panel_page import PanelObject
 from registry.hooks import PanelRequest
 from registry.http import subjects
 from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError, Routes
-from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Requires
+from registry.http.operations import ANY_TOKEN, ARGUMENT, EACH, OWN_NODE, Requires
 from registry.plugins.isolation import IsolatedPanel
 
 routes = Routes(is_namespaced=True)
 
 
-@routes.get("/v1/internal/ui/panels", OPEN)
+@routes.get("/v1/internal/ui/panels", ANY_TOKEN)
 async def panels(request: ApiRequest) -> list[PanelObject]:
     """List the panels that plugins add to the web UI.
 

@@ -112,9 +112,11 @@ class Answerer:
     """Answers DNS packets from the state that one agent can read."""
 
     def __init__(self, agent: AgentFacade, caller: Caller | None = None) -> None:
-        """Lookups use the backend of `caller`, if it is given, and always the DNS token."""
+        """Lookups use the backend of `caller`, if it is given, and always the DNS token.
+
+        Raises `ConfigError` if a configured domain name is invalid.
+        """
         self._caller = caller or Caller.of(agent, "")
-        """Raise `ConfigError` if a configured domain name is invalid."""
         self._rng = random.Random()
         self._log_limiter = LogLimiter(period_s=1.0)
         self._recursing = Budget(RECURSING_MAX, "questions to recursors")

@@ -6,7 +6,7 @@ from typing import TypedDict
 
 from registry.calls.credentials import NO_ISSUER, AuthorityCall
 from registry.http.api import ApiRequest, ApiResponse, Parts, Routes, index_headers
-from registry.http.operations import OPEN, TEXT, ErrorResponse, QueryFlag, indexed, rejections
+from registry.http.operations import ANY_TOKEN, TEXT, ErrorResponse, QueryFlag, indexed, rejections
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import READ
 from registry.state.authority import GetAuthorityCertificate
@@ -62,7 +62,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
     return read_response(query, meta, _roots_object(certificate))
 
 
-@routes.get("/v1/agent/connect/ca/roots", OPEN, *_PARTS)
+@routes.get("/v1/agent/connect/ca/roots", ANY_TOKEN, *_PARTS)
 async def agent_roots(request: ApiRequest) -> ApiResponse:
     """Return the certificate authority of `auto_encrypt`, like `/v1/connect/ca/roots`."""
     return await roots(request)

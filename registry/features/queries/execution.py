@@ -57,7 +57,7 @@ async def execute(
     """Execute a query by its name or id. `client` is the IP address that "_ip" stands for.
 
     If no datacenter has an instance, the last result is returned. The value is that of
-    `ExecuteQuery`. Raises the errors of `AgentFacade.read` for this datacenter; other datacenters
+    `ExecuteQuery`. Raises the errors of `Caller.read` for this datacenter; other datacenters
     that do not answer are skipped. With `is_cached`, the value may come from a shared cache, and
     must not be modified.
     """

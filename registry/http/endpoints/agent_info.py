@@ -21,6 +21,7 @@ from registry.acl.filtering import FilteringPermissions
 from registry.acl.permissions import READ_ALL
 from registry.agent.acl.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
+from registry.agent.local.state import LocalState
 from registry.agent.process.logs import LogTap
 from registry.agent.watches.handlers import handler_labels
 from registry.agent.watches.status import WatchList
@@ -47,8 +48,8 @@ from registry.http.endpoints.coordinate import CoordinateObject, point_object
 from registry.http.operations import (
     ACL_DISABLED,
     ACL_HEADERS,
+    ANY_TOKEN,
     EACH,
-    OPEN,
     OWN_NODE,
     PLAIN_TEXT,
     TEXT,
@@ -160,7 +161,7 @@ async def self_(request: ApiRequest) -> SelfObject:
     }
 
 
-@routes.get("/v1/agent/version", OPEN)
+@routes.get("/v1/agent/version", ANY_TOKEN)
 async def version(request: ApiRequest) -> VersionObject:
     """Return the Consul version that the API is compatible with."""
     reported = request.agent.config.reported_version
@@ -185,7 +186,7 @@ _GO_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i6
 def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
     """Return the blocks that `registry info` shows. All values are text."""
     blocks = {
-        "agent": _local_statistics(agent),
+        "agent": _local_statistics(agent.local),
         "build": {"prerelease": "", "revision": REVISION, "version": agent.config.reported_version},
         "consul": {"server": str(agent.config.server).lower()},
         "runtime": {
@@ -210,14 +211,14 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
     return blocks
 
 
-def _local_statistics(agent: AgentFacade) -> dict[str, str]:
-    checks = list(agent.local.checks.values())
+def _local_statistics(local: LocalState) -> dict[str, str]:
+    checks = list(local.checks.values())
     ttls = sum(1 for check in checks if check.definition.ttl_ns)
     return {
         "check_monitors": str(sum(1 for check in checks if check.definition.args)),
         "check_ttls": str(ttls),
         "checks": str(len(checks)),
-        "services": str(len(agent.local.services)),
+        "services": str(len(local.services)),
     }
 
 
@@ -378,7 +379,7 @@ async def watches(request: ApiRequest) -> ApiResponse:
     visible = [
         (watch, status)
         for watch, status in request.agent.part(WatchList).entries
-        if _may_see_watch(request.agent, permissions, watch)
+        if _may_see_watch(request.agent.local, permissions, watch)
     ]
     handlers = handler_labels([watch for watch, _ in visible])
     found = [
@@ -399,9 +400,9 @@ async def watches(request: ApiRequest) -> ApiResponse:
 
 
 def _may_see_watch(
-    agent: AgentFacade, permissions: FilteringPermissions, watch: WatchDefinition
+    local: LocalState, permissions: FilteringPermissions, watch: WatchDefinition
 ) -> bool:
-    service = agent.local.service(watch.service_id)
+    service = local.service(watch.service_id)
     name = service.definition.name if service else watch.subject
     return not name or permissions.allows(RESOURCES[watch.type], name, "read")
 

@@ -24,7 +24,7 @@ from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import (
-    OPEN,
+    ANY_TOKEN,
     OWN_NODE,
     Parameter,
     Requires,
@@ -107,7 +107,7 @@ class StartObject(ApiObject, frozen=True):
     timeline: bool
 
 
-@routes.get("/v1/internal/ui/start", OPEN)
+@routes.get("/v1/internal/ui/start", ANY_TOKEN)
 async def start(request: ApiRequest) -> StartObject:
     """Return the facts that the web UI needs before a user signs in. Needs no token."""
     agent = request.agent

@@ -42,7 +42,7 @@ async def consul_files(request: ApiRequest) -> ConsulFilesReport:
     version, findings = (
         await agent.part(Examiner).examine(agent) if _CHECK.of(request) else ("", [])
     )
-    files = await agent.part(HandBack).files(agent)
+    files = await agent.part(HandBack).files(agent.config)
     return ConsulFilesReport(
         files.written, files.index, files.servers, await is_outdated(agent), version, findings
     )
@@ -67,7 +67,7 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
     await agent.part(HandBack).write(request.caller, version)
     if not agent.config.server:
         await agent.sync.flush()  # finish pending deregistrations: Consul would lack their tokens
-    files = await agent.part(HandBack).files(agent)
+    files = await agent.part(HandBack).files(agent.config)
     if stops:
         agent.process.stop_for_successor()
     return files

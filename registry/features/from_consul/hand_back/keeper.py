@@ -12,11 +12,13 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from registry.agent.caller import Caller
-from registry.agent.facade import AgentFacade
+from registry.agent.facade import AgentFacade, Replica
 from registry.agent.local.check_states import REPORT_S_MAX
 from registry.agent.local.persistence import stored_services
+from registry.agent.local.state import LocalState
 from registry.agent.records import FROM_API, FROM_FILE, LocalCheck, LocalService
 from registry.calls.cluster import FactsCall
+from registry.config.values import AgentConfig
 from registry.errors import CommandRefused, StorageError
 from registry.features.from_consul.hand_back import directory, formats, raft
 from registry.features.from_consul.hand_back.answers import ConsulFilesObject
@@ -45,8 +47,8 @@ class Records(NamedTuple):
     checks: list[LocalCheck]
 
     @classmethod
-    def of(cls, agent: AgentFacade) -> Records:
-        return cls(list(agent.local.services.values()), list(agent.local.checks.values()))
+    def of(cls, local: LocalState) -> Records:
+        return cls(list(local.services.values()), list(local.checks.values()))
 
     def kept(self, data_dir: str) -> Records:
         """Return the services and checks that Consul should take over. This reads the disk.
@@ -77,7 +79,7 @@ class HandBack:
         """Write all files. Raises `CommandRefused` on a server that may still take writes."""
         agent = caller.agent
         data_dir = Path(agent.config.data_dir)
-        machine = _machine(agent)
+        machine = _machine(agent.replica)
         async with self._lock:
             if machine is None:
                 await self._write_local(agent, Handover(version))
@@ -98,9 +100,9 @@ class HandBack:
                 await self._write_local(agent, handover)
                 await _on_disk(partial(raft.write, data_dir, dump, servers, version))
 
-    async def files(self, agent: AgentFacade) -> ConsulFilesObject:
-        peers = await asyncio.to_thread(raft.peers, Path(agent.config.data_dir))
-        if self.handover is None or (agent.config.server and not peers):
+    async def files(self, config: AgentConfig) -> ConsulFilesObject:
+        peers = await asyncio.to_thread(raft.peers, Path(config.data_dir))
+        if self.handover is None or (config.server and not peers):
             return ConsulFilesObject(False, 0, [])
         return ConsulFilesObject(True, self.handover.index, peers)
 
@@ -128,7 +130,7 @@ class HandBack:
                 return
             stored = partial(directory.stored_handover, Path(agent.config.data_dir))
             handover = self.handover or await _on_disk(stored)
-            machine = _machine(agent)
+            machine = _machine(agent.replica)
             # Undo the hand-back if the freeze has changed since. Test with `>` and not `!=`,
             # because the state may lag for a moment after a restart.
             if machine is not None and freeze_of(machine.reader).modify_index > handover.index:
@@ -144,7 +146,7 @@ class HandBack:
         data_dir = Path(agent.config.data_dir)
         await _on_disk(partial(directory.begin, data_dir, handover))
         await agent.local.hold()
-        files = _registrations(agent, Records.of(agent), handover.version)
+        files = _registrations(agent, Records.of(agent.local), handover.version)
         await _on_disk(lambda: directory.write_registrations(data_dir, dict(files)))
         await self._write_changes(agent)
         await _on_disk(partial(directory.finish, data_dir))
@@ -177,15 +179,15 @@ class HandBack:
 
 async def is_outdated(agent: AgentFacade) -> bool:
     """Whether Consul may have accepted writes that this server lacks. False on a client."""
-    if (machine := _machine(agent)) is None:
+    if (machine := _machine(agent.replica)) is None:
         return False
     data_dir = Path(agent.config.data_dir)
     freeze = freeze_of(machine.reader)
     return await _on_disk(partial(raft.is_outdated, data_dir, freeze))
 
 
-def _machine(agent: AgentFacade) -> StateMachine | None:
-    return None if agent.replica.cache_validator is None else agent.replica.cache_validator.machine
+def _machine(replica: Replica) -> StateMachine | None:
+    return None if replica.cache_validator is None else replica.cache_validator.machine
 
 
 def _registrations(agent: AgentFacade, records: Records, version: Version) -> Iterator[File]:

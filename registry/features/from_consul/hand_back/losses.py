@@ -11,6 +11,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.local.preparing import service_checks
 from registry.agent.records import FROM_FILE
 from registry.config.files import ConfigSource
+from registry.config.flags import AgentFlags
 from registry.config.loading import LoadedConfig, examine_flags
 from registry.errors import StorageError
 from registry.features.from_consul.hand_back.answers import Finding
@@ -83,7 +84,7 @@ class Examiner:
         """Return the installed Consul's version ("" if it cannot be run) and the findings."""
         async with self._lock:
             loop = asyncio.get_running_loop()
-            running = loop.run_in_executor(None, _examine, agent, Records.of(agent))
+            running = loop.run_in_executor(None, _examine, agent, Records.of(agent.local))
             return await wait_despite_cancellation(running)
 
 
@@ -109,7 +110,7 @@ def _losses(
     kept = records.kept(agent.config.data_dir)
     kept_ids = {each.definition.id for each in kept.services}
     found = [
-        *_of_configuration(agent, loaded, sources),
+        *_of_configuration(agent.process.flags, loaded, sources),
         *_of_checks(kept, loaded, version),
         *_of_fields(kept, version),
         *(("agent-tokens", kind) for kind in _lost_tokens(agent, version)),
@@ -128,7 +129,7 @@ def _losses(
 
 
 def _of_configuration(
-    agent: AgentFacade, loaded: LoadedConfig, sources: Sequence[ConfigSource]
+    flags: AgentFlags, loaded: LoadedConfig, sources: Sequence[ConfigSource]
 ) -> Iterator[tuple[str, str]]:
     """Find the problems in the configuration that `consul validate` does not notice."""
     for watch in loaded.watches:
@@ -136,7 +137,7 @@ def _of_configuration(
             yield "watch-handlers", watch.plugin_handler
     for source in sources:
         path = Path(source.name)
-        is_read = path.suffix in (".json", ".hcl") or agent.process.flags.config_format
+        is_read = path.suffix in (".json", ".hcl") or flags.config_format
         if path.is_file() and not is_read and not is_for_plugins(source):
             yield "config-files", source.name
 

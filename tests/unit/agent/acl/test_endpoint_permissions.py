@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.operations import EACH, OPEN
+from registry.http.operations import EACH, Requires
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.http_api.endpoints import TABLES
 
@@ -38,7 +38,7 @@ async def test_no_operation_serves_a_token_without_permissions(agent: Guarded) -
     tables = (item for routes in TABLES for item in routes.table.items())
     for pattern, method, route in ((path, *item) for path, each in tables for item in each.items()):
         guard = route.operations[0].requires if route.operations else None
-        if guard is None or guard is OPEN:
+        if not isinstance(guard, Requires):
             continue
         name = ("service:s1" if "/check/" in pattern else "s1") if pattern.endswith("/") else ""
         bodies = {
@@ -56,6 +56,11 @@ async def test_no_operation_serves_a_token_without_permissions(agent: Guarded) -
         assert (await agent.send(request, "unknown", body)).text == "ACL not found", request
         asked += 1
     assert asked > 30
+
+
+async def test_an_operation_for_any_token_rejects_only_an_unknown_token(agent: Guarded) -> None:
+    tokens = ("", await agent.token(), "unknown")
+    assert [await agent.status("GET /v1/agent/version", each) for each in tokens] == [200, 200, 403]
 
 
 async def test_a_registration_cannot_take_over_the_records_of_others(agent: Guarded) -> None:
