@@ -55,9 +55,31 @@ Verb = Words[Literal[
     "check-index", "check-session", "check-not-exists",
 ]]  # fmt: skip
 
+#: A status that an agent accepts for a check or a lease. The status of a check in the catalog is a
+#: `str`, because `/v1/catalog/register` accepts any text.
+KnownStatus = Words[Literal["passing", "warning", "critical"]]
+
+#: The type of a watch. `registry.values.watch_types` has the parameters of each.
+WatchKind = Words[Literal[
+    "key", "keyprefix", "services", "nodes", "service", "checks", "event", "connect_roots",
+    "connect_leaf", "agent_service",
+]]  # fmt: skip
 
 #: What an entry of the timeline is about.
 TimelineKind = Words[Literal[
     "check", "service", "node", "maintenance", "drain", "weight", "key", "lock", "release",
     "commit", "member", "leader", "acl", "restore", "versions", "note", "upgrade",
+]]  # fmt: skip
+
+#: What an `Event` reports to the timeline. The action of a timeline entry is a `str`, because it
+#: can also be the status of a check in the catalog.
+EventAction = Words[Literal[
+    "created", "changed", "deleted", "purged", "elected", "restored", "finished", "noted",
+    # Of drains and weights
+    "drained", "undrained", "set", "removed",
+    # Of commits
+    "refused", "stopped", "overridden", "overtaken",
+    # Of releases and rollouts
+    "made", "approved", "step", "held", "paused", "resumed", "waiting", "running", "applied",
+    "promoted", "untried", "failed", "unconfirmed", "aborted", "replaced",
 ]]  # fmt: skip

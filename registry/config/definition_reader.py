@@ -38,6 +38,7 @@ from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, Obj
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.text.api_names import api_name
 from registry.values.watch_types import WATCH_TYPES
+from registry.words import WatchKind, is_one_of
 
 DefinitionOrigin = Literal["file", "http"]
 _DIALECTS = {"file": FILE, "http": DEFINITION_BODY}
@@ -252,7 +253,7 @@ def read_watch(
     kind = FILE.read("string", given.pop("type", ""), f"{where}.type")
     if not kind:
         raise InvalidKey(where, f"{where}: a watch needs a type")
-    if kind not in WATCH_TYPES:
+    if not is_one_of(kind, WATCH_TYPES):
         known = ", ".join(WATCH_TYPES)
         raise InvalidKey(where, f"{where}: unknown watch type {kind!r}; known: {known}")
     required = WATCH_TYPES[kind].required
@@ -270,7 +271,7 @@ def read_watch(
     return WatchDefinition(type=kind, **values)
 
 
-def watch_parameters(kind: str) -> tuple[str, ...]:
+def watch_parameters(kind: WatchKind) -> tuple[str, ...]:
     """Return the keys that a watch of this type may have, apart from its type and handler."""
     _, required, optional = WATCH_TYPES[kind]
     return tuple(filter(None, ("datacenter", "token", "always_retry", required, *optional)))

@@ -31,6 +31,7 @@ from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.proxy_rules import mesh_error
 from registry.values.sizes import limits
 from registry.values.text.durations import SECOND, format_duration
+from registry.words import KnownStatus
 
 DNS_LABEL_LENGTH_MAX = 63
 _DNS_NAME_BYTES_MAX = 253 - len(".service.consul")
@@ -40,7 +41,7 @@ EXPECTED_TEXT_LENGTH_MAX = 1024
 #: Most warnings about the tags of one service, so that hundreds of tags do not fill the log.
 _TAG_WARNINGS_MAX = 3
 
-STATUSES = ("passing", "warning", "critical")
+STATUSES: tuple[KnownStatus, ...] = ("passing", "warning", "critical")
 
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]+")
 

@@ -25,6 +25,7 @@ from registry.config.key_table import ROOT, kind_of
 from registry.hooks import CheckType
 from registry.values.catalog import PORT_MAX
 from registry.values.watch_types import WATCH_TYPES
+from registry.words import WatchKind
 
 Schema = dict[str, Any]
 
@@ -116,7 +117,7 @@ def _watch(plugin_handlers: Collection[str]) -> Schema:
     }
 
 
-def _watch_type(kind: str, common: Iterable[str]) -> Schema:
+def _watch_type(kind: WatchKind, common: Iterable[str]) -> Schema:
     """Return the rule for which keys a watch of this type may have, and which it needs."""
     required = WATCH_TYPES[kind].required
     return {

@@ -33,6 +33,7 @@ from registry.server.reading.filters import InvalidFilter, compile_expression, c
 from registry.values.definitions import WatchDefinition
 from registry.values.text.quote import quote
 from registry.values.watch_types import encode, for_handler
+from registry.words import WatchKind
 
 #: Watch type -> the function that converts one item of the result to its API object.
 _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
@@ -71,7 +72,7 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
     return _with_types(encoded, kind, value) if watch.plugin_handler else encoded
 
 
-def _with_types(encoded: bytes, kind: str, value: Any) -> WatchData:
+def _with_types(encoded: bytes, kind: WatchKind, value: Any) -> WatchData:
     data = WatchData(encoded)
     match kind:
         case "key" | "keyprefix":

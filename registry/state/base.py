@@ -21,7 +21,7 @@ from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import TimeMs
-from registry.words import ReadMode, RefusalKind, Resource, TimelineKind
+from registry.words import EventAction, ReadMode, RefusalKind, Resource, TimelineKind
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -48,7 +48,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     """
 
     kind: TimelineKind
-    action: str
+    action: EventAction
     name: str = ""
     node: str = ""
     service: str = ""

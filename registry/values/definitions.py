@@ -6,10 +6,13 @@ durations are integers of nanoseconds, as in the API's JSON.
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.sizes.limits import CHECK_NAME
+from registry.words import KnownStatus, WatchKind, Words
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -23,7 +26,7 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     notes: str = ""
     service_id: str = ""
     token: str = ""
-    status: str = ""  # "": critical until the first run
+    status: Words[KnownStatus | Literal[""]] = ""  # "": critical until the first run
     args: tuple[str, ...] = ()
     http: str = ""
     method: str = ""
@@ -89,7 +92,7 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     parameters.
     """
 
-    type: str
+    type: WatchKind
     datacenter: str = ""
     token: str = ""
     key: str = ""

@@ -8,6 +8,7 @@ import msgspec
 
 from registry.values.catalog import CRITICAL, PASSING, Check, InstanceHealth, Service, fold
 from registry.values.fields.bounds import TimeMs, Unsigned
+from registry.words import KnownStatus
 
 #: The type of a lease's check, and its output once the lease has lapsed.
 LEASE_TYPE: Final = "lease"
@@ -27,7 +28,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     #: How long the catalog keeps the instance after the lease has lapsed.
     remove_after_ms: Unsigned = REMOVE_AFTER_MS
     #: The status and notes of the lease's check as long as the lease is renewed.
-    status: str = PASSING
+    status: KnownStatus = PASSING
     notes: str = ""
     #: When one of the fields above last changed.
     registered_ms: TimeMs = 0

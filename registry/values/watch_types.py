@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from registry.values.text.paths import key_path
-from registry.words import Resource
+from registry.words import Resource, WatchKind, is_one_of
 
 #: How many event ids a watch remembers. This is more than an agent lists or gossip can resend.
 _SEEN_EVENTS_MAX = 2048
@@ -31,7 +31,7 @@ class WatchType(NamedTuple):
     optional: tuple[str, ...] = ()
 
 
-WATCH_TYPES: Final = {
+WATCH_TYPES: Final[dict[WatchKind, WatchType]] = {
     "key": WatchType("/v1/kv/", "key", ("stale",)),
     "keyprefix": WatchType("/v1/kv/", "prefix", ("stale",)),
     "services": WatchType("/v1/catalog/services", optional=("stale", "filter")),
@@ -48,7 +48,7 @@ WATCH_TYPES: Final = {
 PARAMETERS: Final = {name for _, one, more in WATCH_TYPES.values() for name in (one, *more) if name}
 
 #: Watch type -> the ACL resource to which the watch's subject belongs.
-RESOURCES: Final[dict[str, Resource]] = {
+RESOURCES: Final[dict[WatchKind, Resource]] = {
     "key": "key",
     "keyprefix": "key",
     "services": "service",
@@ -78,7 +78,7 @@ _SERVICE_ORDER = ("Kind", "ID", "Service", "Tags", "Meta", "Port")
 
 def watch_error(kind: str, given: Mapping[str, Any]) -> str | None:
     """Return why a watch of this type cannot have these parameters, or None."""
-    if kind not in WATCH_TYPES:
+    if not is_one_of(kind, WATCH_TYPES):
         return f"Unsupported watch type: {kind}"
     _, required, optional = WATCH_TYPES[kind]
     if required and required not in given:
@@ -90,12 +90,12 @@ def watch_error(kind: str, given: Mapping[str, Any]) -> str | None:
     return None
 
 
-def needs_nodes(kind: str, expression: str) -> bool:
+def needs_nodes(kind: WatchKind, expression: str) -> bool:
     """Whether a watch with this filter needs `node:read` besides its entry in `RESOURCES`."""
     return kind in ("service", "checks") or (kind == "services" and bool(expression))
 
 
-def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
+def endpoint(kind: WatchKind, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     """The path and the query parameters for a valid watch."""
     path, required, _ = WATCH_TYPES[kind]
     if kind == "checks":
@@ -114,7 +114,7 @@ def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     }
 
 
-def for_handler(kind: str, answer: Any) -> Any:
+def for_handler(kind: WatchKind, answer: Any) -> Any:
     """Convert an endpoint's JSON (None for a 404) into the data that a watch handler receives."""
     match kind:
         case "key":

@@ -14,6 +14,8 @@ from registry.state.acl.declarations import needs
 from registry.state.base import Event, ReadOptions, Refused
 from registry.state.sessions import SessionCreate
 from registry.state.txn import KvOperation
+from registry.values.definitions import CheckDefinition, WatchDefinition
+from registry.values.leases import Lease
 
 
 def in_permissions(permissions: Permissions) -> None:
@@ -30,6 +32,7 @@ def in_requests(options: ReadOptions) -> bool:
     KvOperation(verb="delete_tree", key=b"")  # type: ignore[arg-type]
     SessionCreate(node="n", behavior="relase")  # type: ignore[arg-type]
     Event("realease", "made")  # type: ignore[arg-type]
+    Event("release", "promotd")  # type: ignore[arg-type]
     return options.mode == "stael"  # type: ignore[comparison-overlap]
 
 
@@ -40,6 +43,14 @@ def in_the_config_server(rollout: Rollout, report: Report, place: Place) -> list
         place.dialect == "sprnig",  # type: ignore[comparison-overlap]
         place.format == "yml",  # type: ignore[comparison-overlap]
         place.role == "value",  # type: ignore[comparison-overlap]
+    ]
+
+
+def in_definitions(watch: WatchDefinition, check: CheckDefinition, lease: Lease) -> list[bool]:
+    return [
+        watch.type == "key_prefix",  # type: ignore[comparison-overlap]
+        check.status == "pasing",  # type: ignore[comparison-overlap]
+        lease.status == "warn",  # type: ignore[comparison-overlap]
     ]
 
 

@@ -20,6 +20,7 @@ from registry.config.definition_rules import STATUSES, service_warnings, validat
 from registry.config.validation_report import of_warning, warning_lines
 from registry.errors import CommandRefused, ConfigError, Rejected
 from registry.values.catalog import Service
+from registry.words import is_one_of
 
 logger = logging.getLogger("registry.agent")
 
@@ -109,7 +110,7 @@ class AgentServices(msgspec.Struct, frozen=True):
         actor = self._actor
         agent = self._actor.agent
         actor.reaches("path", f"/v1/agent/check/update/{check_id}")
-        if status not in STATUSES:
+        if not is_one_of(status, STATUSES):
             raise Rejected(f"Invalid check status: {status!r}")
         permissions = await self._permissions()
 

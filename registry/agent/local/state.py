@@ -73,6 +73,7 @@ from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.limits import shortened
 from registry.values.text.durations import SECOND
 from registry.values.text.quote import quote
+from registry.words import KnownStatus
 
 logger = logging.getLogger("registry.agent")
 
@@ -835,7 +836,7 @@ class LocalState:
 
     # States of checks
 
-    def update_ttl(self, check_id: str, status: str, output: str) -> None:
+    def update_ttl(self, check_id: str, status: KnownStatus, output: str) -> None:
         """Store a report of the application. Raises `Rejected` if the check has no TTL."""
         check_id = self.check_ids.of(check_id)
         check = self.checks.get(check_id)

@@ -43,6 +43,7 @@ from registry.values.watch_types import (
     needs_nodes,
     watch_error,
 )
+from registry.words import WatchKind
 
 #: Watch types with these prefixes work only in an agent's configuration, not in this command.
 _AGENTS_OWN = ("connect_", "agent_")
@@ -193,11 +194,13 @@ def _warn_of_permissions(call: Invocation) -> None:
     warn(f"The watch needs a token with {RESOURCES[call['type']]}:read{nodes} on all its data.")
 
 
-def _data(kind: str, answer: Response) -> Any:
+def _data(kind: WatchKind, answer: Response) -> Any:
     return for_handler(kind, answer.json() if answer.status == 200 else None)
 
 
-def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> None:
+def _run_on_change(
+    call: Invocation, kind: WatchKind, path: str, parameters: dict[str, Any]
+) -> None:
     index = 0
     failures = 0
     last = None

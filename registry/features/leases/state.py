@@ -44,6 +44,7 @@ from registry.values.leases import (
     lease_check_id,
     lease_node,
 )
+from registry.words import is_one_of
 
 #: The name of a service and the id of an instance, in lower case.
 Key = tuple[str, str]
@@ -125,7 +126,7 @@ def lease_error(lease: Lease) -> str | None:
         return f"Port must be from 0 to {PORT_MAX}"
     if lease.ttl_ms not in _DURATIONS_MS or lease.remove_after_ms not in _DURATIONS_MS:
         return "TTL and RemoveAfter must be from 1s to 24h"
-    if lease.status not in (PASSING, WARNING, CRITICAL):
+    if not is_one_of(lease.status, (PASSING, WARNING, CRITICAL)):
         return "Status must be passing, warning or critical"
     if len(lease.notes.encode()) > NOTES_BYTES_MAX:
         return f"Notes can have at most {NOTES_BYTES_MAX} bytes"

@@ -63,7 +63,7 @@ from registry.values.health.traffic import locality_of
 from registry.values.leases import leased_service
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
 from registry.values.text.quote import first_few
-from registry.words import Resource, TimelineKind
+from registry.words import EventAction, Resource, TimelineKind
 
 Row = TypeVar("Row", bound=StoredDrain | StoredWeight)
 
@@ -112,7 +112,12 @@ def _too_many(what: str) -> Refused:
 
 
 def _announce(
-    tx: Transaction, kind: TimelineKind, action: str, target: Target, reason: str, detail: str = ""
+    tx: Transaction,
+    kind: TimelineKind,
+    action: EventAction,
+    target: Target,
+    reason: str,
+    detail: str = "",
 ) -> None:
     """Wake the readers of drains and weights, and add the change to the timeline."""
     tx.mark_changed(storage.INDEX, storage.TOPIC)

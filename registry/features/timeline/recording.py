@@ -22,7 +22,7 @@ from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
 from registry.values.fields.bounds import Bound
 from registry.values.session import Session
 from registry.values.steering import adjustment_of, is_drain
-from registry.words import TimelineKind
+from registry.words import EventAction, TimelineKind
 
 #: Check outputs are cut to this many characters, and keys to this many bytes. Other texts are cut
 #: to half of that.
@@ -46,7 +46,7 @@ class RecordEvent(Command[None], tag="timeline-event", frozen=True, kw_only=True
     """Add a timeline entry for an event that is not itself a command, such as an election."""
 
     kind: TimelineKind
-    action: str
+    action: EventAction
     node: str = ""
 
     authorize = servers_only

@@ -41,6 +41,7 @@ from registry.http.schemas.catalog_objects import CheckObject
 from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.text.durations import format_duration
+from registry.words import KnownStatus
 
 routes = Routes(is_namespaced=True)
 
@@ -182,7 +183,7 @@ def _read_update(body: object) -> tuple[str, str]:
     return found["status"], found["output"]
 
 
-async def _report(request: ApiRequest, status: str, output: str) -> None:
+async def _report(request: ApiRequest, status: KnownStatus, output: str) -> None:
     local = request.agent.local
     permissions = await local_permissions(request)
     try:

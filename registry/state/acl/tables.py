@@ -28,6 +28,7 @@ from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.acl import AclLink, AclRole, Policy, Token
+from registry.words import EventAction
 
 #: Touched by each change of a token, policy or role.
 PERMISSIONS_TOPIC: Final = table_topic("acl")
@@ -122,7 +123,7 @@ def note_change(
     tx: Transaction, name: str, old: object, new: object, *, is_routine: bool = False
 ) -> None:
     """Record an event that an ACL object was created (`old` is None), changed or deleted."""
-    action = "created" if old is None else "deleted" if new is None else "changed"
+    action: EventAction = "created" if old is None else "deleted" if new is None else "changed"
     tx.events.append(Event("acl", action, name, is_routine=is_routine))
 
 

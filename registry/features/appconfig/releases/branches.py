@@ -20,6 +20,7 @@ from registry.features.appconfig.store.rights import ROOT, folder_of
 from registry.state.base import Command, Event, Transaction
 from registry.state.level import state_level
 from registry.storage.store import Reader
+from registry.words import EventAction
 
 #: Recording a commit needs write on all keys with this prefix. The keys need not exist.
 RECORDER_PREFIX: Final = "_commits/"
@@ -112,7 +113,9 @@ def shortened(text: str, length_max: int) -> str:
     return text if len(text) <= length_max else f"{text[:half]}…{text[-half:]}"
 
 
-def _note(tx: Transaction, commit: Commit, action: str, reason: str, apps: tuple[str, ...]) -> None:
+def _note(
+    tx: Transaction, commit: Commit, action: EventAction, reason: str, apps: tuple[str, ...]
+) -> None:
     name = (
         f"commit {commit.id[:8]} of {commit.repository} by {commit.author or 'an unknown author'}"
     )

@@ -38,6 +38,7 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import fold
 from registry.values.fields.levels import Since
+from registry.words import EventAction
 
 #: The most instances of a rollout that the API lists, and that are stored after it ends.
 SHOWN_MAX: Final = 200
@@ -245,7 +246,7 @@ def _hashes(trials: Iterable[Trial]) -> tuple[int, ...]:
     return tuple(sorted({place_hash(node, it.id) for it in instances for node in (it.node, "")}))
 
 
-def note_rollout(tx: Transaction, rollout: Rollout, action: str, reason: str) -> None:
+def note_rollout(tx: Transaction, rollout: Rollout, action: EventAction, reason: str) -> None:
     name = f"release {rollout.number}"
     prefix = folder_of(rollout.app)
     tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))

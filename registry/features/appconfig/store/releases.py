@@ -18,6 +18,7 @@ from registry.state.base import Event, Refused, Transaction
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
+from registry.words import EventAction
 
 MESSAGE_CHARACTERS_MAX: Final = 1024
 
@@ -92,7 +93,7 @@ def touch_release(tx: Transaction, number: int) -> None:
     tx.touch(release_topic(number))
 
 
-def note_release(tx: Transaction, release: Release, action: str, reason: str) -> None:
+def note_release(tx: Transaction, release: Release, action: EventAction, reason: str) -> None:
     apps = release.applications
     prefix = folder_of(apps[0]) if len(apps) == 1 else ROOT
     name = f"release {release.number}"
