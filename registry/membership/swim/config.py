@@ -28,7 +28,9 @@ class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
     retransmit_mult: int = 4
     push_pull_interval_ms: int = 30 * SECOND_MS
     stream_timeout_ms: int = 10 * SECOND_MS
-    packet_bytes_max: int = 1400
+    #: With its checksum and the headers of UDP and IPv6, a full packet fits an MTU of 1,280 bytes.
+    #: Consul fills 1,400 bytes, but then compresses them.
+    packet_bytes_max: int = 1227
     #: Also ping by TCP if a ping by UDP is not answered.
     stream_ping: bool = True
     #: After this time another address may claim the name of a dead node; 0 is never.

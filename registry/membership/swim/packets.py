@@ -82,7 +82,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
     """Wraps and unwraps messages: encryption, checksum, compression and packing into one packet.
 
     It reads compressed messages, but compresses none: LZW in Python costs more than all other work
-    on a packet, and a compressed packet would not carry more messages.
+    on a packet.
 
     To encrypt a running pool, first give all nodes keys with both flags off. Then turn on
     `encrypts_outgoing` everywhere, and finally `verifies_incoming` (gossip.md, 2.6).

@@ -19,6 +19,7 @@ from registry.membership.interfaces import (
     SendPacket,
     SwimOutput,
 )
+from registry.membership.serf.config import SerfConfig
 from registry.membership.swim import packets, precedence
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.core import SwimCore
@@ -278,8 +279,8 @@ def test_a_checksum_is_only_sent_to_nodes_that_understand_it(
 
 
 @pytest.mark.parametrize("key", [None, KEY], ids=["plain", "encrypted"])
-def test_packets_are_filled_up_to_the_configured_size(key: bytes | None) -> None:
-    """The checksum is not counted, as in the real agents."""
+def test_a_full_packet_needs_no_fragments_in_a_tunnel(key: bytes | None) -> None:
+    """Tunnels have an MTU of 1,280 bytes or more. The headers of IPv6 and UDP take 48."""
     core, delegate = started(msgspec.structs.replace(QUIET, verifies_incoming=False), key)
     for number in range(100):
         core.receive_packet(encode(alive(f"node-{number}")), SOMEBODY, 1)
@@ -288,9 +289,17 @@ def test_packets_are_filled_up_to_the_configured_size(key: bytes | None) -> None
     for _ in range(30):
         core.receive_packet(encode(Ping(1, "me")), SOMEBODY, 1)
         (packet,) = sent(core.take_output())
-        lengths.append(len(packet.data) - 5)
-    assert max(lengths) <= 1400
-    assert max(lengths) > 1300
+        lengths.append(len(packet.data))
+    assert 1180 < max(lengths) + 48 <= 1280
+
+
+def test_the_largest_query_fits_into_a_packet() -> None:
+    core, delegate = started(msgspec.structs.replace(QUIET, verifies_incoming=False), KEY)
+    query = bytes(SerfConfig().query_bytes_max)
+    delegate.outgoing = [query]
+    core.receive_packet(encode(Ping(1, "me")), SOMEBODY, 1)
+    (packet,) = sent(core.take_output())
+    assert encode_user(query) in core.envelope.decode_packet(packet.data)
 
 
 def test_serf_messages_follow_news_about_nodes_in_a_packet() -> None:
