@@ -5,7 +5,8 @@ that stops it after `FIRST_SLICE_S`. Nearly all reads finish within that time. A
 to the background, where it reads a snapshot of the same moment.
 
 A read that yields rows keeps them, and continues with the next row (`ResumableRead`). A plain
-function cannot be suspended, so it starts again. A list that is too large to keep as objects is
+function cannot be suspended, so it starts again and loses one slice. The same happens to a read
+that yields no row near the end of its slice. A list that is too large to keep as objects is
 returned as pages, if the caller accepts them.
 """
 

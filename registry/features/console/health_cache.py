@@ -57,9 +57,9 @@ class _HealthCache(PagedCache):
                 yield found, msgspec.msgpack.encode(row)
 
     def answer(
-        self, query: _Query, permissions: Permissions, reader: LongReader, pages: list[CachedPage]
+        self, query: _Query, reader: LongReader, selected: list[CachedPage]
     ) -> tuple[int, SharedPages]:
-        return AllHealth().index(reader), SharedPages(self.kind, pages)
+        return AllHealth().index(reader), SharedPages(self.kind, selected)
 
 
 class ServiceHealthCache(_HealthCache):

@@ -56,10 +56,6 @@ class SummaryCache(PagedCache):
                 yield fold(row.name), msgspec.msgpack.encode(row)
 
     def answer(
-        self,
-        query: SumUpServices,
-        permissions: Permissions,
-        reader: LongReader,
-        pages: list[CachedPage],
+        self, query: SumUpServices, reader: LongReader, selected: list[CachedPage]
     ) -> tuple[int, SharedPages]:
-        return AllHealth().index(reader), SharedPages(SumUpServices, pages)
+        return AllHealth().index(reader), SharedPages(SumUpServices, selected)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import groupby
+from collections.abc import Iterable, Iterator
+from itertools import chain, groupby
 from typing import Any
 
 import msgspec
@@ -17,8 +17,11 @@ from registry.state.catalog.queries import ListNodes, ListServices, merged_tags,
 from registry.state.catalog.records import fold, instances_topic, node_checks_topic, node_topic
 from registry.state.pages import Pages, encode_pages
 
+#: The tags of each service, by its name.
+_Tags = dict[str, list[str]]
+
 _encode = msgspec.msgpack.Encoder().encode
-_decode_tags = msgspec.msgpack.Decoder(list[dict[str, list[str]]]).decode
+_decode_tags = msgspec.msgpack.Decoder(list[_Tags]).decode
 
 
 class _RecordsByNode(PagedCache):
@@ -32,18 +35,18 @@ class _RecordsByNode(PagedCache):
     ) -> Iterable[NamedRow]:
         return query.stored_rows(reader, name)
 
-    def answer(
+    def select(
         self,
         query: ListNodes | ChecksInState,
         permissions: Permissions,
         reader: LongReader,
         pages: list[CachedPage],
-    ) -> tuple[int, SharedPages]:
+    ) -> Iterator[list[CachedPage]]:
         reads_all = all(permissions.allows_all(each, "read") for each in query.filtered_by)
         is_for_esm = isinstance(query, ChecksInState) and query.is_for_esm(permissions, reader)
         if reads_all and not query.node_meta and not is_for_esm:
-            return query.index(reader), SharedPages(self.kind, pages)
-        shown: list[CachedPage] = []
+            yield from ([page] for page in pages)
+            return
         for page in pages:
             rows: Iterable[Any] = reader.through(Pages(self.kind, [page.piece]).rows())
             chosen = query.visible(permissions, query.select(reader, rows))
@@ -51,8 +54,12 @@ class _RecordsByNode(PagedCache):
             if is_for_esm:
                 chosen = [as_esm_reads(permissions, reader, each) for each in chosen]
                 is_whole = is_whole and not any(each.shows_credentials for each in chosen)
-            shown += [page] if is_whole else map(CachedPage, encode_pages(chosen))
-        return query.index(reader), SharedPages(self.kind, shown)
+            yield [page] if is_whole else list(map(CachedPage, encode_pages(chosen)))
+
+    def answer(
+        self, query: ListNodes | ChecksInState, reader: LongReader, selected: list[list[CachedPage]]
+    ) -> tuple[int, SharedPages]:
+        return query.index(reader), SharedPages(self.kind, list(chain.from_iterable(selected)))
 
 
 class NodeList(_RecordsByNode):
@@ -88,16 +95,24 @@ class ServiceList(PagedCache):
         services = groupby(tagged_instances(reader, name), lambda each: fold(each.name))
         return ((folded, _encode(merged_tags(instances))) for folded, instances in services)
 
-    def answer(
+    def select(
         self,
         query: ListServices,
         permissions: Permissions,
         reader: LongReader,
         pages: list[CachedPage],
-    ) -> tuple[int, dict[str, list[str]]]:
+    ) -> Iterator[_Tags]:
         reads_all = permissions.allows_all("service", "read")
-        tags: dict[str, list[str]] = {}
         for page in pages:
+            tags: _Tags = {}
             for row in reader.through(_decode_tags(page.piece)):
                 tags |= row if reads_all else query.visible(permissions, row)
+            yield tags
+
+    def answer(
+        self, query: ListServices, reader: LongReader, selected: list[_Tags]
+    ) -> tuple[int, _Tags]:
+        tags: _Tags = {}
+        for some in selected:
+            tags |= some
         return query.index(reader), {name: tags[name] for name in sorted(tags)}

@@ -90,7 +90,7 @@ class _Version(msgspec.Struct, frozen=True):
 class PagedCache(QueryCache):
     """The lists of one type of query. The least recently read list is dropped first.
 
-    A list does not depend on the token or on filters: `answer` selects from it in each read.
+    A list does not depend on the token or on filters: each read calls `select` and `answer`.
     """
 
     #: The kinds of topics that report changes to this list's rows, each given with an empty name,
@@ -115,11 +115,18 @@ class PagedCache(QueryCache):
     def rows(self, query: Any, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
         """Return the list's rows for one node or service `name`, or all rows in order if None."""
 
-    @abstractmethod
-    def answer(
+    def select(
         self, query: Any, permissions: Permissions, reader: LongReader, pages: list[CachedPage]
-    ) -> tuple[int, Any]:
-        """Like `Query.run_as`, from the pages of the query's list. It may run in a thread."""
+    ) -> Iterable[Any]:
+        """Yield one item for each page: what the answer takes from it. By default, the page.
+
+        If the first slice ends, it is called again in a thread, with the remaining pages.
+        """
+        return pages
+
+    @abstractmethod
+    def answer(self, query: Any, reader: LongReader, selected: list[Any]) -> tuple[int, Any]:
+        """Return the index and the value, from the items of `select`. It may run in a thread."""
 
     async def find(self, query: Any, permissions: Permissions) -> tuple[int, Any]:
         """Like `Query.run_as`, on the state at the moment of this call."""
@@ -139,9 +146,16 @@ class PagedCache(QueryCache):
                 return self.rows(query, reader, None)
             return _updated(known.pages, changed, lambda name: self.rows(query, reader, name))
 
+        pages: list[CachedPage] = []
+        selected: list[Any] = []
+
         def finish(reader: LongReader, found: Iterable[Any]) -> tuple[_Version, tuple[int, Any]]:
-            pages = list(_paged(found) if changed is None else found)
-            return _version(key, index, pages), self.answer(query, permissions, reader, pages)
+            """Build the answer. After `TakesLong`, a second call continues with the next page."""
+            if not pages:
+                pages.extend(_paged(found) if changed is None else found)
+            # `extend` keeps the items that it got before an exception.
+            selected.extend(self.select(query, permissions, reader, pages[len(selected) :]))
+            return _version(key, index, pages), self.answer(query, reader, selected)
 
         read = ResumableRead(machine.reader, parts)
         finished = None

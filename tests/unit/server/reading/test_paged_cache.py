@@ -8,6 +8,7 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -29,7 +30,7 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ChecksInState
 from registry.state.catalog.queries import ListNodes, ListServices
 from registry.state.pages import Pages
-from registry.values.catalog import Check
+from registry.values.catalog import Check, Service
 from support.agents.state import START_MS, Replica
 from support.inputs.random_commands import RandomCommands
 from support.runs.seeds import seed_from
@@ -185,3 +186,31 @@ async def test_a_read_in_the_background_leaves_no_outdated_list(
     assert (index, list(pages.rows())) == before
     _, pages = await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
     assert list(pages.rows()) == replica.ask(ALL_CHECKS)
+
+
+@pytest.mark.parametrize("kind", [NodeList, ServiceList])
+async def test_filtering_for_a_token_continues_in_the_background(
+    kind: type[NodeList | ServiceList], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = ["db", *(f"n{number}" for number in range(39))]
+    replica = Replica()
+    replica.apply_all(
+        [Register(node=n, address="10.0.0.1", service=Service(id=n, name=n)) for n in names]
+    )
+    query = kind.kind()
+    checked = []
+
+    class Counting(FilteringPermissions):
+        def allows(self, *permission: Any) -> bool:
+            checked.append(permission)
+            return super().allows(*permission)
+
+    # Each check of a name takes a second, so the slice ends in the middle of the list.
+    clock = SimpleNamespace(perf_counter=checked.__len__, thread_time=checked.__len__)
+    monkeypatch.setattr(long_reads, "time", clock)
+    monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 20)
+    monkeypatch.setattr(paged_cache, "PAGE_BYTES", 1)
+    index, found = await kind(replica.machine).find(query, Counting(SOME_PERMISSIONS))
+    value = list(found.rows()) if isinstance(found, Pages) else found
+    assert (index, value) == query.run_as(SOME_PERMISSIONS, replica.machine.reader)
+    assert len(checked) <= len(names) + 1  # only the interrupted page is checked again
