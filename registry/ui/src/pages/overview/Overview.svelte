@@ -9,6 +9,7 @@
   import Recent from "../timeline/Recent.svelte";
   import Counts from "./Counts.svelte";
   import Headline from "./Headline.svelte";
+  import Remedy from "./Remedy.svelte";
   import Servers from "./Servers.svelte";
   import { Now } from "./state.svelte";
   import TroubleList from "./TroubleList.svelte";
@@ -37,7 +38,7 @@
     <div class="card">
       <Notice kind="info" icon="cluster" title={t("openUpgrade")}>
         {upgrade.Text}
-        {#each upgrade.Remedy.split("`") as part, at (at)}{#if at % 2}<code>{part}</code>{:else}{part}{/if}{/each}
+        <Remedy text={upgrade.Remedy} />
       </Notice>
     </div>
   {/if}

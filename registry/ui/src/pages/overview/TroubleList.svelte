@@ -1,6 +1,7 @@
 <script lang="ts">
   import Ago from "../../parts/Ago.svelte";
   import Icon from "../../parts/Icon.svelte";
+  import Remedy from "./Remedy.svelte";
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
@@ -32,7 +33,7 @@
             {/each}
             {#if trouble.lines.length > LINES_MAX}<span class="faint">{t("more", { n: trouble.lines.length - LINES_MAX })}</span>{/if}
             {#if trouble.remedy}
-              <span class="remedy">{#each trouble.remedy.split("`") as part, at (at)}{#if at % 2}<code>{part}</code>{:else}{part}{/if}{/each}</span>
+              <span class="remedy"><Remedy text={trouble.remedy} /></span>
             {/if}
           </span>
           <Icon name="next" size={14} />
