@@ -6,7 +6,6 @@ An upgrade is open while a server's version has a higher feature level than the 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
@@ -16,7 +15,6 @@ from registry.calls.upgrades import ClusterLevelCall, UpgradePlan
 from registry.config.values import AgentConfig
 from registry.errors import FINISH_COMMAND, RegistryError, ServerTooOld
 from registry.membership.agent_tags import feature_level_of
-from registry.server.datacenters import RemoteBackend
 from registry.server.peers.members import validate_level
 from registry.server.server import Server
 from registry.state.cluster import cluster_identity
@@ -62,7 +60,7 @@ async def plan_finish(
     # would be left out silently, and so would not stop that token.
     problems = [replace(it, is_public=False) for it in checked.found if it.severity != "note"]
     is_primary = config.acl.enabled and config.primary_datacenter == config.datacenter
-    others = await _unfinished_datacenters(server, config.datacenter, newest) if is_primary else []
+    others = await _unfinished_datacenters(server, newest) if is_primary else []
     objections = [*others, *problems, *_old_agents(server, newest)]
     return UpgradePlan(present, newest, replace(checked, found=objections))
 
@@ -87,26 +85,23 @@ def _old_agents(server: Server, level: int) -> list[Finding]:
     ]
 
 
-async def _unfinished_datacenters(server: Server, own: str, level: int) -> list[Finding]:
+async def _unfinished_datacenters(server: Server, level: int) -> list[Finding]:
     """Other datacenters copy tokens and policies from the primary, and cannot store newer ones."""
 
-    async def problem_of(name: str) -> str | None:
-        try:
-            async with asyncio.timeout(_DATACENTER_S):
-                found = await RemoteBackend(name, server.datacenters.relay).ask(ClusterLevelCall())
-        except ServerTooOld:
+    def problem_of(answer: int | RegistryError) -> str | None:
+        if isinstance(answer, ServerTooOld):
             return "still runs an old version"
-        except (RegistryError, TimeoutError):
+        if isinstance(answer, RegistryError):
             return "does not answer"
-        return "has not finished its upgrade" if found < level else None
+        return "has not finished its upgrade" if answer < level else None
 
-    names = [each.name for each in await server.datacenters.known() if each.name != own]
+    answers = await server.datacenters.ask_others(ClusterLevelCall(), _DATACENTER_S)
     return [
         Finding(
             severity="warning",
             text=f"The datacenter {name} {problem}.",
             remedy="Finish the upgrade there first, and in the primary datacenter last.",
         )
-        for name, problem in zip(names, await asyncio.gather(*map(problem_of, names)), strict=True)
-        if problem
+        for name, answer in answers.items()
+        if (problem := problem_of(answer))
     ]

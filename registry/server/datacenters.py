@@ -30,6 +30,8 @@ from registry.errors import (
     NoPath,
     NotServing,
     OutcomeUnknown,
+    RegistryError,
+    TimedOut,
     Unavailable,
     Unreachable,
 )
@@ -115,6 +117,21 @@ class DatacenterClients:
         shown = [DatacenterServers(name, tuple(nodes)) for name, nodes in sorted(found.items())]
         here = pool.coordinate(self._member_name)
         return nearest_first(shown, self.own, here or Coordinate())
+
+    async def ask_others(self, call: Call[T], limit_s: float) -> dict[str, T | RegistryError]:
+        """Ask all other datacenters at once. Return the answer or the error of each, by name."""
+
+        async def answer_of(name: str) -> T | RegistryError:
+            try:
+                async with asyncio.timeout(limit_s):
+                    return await RemoteBackend(name, self.relay).ask(call)
+            except RegistryError as error:
+                return error
+            except TimeoutError:
+                return TimedOut("no answer in time")
+
+        names = [each.name for each in await self.known() if each.name != self.own]
+        return dict(zip(names, await asyncio.gather(*map(answer_of, names)), strict=True))
 
     async def relay(self, call: RelayCall) -> bytes:
         """Forward a call to a server of another datacenter and return its answer.

@@ -19,7 +19,6 @@ from registry.calls.syncs import FILE_KIND, PLUGIN_KIND, WATCH_KIND
 from registry.errors import ConfigError, RegistryError, Rejected
 from registry.hooks import SelfCheck
 from registry.membership.agent_tags import FAILING_TAG
-from registry.server.datacenters import RemoteBackend
 from registry.server.secrets.self_checks import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
@@ -67,23 +66,19 @@ def core_checks(server: Server) -> list[SelfCheck]:
 
 
 async def datacenters(server: Server, caller: Caller) -> list[Finding]:
-    async def error_of(name: str) -> str | None:
-        try:
-            async with asyncio.timeout(DATACENTER_S):
-                facts = await RemoteBackend(name, server.datacenters.relay).ask(FactsCall())
-        except (RegistryError, TimeoutError) as error:
-            return str(error) or "no answer in time"
-        return None if facts.leader_address else "it has no leader"
-
-    names = [it.name for it in await server.datacenters.known() if it.name != caller.datacenter]
+    answers = await server.datacenters.ask_others(FactsCall(), DATACENTER_S)
+    errors = {
+        name: str(answer) if isinstance(answer, RegistryError) else "it has no leader"
+        for name, answer in answers.items()
+        if isinstance(answer, RegistryError) or not answer.leader_address
+    }
     return [
         Finding(
             severity="warning",
             text=f"{caller.agent.node_name} cannot use the datacenter {name}: {error}.",
             remedy="Run `registry status` there. Both need the other's CA and RPC port.",
         )
-        for name, error in zip(names, await asyncio.gather(*map(error_of, names)), strict=True)
-        if error
+        for name, error in errors.items()
     ]
 
 

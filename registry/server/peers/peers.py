@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 from registry.calls.base import Call, validate_receiver, with_token
@@ -56,6 +57,20 @@ class Peers:
         It dials at once, even after a recent failure. If another server now has the address, the
         call is not sent.
         """
+        async with self._connected(server_id, limit_s) as connection:
+            return await _send(connection, call, token)
+
+    async def level_of(self, server_id: str, limit_s: float) -> int | None:
+        """Return the feature level in a server's handshake, or None if it cannot be reached."""
+        try:
+            async with self._connected(server_id, limit_s) as connection:
+                return connection.peer.feature_level
+        except RegistryError:
+            return None
+
+    @asynccontextmanager
+    async def _connected(self, server_id: str, limit_s: float) -> AsyncIterator[Connection]:
+        """Connect to a server. The time limit covers the caller's block too."""
         address = self.address_of(server_id)
         self._pool.revive(address)
         try:
@@ -63,19 +78,9 @@ class Peers:
                 connection = await self._pool.connect(address)
                 if connection.peer.server_id != server_id:
                     raise Unreachable(address, "another server has its address")
-                return await _send(connection, call, token)
+                yield connection
         except TimeoutError:
             raise TimedOut(f"no answer within {limit_s:g} s") from None
-
-    async def level_of(self, server_id: str, limit_s: float) -> int | None:
-        """Return the feature level in a server's handshake, or None if it cannot be reached."""
-        address = self.address_of(server_id)
-        self._pool.revive(address)
-        try:
-            async with asyncio.timeout(limit_s):
-                return (await self._pool.connect(address)).peer.feature_level
-        except (RegistryError, TimeoutError):
-            return None
 
     async def ask_at(self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address, whichever id it has."""

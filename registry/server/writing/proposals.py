@@ -114,7 +114,8 @@ class Proposer:
 
     async def check_level(self, write: Write, proceed: Proceed) -> object:
         """The write step that raises `ServerTooOld` early, before any expensive preparation."""
-        await self.admit(write.command, needed_level(write.command))
+        if (need := needed_level(write.command)).level > 1:
+            await self.admit(write.command, need)
         return await proceed(write)
 
     async def _dry_run(self, command: Command[T]) -> T | Refused:
