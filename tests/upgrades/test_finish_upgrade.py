@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,6 +13,7 @@ from unittest.mock import patch
 import pytest
 
 from registry.agent.self_checks.trial_start import run_trial
+from registry.app.validation import validate_paths
 from registry.hooks import hookimpl
 from registry.state.level import FEATURE_LEVEL
 from registry.testing.process import wait_until
@@ -19,6 +21,7 @@ from support.access.configured import client_of
 from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded, guarded_agent
 from support.upgrades.open_upgrade import upgraded_agent
 from support.upgrades.stored import DIRECTORY, level_of_state, recorded_in, server_in
+from tools.docs.manual import DOCS
 
 FORMER_LEVEL = FEATURE_LEVEL - 1
 FINISH = "operator finish-upgrade"
@@ -119,3 +122,12 @@ async def test_a_newer_snapshot_is_refused_until_the_finish() -> None:
 async def test_a_trial_start_refuses_a_version_that_cannot_read_the_data() -> None:
     trial = await run_trial("a", ["-dev"], data_level=FEATURE_LEVEL + 1)
     assert "the installed version cannot read" in trial.objection
+
+
+def test_the_step_for_compose_validates_a_container_without_files(tmp_path: Path) -> None:
+    page = (DOCS / "upgrade.md").read_text()
+    (tmp_path / "consul/config").mkdir(parents=True)
+    for text, name in re.findall(r"echo '(.*)' > ([\w.]+)\n", page):
+        (tmp_path / name).write_text(text)
+    (paths,) = re.findall("node1 validate (.*)", page)
+    assert not validate_paths([f"{tmp_path}{each}" for each in paths.split()]).errors.found
