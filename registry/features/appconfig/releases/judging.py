@@ -162,6 +162,8 @@ class Judge:
         )
         if attempt.draft.tree or attempt.draft.is_by_hand:
             return
+        if not draft.can_overlap:
+            return  # 0.9.0 would serve the files of an aborted rollout
         # No directory is stored, as with `-app`, so only a rollout can hold the files.
         if new.content != (await attempt.read(newest_files, draft.current)).content:
             former = draft.current.number

@@ -8,14 +8,13 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from registry.api_objects.rollouts import State
-from registry.errors import FINISH_COMMAND
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.releases.branches import RESUME
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.newest import newest_files
 from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.rollouts.setbacks import is_harm_lasting, last_setback
+from registry.features.appconfig.rollouts.setbacks import FAILURES, is_harm_lasting, last_setback
 from registry.features.appconfig.store.current import PAUSE_LEVEL, is_behind
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import get_revision
@@ -50,6 +49,8 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     if await _is_reverted(attempt, draft, setback):
         return None
     release = f"release {setback.number}"
+    if await attempt.read(_implies_pause, attempt, draft, setback):
+        return Obstacle(f"its files are paused, because {release} was taken back: {remedy}")
     failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
     if not await _differ(attempt, draft, files, failed.content):
         return Obstacle(f"its files have the values of {release}, which was taken back: {remedy}")
@@ -65,6 +66,16 @@ def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | Non
     setback = last_setback(draft.app, reader)
     queued = get_release(reader, attempt.dequeued)
     return None if setback and queued and setback.state_ms < queued.time_ms else setback
+
+
+def _implies_pause(attempt: Attempt, draft: AppDraft, setback: Rollout, reader: Reader) -> bool:
+    """During an upgrade the state cannot store a pause, so the history has to show it."""
+    if state_level(reader) >= PAUSE_LEVEL or _has_unfinished_files(draft):
+        return False
+    if attempt.proposal.only and not draft.can_overlap:
+        return False  # these files cannot be stored, so `resume` could never release a correction
+    was_untried = setback.open_index == setback.began_index
+    return setback.state not in FAILURES or was_untried
 
 
 async def _is_reverted(attempt: Attempt, draft: AppDraft, setback: Rollout) -> bool:
@@ -108,12 +119,7 @@ def _has_unfinished_files(draft: AppDraft) -> bool:
 def _pause(attempt: Attempt, draft: AppDraft, reader: Reader) -> None:
     if state_level(reader) >= PAUSE_LEVEL:
         draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
-        text = f"its files are paused until a revert, or `registry release resume {draft.app}`"
-    else:
-        text = (
-            f"its files cannot be paused until the upgrade is finished with {FINISH_COMMAND}. "
-            "Revert them now, or their next change brings the unwanted values back"
-        )
+    text = f"its files are paused until a revert, or `registry release resume {draft.app}`"
     attempt.plan.warnings.append(f"{draft.app}: {text}")
 
 

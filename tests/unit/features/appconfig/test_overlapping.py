@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from registry.plugin_api import ReleasedApplication
+from registry.state.level import FEATURE_LEVEL
 from support.access.guarded import Guarded, rules
 from support.inputs.release_api import (
     APPLY,
@@ -400,23 +401,40 @@ async def test_failed_files_stay_back_while_their_only_instance_is_away(team: Te
     assert stops(await team.send(files(1, staging=1))) == {"web": "withdrawn"}
 
 
-async def test_untried_files_that_fail_are_paused(agent: Guarded) -> None:
-    await agent.ok(APPLY, body=files(1))
-    await agent.register("n1", "web")
-    await agent.ok(APPLY, body=files(2) | QUICK)
-    await set_health(agent, "critical")
-    await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
-    assert stops(await agent.ok(APPLY, body=files(3))) == {"web": "withdrawn"}
-    await agent.ok(APPLY, body=files(1))
-    assert await paused_by(agent) == ""
+@pytest.mark.parametrize("level", [1, FEATURE_LEVEL])
+async def test_untried_files_that_fail_are_paused(level: int) -> None:
+    async with upgraded_agent(level) as agent:
+        await agent.ok(APPLY, body=files(1))
+        await agent.register("n1", "web")
+        await agent.ok(APPLY, body=files(2) | QUICK)
+        await set_health(agent, "critical")
+        await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
+        await set_health(agent, "passing")
+        assert stops(await agent.ok(APPLY, body=files(3))) == {"web": "withdrawn"}
+        await agent.ok(APPLY, body=files(1))
+        assert not stops(await agent.ok(APPLY, body=files(3)))
 
 
 @pytest.mark.parametrize("level", [1, 2])
-async def test_during_an_upgrade_a_rollback_says_that_it_cannot_pause(level: int) -> None:
+async def test_a_rollback_also_lasts_during_an_upgrade(level: int) -> None:
     async with upgraded_agent(level) as agent:
         team = Team(agent)
-        for value in (1, 2):
-            await team.send(files(value))
-        assert "operator finish-upgrade" in str((await team.send(rollback()))["Warnings"])
-        assert stops(await team.send(files(2))) == {"web": "withdrawn"}
-        assert states(await team.send(resume())) == {"web": "applied"}
+        for ending in (files(1), resume()):
+            for body in (files(1), files(2), rollback()):
+                await team.send(body)
+            assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
+            assert await read(agent, "web") == {"a": 1}
+            await team.send(ending)
+            assert states(await team.send(files(3))) == {"web": "applied"}
+
+
+async def test_stopped_files_make_no_release_that_the_first_version_would_serve() -> None:
+    async with upgraded_agent(1) as agent:
+        team = Team(agent)
+        for body in (files(1), files(2), rollback()):
+            await team.send(body)
+        only = {"Only": ["web"]}
+        commented = files(2)["Files"] | {"web/default.yaml": "a: 2  # again"}
+        answer = await team.send({"Files": commented} | only)
+        assert (stops(answer), answer["Changed"]) == ({"web": "withdrawn"}, False)
+        assert states(await team.send(files(3) | only)) == {"web": "applied"}
