@@ -59,6 +59,9 @@ Verb = Words[Literal[
 #: `str`, because `/v1/catalog/register` accepts any text.
 KnownStatus = Words[Literal["passing", "warning", "critical"]]
 
+#: The status with which a check starts; "" if its definition gives none.
+InitialStatus = Words[Literal["", "passing", "warning", "critical"]]
+
 #: The type of a watch. `registry.values.watch_types` has the parameters of each.
 WatchKind = Words[Literal[
     "key", "keyprefix", "services", "nodes", "service", "checks", "event", "connect_roots",

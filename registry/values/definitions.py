@@ -6,13 +6,11 @@ durations are integers of nanoseconds, as in the API's JSON.
 
 from __future__ import annotations
 
-from typing import Literal
-
 import msgspec
 
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.sizes.limits import CHECK_NAME
-from registry.words import KnownStatus, WatchKind, Words
+from registry.words import InitialStatus, WatchKind
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -26,7 +24,7 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     notes: str = ""
     service_id: str = ""
     token: str = ""
-    status: Words[KnownStatus | Literal[""]] = ""  # "": critical until the first run
+    status: InitialStatus = ""  # "": critical until the first run
     args: tuple[str, ...] = ()
     http: str = ""
     method: str = ""
