@@ -22,7 +22,7 @@ from registry.errors import OtherFormat
 from registry.state.acl.declarations import needs, servers_only
 from registry.state.base import Command, Event, Transaction
 from registry.state.invariants import Invariants
-from registry.state.tables import PlainRows, rows_under, u64_row
+from registry.state.tables import PlainRows, index_row, rows_under, u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Unsigned
@@ -33,6 +33,9 @@ FEATURE_LEVEL: Final = 3
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
+
+#: From this level on, the state also has the index at which it reached each level.
+_FIRST_INDEXED_LEVEL = 3
 
 
 def announced_level() -> int:
@@ -45,6 +48,16 @@ def state_level(reader: Reader) -> int:
     return 1 if raw is None else decode_u64(raw)
 
 
+def had_level(reader: Reader, level: int, index: int) -> bool:
+    """Return whether the state had this level, 3 or higher, when it applied the entry `index`."""
+    raw = reader.get(_reached_key(level))
+    return raw is not None and decode_u64(raw) <= index
+
+
+def _reached_key(level: int) -> bytes:
+    return _TABLE + b"reached/%d" % level
+
+
 def _level_error(level: int) -> str | None:
     if level <= FEATURE_LEVEL:
         return None
@@ -55,6 +68,8 @@ def _level_error(level: int) -> str | None:
 
 
 def _level_row(key: bytes, value: bytes) -> int:
+    if _TABLE + key != LEVEL_KEY:
+        return index_row(key, value)
     index = u64_row(key, value)
     if error := _level_error(decode_u64(value)):
         raise ValueError(error)
@@ -84,8 +99,10 @@ class RaiseLevel(Command[bool], tag="state-level", frozen=True, kw_only=True):
     def apply(self, tx: Transaction) -> bool:
         if error := _level_error(self.to):
             raise OtherFormat(f"entry {tx.index}: {error}")
-        if self.to >= state_level(tx):
+        if self.to >= (before := state_level(tx)):
             tx.put(LEVEL_KEY, encode_u64(self.to))
+        for level in range(max(before + 1, _FIRST_INDEXED_LEVEL), self.to + 1):
+            tx.put(_reached_key(level), encode_u64(tx.index))
         return True
 
 
@@ -112,5 +129,6 @@ def needed_level(command: Command) -> Need:
 
 @Invariants
 def invariants(reader: Reader) -> None:
-    for row, _ in rows_under(reader, _TABLE):
-        assert _TABLE + row == LEVEL_KEY, "the state has one level"
+    reached = map(_reached_key, range(_FIRST_INDEXED_LEVEL, state_level(reader) + 1))
+    keys = {_TABLE + row for row, _ in rows_under(reader, _TABLE)}
+    assert keys <= {LEVEL_KEY, *reached}, "the state has one level, and has reached no higher level"

@@ -20,7 +20,7 @@ from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import Release, get_release
 from registry.features.appconfig.store.revisions import Revision
-from registry.state.level import state_level
+from registry.state.level import had_level, state_level
 from registry.storage.store import Reader
 
 
@@ -69,8 +69,8 @@ def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | Non
 
 
 def _implies_pause(attempt: Attempt, draft: AppDraft, setback: Rollout, reader: Reader) -> bool:
-    """During an upgrade the state cannot store a pause, so the history has to show it."""
-    if state_level(reader) >= PAUSE_LEVEL or _has_unfinished_files(draft):
+    """A setback before the finish of the upgrade has stored no pause, so the history shows it."""
+    if had_level(reader, PAUSE_LEVEL, setback.modify_index) or _has_unfinished_files(draft):
         return False
     if attempt.proposal.only and not draft.can_overlap:
         return False  # these files cannot be stored, so `resume` could never release a correction

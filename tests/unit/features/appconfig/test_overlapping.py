@@ -428,6 +428,18 @@ async def test_a_rollback_also_lasts_during_an_upgrade(level: int) -> None:
             assert states(await team.send(files(3))) == {"web": "applied"}
 
 
+@pytest.mark.parametrize(("level", "ending"), [(1, files(1)), (2, resume())])
+async def test_a_rollback_outlasts_the_finish_of_an_upgrade(level: int, ending: Any) -> None:
+    async with upgraded_agent(level) as agent:
+        team = Team(agent)
+        for body in (files(1), files(2), rollback()):
+            await team.send(body)
+        await agent.ok("PUT operator/finish-upgrade?force")
+        assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
+        await team.send(ending)
+        assert states(await team.send(files(3))) == {"web": "applied"}
+
+
 async def test_stopped_files_make_no_release_that_the_first_version_would_serve() -> None:
     async with upgraded_agent(1) as agent:
         team = Team(agent)
