@@ -97,6 +97,7 @@ dist: $(ENVIRONMENT)  ## build the wheels of the agent, the plugins and the clie
 	$(INSTALL) pip setuptools
 	rm -rf dist && mkdir dist
 	@PYTHONPATH=tests $(BIN)/python -m tools.releases.dist dist
+	cp constraints.txt examples/deploy/systemd/registry.service dist
 
 docs: $(VENV)/.docs  ## build the manual as a site, in build/docs/site
 	@echo "Building the manual..."
