@@ -190,6 +190,7 @@ def examine_sources(
             errors.add(located(sources, InvalidKey("secrets.key_service", text)))
     if plugins:
         warnings += plugins.selection_warnings(config.plugins.disable)
+        warnings += (f"{each}: install the same version" for each in plugins.version_warnings())
         warnings += discovery_warnings(
             config, plugins, lambda error: errors.add(located(sources, error))
         )

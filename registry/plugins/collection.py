@@ -15,7 +15,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 import msgspec
 import pluggy
 
-from registry import hooks
+from registry import __version__, hooks
 from registry.acl.permissions import Permissions
 from registry.acl.rules import NAMED, AclRule
 from registry.errors import ConfigError, PluginError, RegistryError, closest_name, did_you_mean
@@ -88,6 +88,7 @@ class Plugins:
         self._settings: dict[str, msgspec.Struct] | None = None
         #: `plugins.settings` as written, for `get_settings` while the configuration is being read.
         self._previewed: Mapping[str, Any] = {}
+        self._ours: set[str] = set()
 
     @classmethod
     def load(
@@ -113,6 +114,7 @@ class Plugins:
             else:
                 plugins._note_disabled(name, BUILTIN, "")
         found = [*installed(), *in_directories(plugin_dirs)]
+        plugins._ours = {each.name for each in found if each.is_ours}
         names = [*(builtins.keys() - {BUILTIN}), *(each.name for each in found)]
         for key in ("enable", "require", "order"):
             for name in getattr(wanted, key):
@@ -189,6 +191,17 @@ class Plugins:
             elif name not in known:
                 hint = did_you_mean(closest_name(name, known)) or f"; available: {', '.join(known)}"
                 yield f"plugins.disable: there is no feature or plugin {name!r}{hint}"
+
+    def version_warnings(self) -> list[str]:
+        """Return a sentence for each enabled plugin of ours whose version is not the agent's.
+
+        Such a plugin stays loaded, because it may be the engine without which no server starts.
+        """
+        return [
+            f"the plugin {name} has version {record.version}, but the agent has {__version__}"
+            for name, record in self._records.items()
+            if name in self._ours and record.version != __version__
+        ]
 
     def load_errors(self) -> dict[str, ConfigError]:
         """Return an error for each enabled plugin that could not be loaded, by its name.

@@ -25,6 +25,27 @@ INSTALLED = "entry point"
 #: Unlike `plugins.disable`, it also applies to the command line.
 IGNORE_VARIABLE = "REGISTRY_IGNORE_PLUGINS"
 
+#: The distributions that are released and tested together with the agent.
+OUR_PACKAGES = frozenset(
+    {
+        "registry-backup",
+        "registry-cloud-join",
+        "registry-consul-move",
+        "registry-docker",
+        "registry-etcd",
+        "registry-eureka",
+        "registry-git",
+        "registry-kubernetes",
+        "registry-notify",
+        "registry-postgres",
+        "registry-prometheus-judge",
+        "registry-spring-config",
+        "registry-sqlite",
+        "registry-vault",
+        "registry-yaml",
+    }
+)
+
 
 class FoundPlugin(msgspec.Struct, frozen=True):
     """A plugin that was found but not loaded yet."""
@@ -33,6 +54,7 @@ class FoundPlugin(msgspec.Struct, frozen=True):
     source: str
     version: str
     load: Callable[[], object]
+    is_ours: bool = False  # whether its distribution is in `OUR_PACKAGES`
 
 
 def installed() -> list[FoundPlugin]:
@@ -44,6 +66,7 @@ def installed() -> list[FoundPlugin]:
             source=INSTALLED,
             version=point.dist.version if point.dist else "",
             load=point.load,
+            is_ours=point.dist is not None and point.dist.name in OUR_PACKAGES,
         )
         for point in sorted(entry_points(group=GROUP), key=lambda point: point.name)
         if point.name not in ignored

@@ -12,6 +12,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from registry import __version__
+from registry.plugins.discovery import OUR_PACKAGES
 from tools.releases.requirements import installed, lowest, of_extras, of_image, pinned
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -124,3 +125,8 @@ def test_our_packages_have_one_version(project: Path) -> None:
     for module in project.parent.glob("registry*/__init__.py"):
         stated |= set(re.findall(r'(?m)^__version__ = "(.*)"', module.read_text()))
     assert stated == {__version__}
+
+
+def test_the_agent_knows_the_plugins_that_are_released_with_it() -> None:
+    folders = {each.parent.name for each in REPOSITORY.glob("plugins/*/pyproject.toml")}
+    assert folders - {"registry-agent-client"} == OUR_PACKAGES

@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
+from registry import __version__
 from registry.agent.self_checks.trial_start import run_trial
 from registry.app.validation import validate_paths
 from registry.hooks import hookimpl
@@ -131,3 +132,35 @@ def test_the_step_for_compose_validates_a_container_without_files(tmp_path: Path
         (tmp_path / name).write_text(text)
     (paths,) = re.findall("node1 validate (.*)", page)
     assert not validate_paths([f"{tmp_path}{each}" for each in paths.split()]).errors.found
+
+
+@pytest.mark.parametrize(
+    ("package", "version", "is_named"),
+    [
+        ("registry-backup", "0.9.0", True),
+        ("registry-backup", __version__, False),
+        ("registry-of-a-team", "0.9.0", False),
+    ],
+)
+async def test_a_plugin_of_ours_that_was_left_out_is_named(
+    tmp_path: Path, capsys: Capture, package: str, version: str, is_named: bool
+) -> None:
+    plugin = SimpleNamespace(registry_stop=hookimpl(lambda: None))
+    dist = SimpleNamespace(name=package, version=version)
+    point = SimpleNamespace(name="mine", module="mine", dist=dist, load=lambda: plugin)
+    (tmp_path / "agent.json").write_text('{"data_dir": "data"}')
+    text = f"plugin mine has version {version}"
+    with patch("registry.plugins.discovery.entry_points", lambda group: [point]):
+        assert (text in str(validate_paths([str(tmp_path)]))) == is_named
+        async with upgraded_agent(FORMER_LEVEL) as agent:
+            for command in ("status", FINISH):
+                assert bool(await agent.run_command(ROOT, command)) == is_named
+                assert (text in "".join(capsys.readouterr())) == is_named
+
+
+async def test_a_wait_for_a_commit_names_the_finish_at_once(capsys: Capture) -> None:
+    async with upgraded_agent(1) as agent:
+        assert await agent.run_command(ROOT, "release wait", "-commit=abcdef1", "-timeout=1s") == 1
+        assert FINISH in capsys.readouterr().err
+        await agent.ok("PUT operator/finish-upgrade")
+        assert await agent.ok("GET release/commits?commit=abcdef1") == []

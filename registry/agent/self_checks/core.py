@@ -52,6 +52,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
         agent_check(name="freeze", run=partial(frozen, server)),
         agent_check(name="keys", run=partial(several_keys, server)),
         agent_check(name=LOG_ENGINE, run=log_engine),
+        agent_check(name="plugin-versions", run=plugin_versions),
         agent_check(name=RESTART, run=restart),
         agent_check(
             name="secrets", run=lambda it: undecryptable(server.key_trials, it.agent.node_name)
@@ -129,6 +130,17 @@ async def several_keys(server: Server, caller: Caller) -> list[Finding]:
         "valid until you repeat that command.",
     )
     return [finding] if several else []
+
+
+async def plugin_versions(caller: Caller) -> list[Finding]:
+    return [
+        Finding(
+            severity="warning",
+            text=f"On {caller.agent.node_name}, {each}.",
+            remedy="Install the plugin in the agent's version, and restart the agent.",
+        )
+        for each in caller.agent.plugins.version_warnings()
+    ]
 
 
 async def restart(caller: Caller) -> list[Finding]:

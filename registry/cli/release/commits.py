@@ -32,7 +32,6 @@ from registry.cli.release.outcomes import (
 from registry.cli.release.plans import GROUPS_MAX, names_text, resume_text, warn
 from registry.cli.responses import decode
 from registry.client import ApiError
-from registry.errors import FINISH_COMMAND
 from registry.values.text.durations import SECOND
 
 #: The exit status if the commit has no result when the time is up.
@@ -73,8 +72,7 @@ def wait_for_commit(call: Invocation) -> int:
     if not results:
         print(
             f"The servers have not fetched commit {call['commit'][:8]}, or the token may not read "
-            "it. Check that it is on the followed branch, and see `registry release status`. "
-            f"After an upgrade from 0.9.0, no commit is recorded until you run {FINISH_COMMAND}.",
+            "it. Check that it is on the followed branch, and see `registry release status`.",
             file=sys.stderr,
         )
     elif NO_RESULT in statuses:

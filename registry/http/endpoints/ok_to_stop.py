@@ -93,7 +93,9 @@ def _verdict(
             return judge(report, server, findings)
     if member is None:
         return None
-    return Verdict(True, (f"{member.name} has no vote, so writes do not depend on it.",))
+    no_vote = f"{member.name} has no vote, so writes do not depend on it."
+    untried = "Whether it would start again was not tested: run `registry validate` on its host."
+    return Verdict(True, (no_vote, untried))
 
 
 def _with_findings(

@@ -760,6 +760,9 @@ class FakePlugins:
     def validated_settings(self, given: Any) -> dict[str, msgspec.Struct]:
         return {}
 
+    def version_warnings(self) -> list[str]:
+        return []
+
     def selection_warnings(self, selection: Any) -> list[Any]:
         return []
 

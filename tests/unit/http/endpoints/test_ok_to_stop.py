@@ -64,7 +64,8 @@ async def test_only_one_of_three_servers_may_stop(tmp_path: Path) -> None:
         async with asyncio.timeout(60):
             while (await ask(client, "B"))[0] != 200:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
-        assert (await ask(client, "d"))[0] == 200
+        status, text = await ask(client, "d")
+        assert (status, "start again was not tested" in text) == (200, True)
         assert (await ask(client, "e"))[0] == 404
         c.node.stop("terminated")
         await until(c.node._left.is_set)
