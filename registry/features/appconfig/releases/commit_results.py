@@ -15,7 +15,6 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.api_objects.commits import CommitObject, CommitStandingObject, CommitState
 from registry.api_objects.rollouts import State
-from registry.errors import UpgradeOpen
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.files.tree import ANY
 from registry.features.appconfig.releases.branches import BY_HAND, is_by_plugin
@@ -38,7 +37,6 @@ from registry.features.appconfig.store.rights import (
 )
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
-from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import Since
 
@@ -66,8 +64,6 @@ class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_o
         # Anybody who releases by hand can name any commit, so a branch is asked first.
         if self.commit and not any(_may_see(permissions, reader, it.repository) for it in heads):
             shown += (_result(permissions, reader, it.id, it) for it in self._by_hand(reader))
-        if self.commit and not shown and state_level(reader) < self.level:
-            raise UpgradeOpen(self.level, "waiting for a commit")
         yield from filter(None, shown)
         return 0
 
