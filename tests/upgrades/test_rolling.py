@@ -243,7 +243,7 @@ async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
         await Upgrade(cluster).run(old, next_version(tmp_path / "new"), ROUNDS)
 
 
-@pytest.mark.skipif(not IS_LONG, reason="only in `make campaign NAME=upgrade`")
+@pytest.mark.campaign
 @pytest.mark.parametrize("setup", ["raft", "postgres", "two datacenters"])
 @pytest.mark.parametrize("name", FORMER_VERSIONS)
 def test_from_a_former_version_and_back(tmp_path: Path, name: str, setup: str) -> None:

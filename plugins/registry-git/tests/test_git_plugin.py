@@ -221,7 +221,7 @@ async def test_during_an_upgrade_a_commit_is_fetched_once_and_a_bad_one_is_a_fin
         await released(agent, commit)
         await problem(agent, "")
         assert await agent.run_command(ROOT, "release status", "web") == 0
-        assert await waited(agent, commit, "-timeout=0") == 6
+        assert await waited(agent, commit, "-timeout=0") == 1  # refused until the finish
 
 
 async def test_one_command_frees_a_commit_that_waits_after_a_rollback(

@@ -36,7 +36,6 @@ CONSTANTS: dict[str, dict[str, object]] = {
     "agent.acl.resolver": {"KEPT_MAX": 32},
     # A client that changes its server takes its views along, which would look like growth there.
     "agent.client_backend": {"REBALANCE_S": (86_400.0, 86_400.0)},
-    "agent.facade": {"_BOUND_MAX": 32},
     "agent.process.collector": {"FULL_INTERVAL_S": 60.0},
     "agent.telemetry.metrics": {"RECENT_VALUES": 16},
     "agent.views.remote": {"_TERMS_MAX": 32},
