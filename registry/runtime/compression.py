@@ -23,5 +23,6 @@ else:
 
     BYTES_PER_MS = 128 * 1024
 
-#: At this level, ISA-L makes JSON about as small as zlib does at level 3.
+#: At this level, ISA-L makes keys and values about as small as zlib does at level 3. Lists of
+#: instances, which are very repetitive, come out up to 40 % larger.
 LEVEL: Final = 2

@@ -37,6 +37,7 @@ _MAIN_JOBS = {
     "dns_a_30": "Find a service by DNS",
     "leader_register": "Register instances (the leader's work)",
     "check_http_1000": "Run an HTTP health check",
+    "get_tree_100": "Fetch a configuration of 100 keys",
     "get_tree_1000": "Fetch a configuration of 1,000 keys",
     "get_256kb": "Fetch a file of 256 kB",
     "watch_keys": "Change a key, and tell its watcher",
