@@ -6,7 +6,7 @@ The functions run in the sandbox, and only there import parsers.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -303,8 +303,23 @@ def differs(case: Case) -> bool:
         files = merger.files_alone(revision, profiles)
         return files.identity, {each.target: each.value for each in plain}
 
+    return any(seen(case.old, each) != seen(case.new, each) for each in _used_profiles(case))
+
+
+def repeats(earlier: Case, later: Case) -> bool:
+    """Whether the later files still have a value that the earlier files changed, or removed."""
+    first, second = _Merger(earlier), _Merger(later)
+    for profiles in _used_profiles(earlier):
+        old, changed = (first.result(it, profiles).values() for it in (earlier.old, earlier.new))
+        new = second.result(later.new, profiles).values()
+        if any(old.get(name) != changed.get(name) == new.get(name) for name in old | changed):
+            return True
+    return False
+
+
+def _used_profiles(case: Case) -> Iterable[Profiles]:
     possible = {(), *_configurations(case.old), *_configurations(case.new), *_combinations(case)}
-    return any(seen(case.old, each) != seen(case.new, each) for each in case.reported or possible)
+    return case.reported or possible
 
 
 def without_contained(case: Case) -> Revision:

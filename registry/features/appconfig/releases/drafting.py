@@ -109,16 +109,19 @@ class Attempt:
         """Whether two revisions differ for the profiles that the application's instances use."""
         if old == new or old.content.errors or new.content.errors:
             return old != new
+        case = await self.read(self.case_in_use, draft, old, new)
+        return await in_sandbox(self.team, comparing.differs, case)
 
-        def case(reader: Reader) -> comparing.Case:
-            used = profiles_in_use(draft.app, member_services(reader, draft.current), reader)
-            if used:  # bad files may have made the only instance of a profile deregister
-                tried = (it.instance for it in trials_in(last_setback(draft.app, reader), reader))
-                used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
-            reported = used if len(used) <= comparing.REPORTED_MAX else []
-            return replace(self.draft.case(draft.app, old, new, reader), reported=reported)
-
-        return await in_sandbox(self.team, comparing.differs, await self.read(case))
+    def case_in_use(
+        self, draft: AppDraft, old: Revision, new: Revision, reader: Reader
+    ) -> comparing.Case:
+        """Return the two revisions with the profiles that the application's instances use."""
+        used = profiles_in_use(draft.app, member_services(reader, draft.current), reader)
+        if used:  # bad files may have made the only instance of a profile deregister
+            tried = (it.instance for it in trials_in(last_setback(draft.app, reader), reader))
+            used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
+        reported = used if len(used) <= comparing.REPORTED_MAX else []
+        return replace(self.draft.case(draft.app, old, new, reader), reported=reported)
 
     def validate_rollback_right(self, app: str) -> None:
         """Raise unless the token may roll this application back, and name it in the plan."""

@@ -9,17 +9,20 @@ from typing import NamedTuple
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.content import Content
+from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.branches import RESUME
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.newest import newest_files
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.setbacks import FAILURES, is_harm_lasting, last_setback
+from registry.features.appconfig.rollouts.storage import rollouts_of
 from registry.features.appconfig.store.current import PAUSE_LEVEL, is_behind
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import Release, get_release
 from registry.features.appconfig.store.revisions import Revision
+from registry.runtime.sandbox import in_sandbox
 from registry.state.level import had_level, state_level
 from registry.storage.store import Reader
 
@@ -36,7 +39,8 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     """Return what these files have to wait for. A revert or a `resume` waits for nothing."""
     paused_by = draft.current.paused_by
     setback = await attempt.read(_setback, attempt, draft)
-    if attempt.proposal.resumed or not (paused_by or setback):
+    unpaused = await attempt.read(_unpaused_setbacks, attempt, draft)
+    if attempt.proposal.resumed or not (paused_by or setback or unpaused):
         return None
     if not await _differ(attempt, draft, files, draft.old.content):
         return None
@@ -45,12 +49,13 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
         remedy = f"commit them to the followed branch, and then run {RESUME}"
     if paused_by:
         return Obstacle(f"its files are paused by {paused_by}: {remedy}", is_pause=True)
-    assert setback is not None
-    if await _is_reverted(attempt, draft, setback):
+    for each in unpaused:
+        if await _repeats(attempt, draft, each, files):
+            text = f"its files repeat changes of release {each.number}, which was taken back"
+            return Obstacle(f"{text}: {remedy}")
+    if setback is None or await _is_reverted(attempt, draft, setback):
         return None
     release = f"release {setback.number}"
-    if await attempt.read(_implies_pause, attempt, draft, setback):
-        return Obstacle(f"its files are paused, because {release} was taken back: {remedy}")
     failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
     if not await _differ(attempt, draft, files, failed.content):
         return Obstacle(f"its files have the values of {release}, which was taken back: {remedy}")
@@ -62,20 +67,41 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
 
 
 def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | None:
-    """A queued release has been judged by earlier setbacks already, and may have been resumed."""
     setback = last_setback(draft.app, reader)
+    return None if setback and _was_judged_by(attempt, setback, reader) else setback
+
+
+def _was_judged_by(attempt: Attempt, setback: Rollout, reader: Reader) -> bool:
+    """A queued release has been judged by earlier setbacks already, and may have been resumed."""
     queued = get_release(reader, attempt.dequeued)
-    return None if setback and queued and setback.state_ms < queued.time_ms else setback
+    return queued is not None and setback.state_ms < queued.time_ms
 
 
-def _implies_pause(attempt: Attempt, draft: AppDraft, setback: Rollout, reader: Reader) -> bool:
-    """A setback before the finish of the upgrade has stored no pause, so the history shows it."""
-    if had_level(reader, PAUSE_LEVEL, setback.modify_index) or _has_unfinished_files(draft):
+def _unpaused_setbacks(attempt: Attempt, draft: AppDraft, reader: Reader) -> list[Rollout]:
+    """Return the setbacks that would have paused the files, had the upgrade been finished."""
+
+    def would_pause(setback: Rollout) -> bool:
+        was_untried = setback.open_index == setback.began_index
+        return setback.is_withdrawn and (setback.state not in FAILURES or was_untried)
+
+    return [
+        each
+        for each in filter(would_pause, rollouts_of(reader, draft.app))
+        if each.files_number > draft.current.files_number
+        and not had_level(reader, PAUSE_LEVEL, each.modify_index)
+        and not _was_judged_by(attempt, each, reader)
+    ]
+
+
+async def _repeats(attempt: Attempt, draft: AppDraft, setback: Rollout, files: Content) -> bool:
+    """Whether the files still have a change that went back. A purge forgets the changes."""
+    if not setback.revision or await _is_reverted(attempt, draft, setback):
         return False
-    if attempt.proposal.only and not draft.can_overlap:
-        return False  # these files cannot be stored, so `resume` could never release a correction
-    was_untried = setback.open_index == setback.began_index
-    return setback.state not in FAILURES or was_untried
+    failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
+    served = Revision(draft.old.content)
+    earlier = await attempt.read(attempt.case_in_use, draft, served, Revision(failed.content))
+    later = await attempt.read(attempt.draft.case, draft.app, served, Revision(files))
+    return await in_sandbox(attempt.team, comparing.repeats, earlier, later)
 
 
 async def _is_reverted(attempt: Attempt, draft: AppDraft, setback: Rollout) -> bool:
@@ -117,9 +143,11 @@ def _has_unfinished_files(draft: AppDraft) -> bool:
 
 
 def _pause(attempt: Attempt, draft: AppDraft, reader: Reader) -> None:
+    command = f"`registry release resume {draft.app}`"
+    text = f"files that repeat a rolled-back change are stopped: revert it, or run {command}"
     if state_level(reader) >= PAUSE_LEVEL:
         draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
-    text = f"its files are paused until a revert, or `registry release resume {draft.app}`"
+        text = f"its files are paused until a revert, or {command}"
     attempt.plan.warnings.append(f"{draft.app}: {text}")
 
 

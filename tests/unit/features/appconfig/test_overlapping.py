@@ -401,8 +401,8 @@ async def test_failed_files_stay_back_while_their_only_instance_is_away(team: Te
     assert stops(await team.send(files(1, staging=1))) == {"web": "withdrawn"}
 
 
-@pytest.mark.parametrize("level", [1, FEATURE_LEVEL])
-async def test_untried_files_that_fail_are_paused(level: int) -> None:
+@pytest.mark.parametrize(("level", "later"), [(1, unrelated(2)), (FEATURE_LEVEL, files(3))])
+async def test_untried_files_that_fail_are_paused(level: int, later: Any) -> None:
     async with upgraded_agent(level) as agent:
         await agent.ok(APPLY, body=files(1))
         await agent.register("n1", "web")
@@ -410,22 +410,23 @@ async def test_untried_files_that_fail_are_paused(level: int) -> None:
         await set_health(agent, "critical")
         await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
         await set_health(agent, "passing")
-        assert stops(await agent.ok(APPLY, body=files(3))) == {"web": "withdrawn"}
+        assert stops(await agent.ok(APPLY, body=later)) == {"web": "withdrawn"}
         await agent.ok(APPLY, body=files(1))
-        assert not stops(await agent.ok(APPLY, body=files(3)))
+        assert not stops(await agent.ok(APPLY, body=later))
 
 
 @pytest.mark.parametrize("level", [1, 2])
-async def test_a_rollback_also_lasts_during_an_upgrade(level: int) -> None:
+@pytest.mark.parametrize("scope", [{}, {"Only": ["web"]}], ids=["all", "-app"])
+async def test_a_rollback_also_lasts_during_an_upgrade(level: int, scope: dict[str, Any]) -> None:
     async with upgraded_agent(level) as agent:
         team = Team(agent)
-        for ending in (files(1), resume()):
-            for body in (files(1), files(2), rollback()):
+        for ending, value in ((files(1) | scope, 1), (files(3) | scope, 3), (resume(), 2)):
+            for body in (files(1) | scope, files(2) | scope, rollback()):
                 await team.send(body)
-            assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
+            assert stops(await team.send(unrelated(2) | scope)) == {"web": "withdrawn"}
             assert await read(agent, "web") == {"a": 1}
-            await team.send(ending)
-            assert states(await team.send(files(3))) == {"web": "applied"}
+            assert not stops(await team.send(ending))
+            assert states(await team.send(unrelated(value, 2) | scope)) == {"web": "applied"}
 
 
 @pytest.mark.parametrize(("level", "ending"), [(1, files(1)), (2, resume())])
@@ -437,7 +438,17 @@ async def test_a_rollback_outlasts_the_finish_of_an_upgrade(level: int, ending: 
         await agent.ok("PUT operator/finish-upgrade?force")
         assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
         await team.send(ending)
-        assert states(await team.send(files(3))) == {"web": "applied"}
+        assert states(await team.send(unrelated(2, 2))) == {"web": "applied"}
+
+
+async def test_during_an_upgrade_each_value_of_each_rollback_is_stopped() -> None:
+    async with upgraded_agent(1) as agent:
+        team = Team(agent)
+        for body in (files(1), files(2, staging=1), rollback(), files(3), rollback()):
+            assert not stops(await team.send(body))
+        for body in (unrelated(2), unrelated(3), files(4, staging=1)):
+            assert stops(await team.send(body)) == {"web": "withdrawn"}
+        assert states(await team.send(files(4))) == {"web": "applied"}
 
 
 async def test_stopped_files_make_no_release_that_the_first_version_would_serve() -> None:
