@@ -200,6 +200,7 @@ def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Pat
             # Not `is_file`: since Python 3.14, it returns False if the permission is missing.
             is_file = stat.S_ISREG(path.stat().st_mode)
         except FileNotFoundError:
+            directory.stat()  # raises if the whole directory has moved, which deletes no file
             is_file = path.is_symlink()
         except OSError:
             is_file = True

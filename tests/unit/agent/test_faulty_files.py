@@ -258,6 +258,25 @@ async def test_a_check_of_a_service_in_another_file(host: Host) -> None:
         assert await ports(agent) == {"api": 1}
 
 
+async def test_a_directory_that_moves_during_a_reload_deletes_nothing(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    iterdir = Path.iterdir
+
+    def list_and_move(directory: Path) -> list[Path]:
+        found = list(iterdir(directory))
+        if directory == host.files:
+            directory.rename(directory.with_name("away"))
+        return found
+
+    host.write("api", {"service": {"name": "api", "port": 1}})
+    async with host.agent() as agent:
+        monkeypatch.setattr(Path, "iterdir", list_and_move)
+        await agent.send(RELOAD)
+        assert not host.files.exists()
+        assert await ports(agent) == {"api": 1}
+
+
 @pytest.mark.slow
 async def test_the_watch_of_a_faulty_file_goes_on(host: Host, tmp_path: Path) -> None:
     seen = tmp_path / "seen"
