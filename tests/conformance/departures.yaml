@@ -178,6 +178,20 @@
       5:
         expect: {status: 200, json: [{ServiceTags: [t3], <more>: true}]}
 
+- what: An HTTP check that gets a 500 has that response as its output
+  why: The recording was made before the check's first run, so a replay raced with that run
+  cases:
+    ac-http-500:
+      2:
+        until: {text: 500 Internal}
+        expect:
+          status: 200
+          json:
+            ${p}:
+              Status: critical
+              Output: 'HTTP GET http://${target}/status/500: 500 Internal Server Error Output: status 500'
+              <more>: true
+
 - what: Thresholds of a check also apply to its first result
   why: Otherwise each restart skips them
   cases:
