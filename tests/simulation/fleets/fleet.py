@@ -196,8 +196,6 @@ class Fleet:
             self._note(f"withdrawals by {verb}")
             self.oracle.withdrawn_s = self.site.now_s
             await self.site.steer("promote", number)  # by a colleague who has not heard of it
-        elif verb == "revert":
-            self.oracle.has_late_revert = True
 
     async def _await_end(self) -> None:
         site = self.site

@@ -149,6 +149,8 @@ class AgentSite(Site):
             return (await self._put(agent, "release/apply", Rollback=rollback)).status == 200
         # After the promotion, a revert is a rollout like any other.
         reply = await self._apply(self._tags[former], ("all",))
+        if reply.status == 200 and reply.json()["Number"]:
+            self.reverted_s = self.now_s
         return reply.status == 200 and any(
             it["Action"] == "ends" for it in reply.json()["Applications"]
         )

@@ -42,7 +42,6 @@ class Oracle:
     event: str = ""  # of an ordinary week
     number: int = 0  # as the operator was told
     withdrawn_s: float = math.inf
-    has_late_revert: bool = False  # a revert after the rollout's end is a release of its own
     amended_s: float = 0  # when the last further release with the tag was made
     _got_s: dict[Program, float] = field(default_factory=dict)
     _harmed_s: dict[Program, float] = field(default_factory=dict)
@@ -207,7 +206,7 @@ class Oracle:
             note("good releases lost while a program flaps")
         elif any(each.is_removed for each in self._members):
             note("good releases lost to the autoscaler")
-        elif self.has_late_revert:
+        elif self.site.reverted_s > self._began_s:
             note("good releases reverted after their end")
         elif self.number:
             self._fail("good release lost", "no program has flapped or left")

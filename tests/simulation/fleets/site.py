@@ -35,6 +35,8 @@ class Site(ABC):
         self.calm_s = 0.0
         #: Until then, an answer may come from an earlier state.
         self.stale_s = 0.0
+        #: When a revert of the files last became a release of its own.
+        self.reverted_s = 0.0
 
     @property
     def now_s(self) -> float:
