@@ -50,6 +50,8 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     if paused_by:
         return Obstacle(f"its files are paused by {paused_by}: {remedy}", is_pause=True)
     for each in unpaused:
+        if draft.pending and await _repeats(attempt, draft, each, draft.pending_revision.content):
+            continue  # somebody has resumed these changes
         if await _repeats(attempt, draft, each, files):
             text = f"its files repeat changes of release {each.number}, which was taken back"
             return Obstacle(f"{text}: {remedy}")

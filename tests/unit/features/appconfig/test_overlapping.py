@@ -441,6 +441,19 @@ async def test_a_rollback_outlasts_the_finish_of_an_upgrade(level: int, ending: 
         assert states(await team.send(unrelated(2, 2))) == {"web": "applied"}
 
 
+@pytest.mark.parametrize(("running", "is_stopped"), [(resume(), False), (files(3), True)])
+async def test_during_an_upgrade_only_resumed_values_may_join_a_rollout(
+    running: Any, is_stopped: bool
+) -> None:
+    async with upgraded_agent(2) as agent:
+        team = Team(agent)
+        for body in (files(1), files(2), rollback()):
+            await team.send(body)
+        await follow(agent, "web")
+        await team.begin(running)
+        assert bool(stops(await team.send(unrelated(2)))) == is_stopped
+
+
 async def test_during_an_upgrade_each_value_of_each_rollback_is_stopped() -> None:
     async with upgraded_agent(1) as agent:
         team = Team(agent)
