@@ -186,11 +186,22 @@
         until: {text: 500 Internal}
         expect:
           status: 200
+          headers: {Content-Type: application/json}
           json:
             ${p}:
+              Node: ${node}
+              CheckID: ${p}
+              Name: ${p}
               Status: critical
+              Notes: ''
               Output: 'HTTP GET http://${target}/status/500: 500 Internal Server Error Output: status 500'
-              <more>: true
+              ServiceID: ''
+              ServiceName: ''
+              ServiceTags: []
+              Type: http
+              Definition: {}
+              CreateIndex: 0
+              ModifyIndex: 0
 
 - what: Thresholds of a check also apply to its first result
   why: Otherwise each restart skips them

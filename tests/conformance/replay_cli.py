@@ -247,6 +247,7 @@ class CliRun:
         if "stop" in step or "finish" in step:
             process = self.background[step.get("stop") or step["finish"]]
             if "stop" in step:
+                wait_for_lines(Path(process.files[1]), len(step["expect"].get("stdout", ())))
                 process.send_signal(getattr(signal, step.get("signal", "SIGINT")))
             return self.judge(step, self.result(step, process))
         if "running" in step:
@@ -273,6 +274,16 @@ class CliRun:
         if not problems:
             self.save(step, result)
         return problems
+
+
+def wait_for_lines(output, count):
+    """Let a command catch up before it is stopped: on a busy machine, a recorded sleep is short.
+
+    If the lines do not come, the comparison of the output reports that.
+    """
+    limit = time.monotonic() + 15
+    while len(output.read_bytes().splitlines()) < count and time.monotonic() < limit:
+        time.sleep(0.05)
 
 
 def on_own_server(args, runner, extra, area, case):
