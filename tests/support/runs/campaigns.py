@@ -178,7 +178,7 @@ CAMPAIGNS = {
         "20 simulated clusters get four times their capacity, beside a bystander", _overload
     ),
     "rollouts": Campaign(
-        "2,200 simulated fleets get good, fatal and withdrawn releases while servers fail",
+        "2,500 simulated fleets get good, fatal and withdrawn releases while servers fail",
         _rollouts,
     ),
     "discovery": Campaign(
