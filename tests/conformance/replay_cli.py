@@ -247,11 +247,13 @@ class CliRun:
         if "stop" in step or "finish" in step:
             process = self.background[step.get("stop") or step["finish"]]
             if "stop" in step:
-                wait_for_lines(Path(process.files[1]), len(step["expect"].get("stdout", ())))
+                wait_for_lines(process, self.recorded_lines(step["stop"]))
                 process.send_signal(getattr(signal, step.get("signal", "SIGINT")))
             return self.judge(step, self.result(step, process))
         if "running" in step:
-            code = self.background[step["running"]].wait(0)
+            process = self.background[step["running"]]
+            wait_for_lines(process, min(1, self.recorded_lines(step["running"])))
+            code = process.wait(0)
             return [] if code is None else ["the command ended before it should have"]
         if "eventually" in step:
             limit = time.monotonic() + step["eventually"]
@@ -266,6 +268,11 @@ class CliRun:
                 time.sleep(0.3)
         return self.judge(step, self.result(step))
 
+    def recorded_lines(self, name):
+        """Count the lines that a background command must have printed when the case stops it."""
+        stops = (step for step in self.case["steps"] if step.get("stop") == name)
+        return sum(len(step["expect"].get("stdout", ())) for step in stops)
+
     def judge(self, step, result):
         took = step.get("took") or {}
         if "min" in took and result.took < took["min"]:
@@ -276,12 +283,12 @@ class CliRun:
         return problems
 
 
-def wait_for_lines(output, count):
-    """Let a command catch up before it is stopped: on a busy machine, a recorded sleep is short.
+def wait_for_lines(process, count):
+    """Let a background command catch up: on a busy machine, a recorded sleep is too short.
 
     If the lines do not come, the comparison of the output reports that.
     """
-    limit = time.monotonic() + 15
+    output, limit = Path(process.files[1]), time.monotonic() + 15
     while len(output.read_bytes().splitlines()) < count and time.monotonic() < limit:
         time.sleep(0.05)
 

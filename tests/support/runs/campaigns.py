@@ -210,7 +210,7 @@ CAMPAIGNS = {
         _tests("tests/cluster/test_fuzz.py tests/cluster/test_bad_input.py -s"),
     ),
     "kubernetes": Campaign(
-        "the chart's 10 procedures and their 100 pairs in the cluster of KUBECONFIG; takes hours",
+        "the chart's 11 procedures and their 121 pairs in the cluster of KUBECONFIG; takes hours",
         _tests("tests/examples/test_kubernetes.py -s --timeout=0"),
     ),
     "leak": Campaign(
