@@ -307,14 +307,15 @@ def differs(case: Case) -> bool:
 
 
 def repeats(earlier: Case, later: Case) -> bool:
-    """Whether the later files still have a value that the earlier files changed, or removed."""
+    """Whether the later files still have all changes of the earlier files."""
     first, second = _Merger(earlier), _Merger(later)
+    are_repeated: set[bool] = set()
     for profiles in _used_profiles(earlier):
         old, changed = (first.result(it, profiles).values() for it in (earlier.old, earlier.new))
         new = second.result(later.new, profiles).values()
-        if any(old.get(name) != changed.get(name) == new.get(name) for name in old | changed):
-            return True
-    return False
+        names = (name for name in old | changed if old.get(name) != changed.get(name))
+        are_repeated.update(new.get(name) == changed.get(name) for name in names)
+    return are_repeated == {True}
 
 
 def _used_profiles(case: Case) -> Iterable[Profiles]:

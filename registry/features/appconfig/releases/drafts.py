@@ -73,6 +73,7 @@ class AppDraft(msgspec.Struct):
     row: Current | None
     new: Revision | None = None  # the wanted revision; None if the proposal leaves it alone
     is_removal: bool = False
+    stores_revert: bool = False  # whether `new` is released although it equals `old`
     rollback_of: int = 0
     needs_approval: bool = True  # False skips the approval policy
     edit: Edit = Edit()  # the parts of `new` that the proposal sets

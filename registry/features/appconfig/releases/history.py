@@ -83,12 +83,13 @@ def served_before(current: Current, skipped: Earlier | None, reader: Reader) -> 
 
 
 def _changed_only_secrets(reader: Reader, current: Current) -> bool:
-    """Whether the current release has changed nothing that a rollback restores."""
+    """Whether the current release has changed something, but nothing that a rollback restores."""
     own = get_rollout(reader, current.app, current.number)
     if own is None or own.rollback_of:
         return False
     former = revision_as_of(reader, current, own.former)
-    return _restored(former) == _restored(revision_of(reader, current))
+    present = revision_of(reader, current)
+    return former != present and _restored(former) == _restored(present)
 
 
 def rollback_target(

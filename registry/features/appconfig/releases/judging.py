@@ -71,7 +71,9 @@ class Judge:
         elif draft.pending and self._continues(draft):
             await fit_in(self.attempt, draft)
             self._describe_unfinished(draft.pending, "continues")
-        elif draft.new is None or (draft.new == draft.old and not draft.is_removal):
+        elif draft.new is None or (
+            draft.new == draft.old and not (draft.is_removal or draft.stores_revert)
+        ):
             await self._judge_no_change(draft)
         else:
             try:

@@ -96,7 +96,7 @@ def _unpaused_setbacks(attempt: Attempt, draft: AppDraft, reader: Reader) -> lis
 
 
 async def _repeats(attempt: Attempt, draft: AppDraft, setback: Rollout, files: Content) -> bool:
-    """Whether the files still have a change that went back. A purge forgets the changes."""
+    """Whether the files still have the changes that went back. A purge forgets the changes."""
     if not setback.revision or await _is_reverted(attempt, draft, setback):
         return False
     failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
@@ -146,7 +146,7 @@ def _has_unfinished_files(draft: AppDraft) -> bool:
 
 def _pause(attempt: Attempt, draft: AppDraft, reader: Reader) -> None:
     command = f"`registry release resume {draft.app}`"
-    text = f"files that repeat a rolled-back change are stopped: revert it, or run {command}"
+    text = f"files that repeat the rolled-back changes are stopped: revert them, or run {command}"
     if state_level(reader) >= PAUSE_LEVEL:
         draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
         text = f"its files are paused until a revert, or {command}"

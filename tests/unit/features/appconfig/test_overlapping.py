@@ -454,14 +454,48 @@ async def test_during_an_upgrade_only_resumed_values_may_join_a_rollout(
         assert bool(stops(await team.send(unrelated(2)))) == is_stopped
 
 
-async def test_during_an_upgrade_each_value_of_each_rollback_is_stopped() -> None:
+@pytest.mark.parametrize("correction", [files(4, staging=1), files(2, staging=2)])
+async def test_during_an_upgrade_each_rollback_stops_its_changes(correction: Any) -> None:
     async with upgraded_agent(1) as agent:
         team = Team(agent)
         for body in (files(1), files(2, staging=1), rollback(), files(3), rollback()):
             assert not stops(await team.send(body))
-        for body in (unrelated(2), unrelated(3), files(4, staging=1)):
+        for body in (files(2, staging=1), unrelated(3)):
             assert stops(await team.send(body)) == {"web": "withdrawn"}
-        assert states(await team.send(files(4))) == {"web": "applied"}
+        assert states(await team.send(correction)) == {"web": "applied"}
+
+
+ONLY_WEB = {"Only": ["web"]}
+
+
+@pytest.mark.parametrize("level", [1, FEATURE_LEVEL])
+@pytest.mark.parametrize(
+    ("mistake", "revert"), [({}, ONLY_WEB), (ONLY_WEB, ONLY_WEB), (ONLY_WEB, {})]
+)
+async def test_a_revert_leaves_nothing_to_resume(level: int, mistake: Any, revert: Any) -> None:
+    async with upgraded_agent(level) as agent:
+        team = Team(agent)
+        for body in (files(1), files(2) | mistake, rollback(), files(1) | revert):
+            assert not stops(await team.send(body))
+        assert await agent.status(APPLY, body=resume()) == 409
+        assert await read(agent, "web") == {"a": 1}
+        assert not (await team.send(files(1) | revert))["Number"]
+        assert states(await team.send(files(2) | mistake)) == {"web": "applied"}
+
+
+async def test_a_revert_needs_no_approval_and_lets_rollbacks_go_on(agent: Guarded) -> None:
+    team = Team(agent)
+    approval = {"registry.yaml": "rollout: {approval: true}"}
+    first, good, bad = ({"Files": files(value)["Files"] | approval} for value in range(3))
+    colleague = await agent.token(key=":write")
+    for body in (first, good, bad):
+        number = (await team.send(body))["Number"]
+        await agent.ok(f"PUT release/approve/{number}", colleague)
+        await agent.until(f"release/state/{number}", lambda it: states(it)["web"] == "applied")
+    await team.send(rollback())
+    assert states(await team.send(good | ONLY_WEB)) == {"web": "applied"}
+    await team.send(rollback())
+    assert await read(agent, "web") == {"a": 0}
 
 
 async def test_stopped_files_make_no_release_that_the_first_version_would_serve() -> None:
