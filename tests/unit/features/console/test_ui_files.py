@@ -102,6 +102,7 @@ async def test_files_with_a_hash_in_their_name_are_cached_forever(ours: Path) ->
     assert answer.headers["Content-Type"] == "text/javascript; charset=utf-8"
     assert answer.headers["Cache-Control"] == "public, max-age=31536000, immutable"
     assert (head.status_code, head.content) == (200, b"")
+    del head.headers["Date"], answer.headers["Date"]
     assert head.headers == answer.headers
 
 
