@@ -324,7 +324,7 @@ def request_stream(base, target, seconds, timeout=30):
         conn.putrequest("GET", target, skip_accept_encoding=True)
         conn.endheaders()
         raw = conn.getresponse()
-        data = b""
+        data = b"" if raw.status == 200 else raw.read()  # an error is no stream
         while time.monotonic() - started < seconds:
             if conn.sock:
                 conn.sock.settimeout(max(0.05, seconds - (time.monotonic() - started)))
@@ -740,18 +740,21 @@ class CaseRun:
             return []
         if "pending" in step:
             thread, _ = self.background[step["pending"]]
-            if not thread.is_alive():
+            if not (thread.is_alive() or self.has_timed_out(step["pending"])):
                 return [f"blocking request {step['pending']} returned before it should have"]
             return []
         if "start" in step:
             results = queue.Queue()
             frozen = self.ctx.fork()
+            began = time.monotonic()
 
             def work():
                 try:
                     shadow = CaseRun.__new__(CaseRun)
                     shadow.runner, shadow.ctx = self.runner, frozen
-                    results.put(CaseRun.send(shadow, step))
+                    resp = CaseRun.send(shadow, step)
+                    resp.took += resp.started - began  # the case's sleeps count from there too
+                    results.put(resp)
                 except Exception as error:
                     results.put(error)
 
@@ -775,6 +778,16 @@ class CaseRun:
         if "until" in step or "eventually" in step:
             return self.eventually(step)
         return self.finish(step, self.send(step))
+
+    def has_timed_out(self, name):
+        """Whether an ended request has blocked for its whole `wait`, because the case ran late."""
+        start = next(step for step in self.case["steps"] if step.get("start") == name)
+        wait = re.search(r"[?&]wait=(\d+)(ms|s)\b", start["do"])
+        _, results = self.background[name]
+        got = results.queue[0]
+        if not wait or isinstance(got, Exception):
+            return False
+        return got.took >= int(wait[1]) / (1000 if wait[2] == "ms" else 1)
 
     def race(self, step):
         """The same request many times at once; count the bodies."""

@@ -259,7 +259,7 @@ async def test_a_missing_file_is_no_finding_while_it_is_being_replaced(
 
     async with agent_with(section(tmp_path)) as agent:
         (await next_backup(agent)).unlink()
-        assert "No such file" in await findings(agent)
+        await Guarded(agent).until("operator/findings", lambda it: "No such file" in str(it))
         monkeypatch.setattr(schedule.Schedule, "_save", save_slowly)
         await agent.http.post("/v1/backup")
         await is_saving.wait()
@@ -272,7 +272,7 @@ async def test_a_file_that_is_not_checked_in_time_is_a_problem(
     async with agent_with(section(tmp_path)) as agent:
         await next_backup(agent)
         monkeypatch.setattr(schedule, "WAIT_S", 0)
-        assert "is not checked" in (await status_of(agent))["Problems"][0]
+        await Guarded(agent).until("backup", lambda it: "is not checked" in str(it.get("Problems")))
 
 
 async def test_with_access_control_it_needs_no_token_but_its_clients_do(tmp_path: Path) -> None:

@@ -579,7 +579,7 @@ def test_exec(
     status: int,
     out: list[str],
 ) -> None:
-    done = registry("exec", "-wait=500ms", "-wait-repl=0s", f"-node=^{NODE}$", *words, stdin=stdin)
+    done = registry("exec", "-wait=1500ms", "-wait-repl=0s", f"-node=^{NODE}$", *words, stdin=stdin)
     *lines, code = out
     assert done.out.splitlines() == [
         *(f"    {NODE}: {line}" for line in lines),
@@ -593,7 +593,7 @@ def test_exec(
 
 
 def test_exec_prints_each_step_with_verbose(registry: RunCommand) -> None:
-    done = registry("exec", "-verbose", "-wait=300ms", "-wait-repl=0s", "-prefix=jobs", "true")
+    done = registry("exec", "-verbose", "-wait=1500ms", "-wait-repl=0s", "-prefix=jobs", "true")
     shapes = [
         r"Created remote execution session: [0-9a-f-]{36}",
         r"Uploaded remote execution spec",

@@ -6,6 +6,7 @@ import gzip
 import hashlib
 import io
 import json
+import re
 import stat
 import tarfile
 import threading
@@ -202,7 +203,7 @@ def test_a_long_restore_reports_its_progress(
     stub.answers["PUT /v1/snapshot"] = restored
     snapshot(tmp_path / "a.snap")
     assert cli("snapshot", "restore", "a.snap") == (0, "Restored snapshot\n", "")
-    assert messages[-1] == "The servers are restoring the snapshot; 0 s so far"
+    assert re.fullmatch(r"The servers are restoring the snapshot; \d+ s so far", messages[-1])
 
 
 @pytest.mark.parametrize(

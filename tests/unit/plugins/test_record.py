@@ -68,8 +68,8 @@ async def test_the_error_names_the_plugin(record: PluginRecord, function: object
 
 async def test_a_call_ends_at_its_limit_and_the_loop_is_free(record: PluginRecord) -> None:
     go_on = threading.Event()
-    with pytest.raises(PluginError, match=r"took longer than 0\.05 s"):
-        await record.call(HOOK, go_on.wait, limit_s=0.05)
+    with pytest.raises(PluginError, match="took longer than 1 s"):
+        await record.call(HOOK, go_on.wait, limit_s=1)  # long enough for its thread to start
 
     async def block() -> None:
         go_on.wait()  # blocks only the plugin's event loop

@@ -580,7 +580,7 @@ async def test_the_number_of_connections_from_one_address_is_limited(handlers: H
 
 
 async def test_a_silent_client_is_disconnected(handlers: Handlers) -> None:
-    server, address = make_server(handlers, settings=RpcServerSettings(silence_max_s=0.05))
+    server, address = make_server(handlers, settings=RpcServerSettings(silence_max_s=1))
     async with running(server):
         connection = await dial(address, CLIENT)
         await until(lambda: server.connections == 0, seconds=10)

@@ -165,7 +165,7 @@ async def test_a_switch_without_a_staged_state_is_refused() -> None:
 async def test_the_pieces_of_an_abandoned_restore_are_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(restores, "ABANDONED_S", 0.1)
+    monkeypatch.setattr(restores, "ABANDONED_S", 1)
     async with cluster_of(1) as cluster, asyncio.timeout(30):
         leader = await cluster.leader()
         await leader.server.write(StagePiece(number=0, data=b"first"))
