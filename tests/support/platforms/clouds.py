@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from email.message import Message
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +18,7 @@ from urllib.parse import parse_qsl
 
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
+from support.http_api.threaded_server import ThreadedServer
 
 
 class Request(NamedTuple):
@@ -65,7 +66,7 @@ def serve_stub(tls: ssl.SSLContext | None = None) -> Iterator[Stub]:
         def log_message(self, format: str, *args: Any) -> None:
             pass
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with ThreadedServer(("127.0.0.1", 0), Handler) as server:
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
         stub.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"

@@ -9,9 +9,11 @@ import subprocess
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any, Final
+
+from support.http_api.threaded_server import ThreadedServer
 
 PASSWORD: Final = "secret of 'git' $HOME %s"
 
@@ -110,7 +112,7 @@ def git_host(root: Path, tls: ssl.SSLContext | None = None) -> Iterator[GitHost]
         def log_message(self, *arguments: Any, **named: Any) -> None:
             pass
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with ThreadedServer(("127.0.0.1", 0), Handler) as server:
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
         host = GitHost(root, f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}")
