@@ -94,8 +94,11 @@ class Stub:
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(answer)))
                 self.end_headers()
+                self.wfile.write(answer)
+
+            def handle(self) -> None:
                 with suppress(ConnectionError):  # a command may close the connection early
-                    self.wfile.write(answer)
+                    super().handle()
 
             def read_chunk(self) -> bytes:
                 size = int(self.rfile.readline() or b"0", 16)

@@ -260,6 +260,7 @@ async def test_a_missing_file_is_no_finding_while_it_is_being_replaced(
     async with agent_with(section(tmp_path)) as agent:
         (await next_backup(agent)).unlink()
         await Guarded(agent).until("operator/findings", lambda it: "No such file" in str(it))
+        assert "No such file" in await findings(agent)
         monkeypatch.setattr(schedule.Schedule, "_save", save_slowly)
         await agent.http.post("/v1/backup")
         await is_saving.wait()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from http.server import ThreadingHTTPServer
+from ssl import SSLError
 from typing import Any
 
 
@@ -15,5 +16,5 @@ class ThreadedServer(ThreadingHTTPServer):
     """
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        with suppress(ConnectionError):
+        with suppress(ConnectionError, SSLError):
             super().finish_request(request, client_address)
