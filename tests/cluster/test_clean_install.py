@@ -121,5 +121,6 @@ def test_a_plugin(
     environment.install(wheels[project])
     if "optional-dependencies" not in metadata_of(project):
         environment.import_modules(package_of(project).name)
-    (name,) = metadata_of(project)["entry-points"]["registry"]
-    assert name in environment.run(environment.python, "-m", "registry", "plugins", "check")
+    checked = environment.run(environment.python, "-m", "registry", "plugins", "check")
+    for name in metadata_of(project)["entry-points"]["registry"]:
+        assert name in checked

@@ -19,7 +19,7 @@ from registry.membership.swim.wire import NodeState
 from registry.values.members import MemberStatus
 from support.gossip.gossip_profiles import CONSUL_DEV, SERF_LOCAL
 from support.gossip.swim import SimulatedNode, SwimPool
-from support.runs.campaign import IS_LONG
+from support.runs.campaign import IS_LONG, size
 
 pytestmark = pytest.mark.slow
 
@@ -80,7 +80,7 @@ def test_a_failed_node_is_dead_to_all_within_10_s(config: SwimConfig, count: int
     pool = grown(1, count, config)
     rng = random.Random(1)
     taken_s = []
-    for _ in range(100 if IS_LONG else 2):
+    for _ in range(size(2, 100)):
         pool.run(rng.uniform(0, 2 * SECOND_MS))
         victim = rng.choice(list(pool.nodes))
         pool.stop(victim)
@@ -110,7 +110,7 @@ def come_back(pool: SwimPool, name: str) -> None:
 def test_a_member_that_pauses_for_a_few_seconds_is_not_declared_dead() -> None:
     """The number of accusers does not matter: a pool of 80 waits as long for it as a pool of 56."""
     pool = grown(3, 80, LAN)
-    for number in range(20 if IS_LONG else 5):
+    for number in range(size(5, 20)):
         name = f"n{number}"
         pool.block(name)
         pool.run(7 * SECOND_MS)
@@ -129,7 +129,7 @@ def none_suspected(pool: SwimPool) -> bool:
 def test_no_live_node_stays_dead_under_20_percent_loss(stream_ping: bool) -> None:
     """Simulates up to an hour. Without the TCP fallback, suspicions are common but refuted."""
     config = msgspec.structs.replace(LAN, stream_ping=stream_ping)
-    count, minutes = (200, 60) if IS_LONG else (12, 5)
+    count, minutes = (200, size(5, 60)) if IS_LONG else (12, 5)
     pool = grown(4, count, config)
     gc.freeze()  # scanning the whole pool repeatedly takes a quarter of the time
     pool.loss = 0.2
@@ -180,7 +180,7 @@ def test_a_partition_of_half_heals_within_60_s(seconds: int) -> None:
 
     On its own, SWIM heals only small pools. The layer above retries failed members.
     """
-    for seed in range(10, 20 if IS_LONG else 11):
+    for seed in range(10, 10 + size(1, 10)):
         print(f"seed={seed} seconds={seconds}")
         assert heals_after_s(seed, 200 if IS_LONG else 40, seconds * SECOND_MS) <= 60
 
