@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, pairwise
@@ -13,7 +13,7 @@ import pytest
 from registry.errors import TimedOut
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
-from registry.runtime.background import Throttle
+from registry.runtime.background import Throttle, in_background
 from registry.server import long_reads
 from registry.server.long_reads import (
     ResumableRead,
@@ -45,7 +45,14 @@ ROWS = 100
 
 @contextmanager
 def every_read_is_long() -> Iterator[None]:
+    """Each read runs in the background, and lets the test run before it ends."""
+
+    async def slowly(compute: Callable[[Throttle], object]) -> object:
+        await asyncio.sleep(0)  # Python 3.14 does not yield for a thread that has ended already
+        return await in_background(compute)
+
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(long_reads, "in_background", slowly)
         patch.setattr(long_reads, "FIRST_SLICE_S", -1.0)
         patch.setattr(long_reads, "_LIST_ROWS_MAX", 3)
         yield
