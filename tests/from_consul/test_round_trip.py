@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from support.from_consul.consul import consul_version, the_consul
-from support.from_consul.consul_fleet import APP_TOKEN, Fleet
+from support.from_consul.consul_fleet import APP_TOKEN, Fleet, wait_for_acls
 from support.from_consul.patroni import Database, the_patroni
 from support.from_consul.ways import InPlace
 from support.loads.fleet_load import FleetLoad, HeldLock, eventually
@@ -82,11 +82,7 @@ class Applications:
 
     def change(self) -> None:
         """Make the changes that an outdated state would undo."""
-        agents = (*self.fleet.hosts, *self.fleet.old.servers)  # ours have the same addresses
-        eventually(  # Consul 1.8 is in that mode after each start, a follower beyond the election
-            lambda: all(each.client.get("/v1/acl/policies").json() for each in agents),
-            "the end of the legacy mode of ACLs",
-        )
+        wait_for_acls([*self.fleet.hosts, *self.fleet.old.servers])  # ours have the same addresses
         self.readers.replace_token()
         self.database.switch_over()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -49,6 +49,14 @@ SERVICES = ("web", "api", "jobs")
 _TIMING: dict[str, Any] = {"performance": {"raft_multiplier": 5}}
 if not IS_CAMPAIGN:
     _TIMING["gossip_lan"] = {"suspicion_mult": 200}
+
+
+def wait_for_acls(agents: Sequence[AgentProcess]) -> None:
+    """Wait out the legacy mode of ACLs, in which Consul 1.8 starts. A follower ends it late."""
+    eventually(
+        lambda: all(each.client.get("/v1/acl/policies").json() for each in agents),
+        "the end of the legacy mode of ACLs",
+    )
 
 
 class Fleet:
@@ -117,8 +125,7 @@ class Fleet:
 
     def _create_tokens(self) -> None:
         client = self.old.servers[0].client
-        # Consul's servers begin in the legacy mode of ACLs.
-        eventually(lambda: client.get("/v1/acl/policies").json(), "Consul's ACLs")
+        wait_for_acls(self.old.servers)
         for name, rules in ("app", _APP_RULES), ("dns", _DNS_RULES):
             client.put("/v1/acl/policy", json_body={"Name": name, "Rules": rules})
         app = {"SecretID": APP_TOKEN, "Policies": [{"Name": "app"}]}
