@@ -104,6 +104,21 @@ def recordings_for(folder: Path, *rules: Rule) -> list[Recording]:
     return recordings
 
 
+def with_early_revocation(recording: Recording) -> Recording:
+    """Let a blocking health query return its empty list as soon as its token loses its rights.
+
+    This is a departure of client agents only. There the query waits on a view, which follows the
+    token's permissions at once. Consul 1.8.4 and our servers answer at the service's next change.
+    """
+    cases = tuple(
+        {**case, "steps": [step for step in _steps(case) if "pending" not in step]}
+        if case["name"] == "ec-health-block"
+        else case
+        for case in recording.cases
+    )
+    return Recording(recording.area, cases, recording.excluded)
+
+
 def write(recordings: list[Recording], folder: Path, *, serial: bool | None = None) -> int:
     """Write the cases to `folder` for a replay, and return their number.
 

@@ -30,6 +30,7 @@ from conformance.recordings import (
     case_count,
     recordings_for,
     recordings_of,
+    with_early_revocation,
     write,
 )
 from registry.client import Client, Settings
@@ -237,14 +238,18 @@ def test_enforcement_in_a_cluster(tmp_path: Path) -> None:
         for one in recordings_for(KIT / "cases-acl", IN_A_CLUSTER, ON_A_CLIENT)
         if one.area in areas
     ]
-    folder = tmp_path / "cases"
-    count = write(recordings, folder)
-    settings = Path(shutil.copy(KIT / "cases-acl" / SETTINGS, folder))
+    settings = KIT / "cases-acl" / SETTINGS
     config = yaml.safe_load(settings.read_text())["agent"]
     cluster = ClusterOnChosenEngine(tmp_path, servers=3, clients=1, config=config)
     for agent in cluster.agents:
         master = config["acl"]["tokens"]["master"]
         agent.client = Client(Settings(address=agent.http_address, token=master))
     with cluster:
-        for agent in (cluster.followers()[0], cluster.clients[0]):
+        for agent, expected in (
+            (cluster.followers()[0], recordings),
+            (cluster.clients[0], [with_early_revocation(one) for one in recordings]),
+        ):
+            folder = tmp_path / "cases" / agent.name
+            count = write(expected, folder)
+            shutil.copy(settings, folder)
             assert_passed(replay("replay", "--url", url_of(agent), "--cases", str(folder)), count)
