@@ -24,8 +24,9 @@ _READERS: dict[str, dict[str, Any]] = {
     "cached reader": {"cached": True},
 }
 
-#: After errors, the cache of a Consul agent waits for some seconds before it asks again.
-_FRESH_LIMIT_S = 10
+#: After errors, the cache of a Consul agent backs off: by 2 to 4 s, and then twice as long each
+#: time. So a pause of 15 s can end in a wait of 32 s. A frozen reader would need ten minutes.
+_FRESH_LIMIT_S = 40
 
 
 class FleetReaders:
