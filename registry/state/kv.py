@@ -34,7 +34,7 @@ from registry.state.acl.declarations import (
     servers_only,
     unfiltered,
 )
-from registry.state.base import Command, Kept, Query, T_co, Transaction, max_index
+from registry.state.base import Command, Kept, Query, ReadResult, T_co, Transaction, max_index
 from registry.state.invariants import Invariants, assert_keys
 from registry.state.tables import (
     PlainRows,
@@ -703,6 +703,16 @@ class KvGet(Query[KvEntry | None], tag="kv-get", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_topic(self.key),)
+
+
+def known_index(result: ReadResult, sent: int) -> int:
+    """Return the index up to which a caller that has `sent` an index knows the result's value.
+
+    A caller that sends a key's `modify_index` has that entry, even if a restore has raised the
+    result's index since. Patroni sends it with each read, and would otherwise never wait.
+    """
+    entry = result.value
+    return result.index if type(entry) is KvEntry and entry.modify_index == sent else sent
 
 
 @Invariants

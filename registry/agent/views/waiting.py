@@ -17,7 +17,7 @@ from registry.agent.caller import Caller
 from registry.agent.views.freshness import CURRENT, Demand
 from registry.agent.views.view import View, Views
 from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
-from registry.state.kv import KvEntry
+from registry.state.kv import KvEntry, known_index
 
 T = TypeVar("T")
 
@@ -48,7 +48,7 @@ async def wait_while_current(
     while view.use(view.result, CURRENT) and not _is_lock(view.result):
         if view.result.index < options.min_index:
             break
-        if view.result.index > options.min_index or wait.is_over:
+        if wait.has_news(view) or wait.is_over:
             # Only a server can enforce `max_stale` exactly.
             if options.max_stale_ms is None and view.meets(Demand.of(options)):
                 return view
@@ -67,7 +67,7 @@ async def wait_at_any_age(
     """
     wait = _Wait(options)
     first_index = view.result.index  # if the index falls below this, the state was replaced
-    while first_index <= view.result.index <= options.min_index and not wait.is_over:
+    while first_index <= view.result.index and not (wait.has_news(view) or wait.is_over):
         is_behind = view.result.index < options.min_index and not view.age_s
         if not view.use(view.result) or (is_behind and wait.waited_s() >= LAG_S):
             return wait.rest()
@@ -105,12 +105,15 @@ class _Wait:
         self._deadline_s = self._began_s + options.wait_ms / 1000
         self.is_over = not (options.min_index and options.wait_ms)
 
+    def has_news(self, view: View) -> bool:
+        return view.result.index > known_index(view.result, self._options.min_index)
+
     async def for_change(self, view: View) -> None:
         """Wait for a change of the view. If it wakes us without a newer index, pause briefly."""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._deadline_s) as limit:
-                await view.changed(self._options.min_index)
-                if view.result.index <= self._options.min_index:
+                await view.changed(known_index(view.result, self._options.min_index))
+                if not self.has_news(view):
                     await asyncio.sleep(_ROUND_PAUSE_S)
         self.is_over = limit.expired()
 

@@ -238,10 +238,11 @@ class ResponseCache:
         return self._validator is not None and self._validator.last_contact_ms(options) is not None
 
     async def _watch_in_group(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
-        index = options.min_index
         wait = GroupWait(read.request, options, read.key)
         at_once = replace(options, min_index=0, wait_ms=0)
         current = await self._current(read, at_once)
+        # As in `registry.state.kv.known_index`.
+        index = current.index if current.modify_index == options.min_index else options.min_index
         is_newer = current.index > index
         # Two kinds of reads must block on the server, not in a group. For a locked key, the server
         # counts the waiting clients. For a list that looks empty, the server keeps blocking if only
@@ -263,8 +264,9 @@ async def _read_uncached(read: _Read[T], options: ReadOptions) -> CachedResponse
 async def _rendered(read: _Read[T], result: ReadResult[T]) -> CachedResponse:
     value: object = result.value
     is_empty = not value
-    is_lock = type(value) is KvEntry and value.session
+    is_lock = type(value) is KvEntry and bool(value.session)
+    modify_index = value.modify_index if type(value) is KvEntry else 0
     request = read.request
     response = await read.render(result)
     await request.finish(request, response)
-    return CachedResponse(response, request.pattern, result.index, is_empty, bool(is_lock))
+    return CachedResponse(response, request.pattern, result.index, is_empty, is_lock, modify_index)

@@ -37,6 +37,7 @@ class CachedResponse(msgspec.Struct, frozen=True, eq=False, gc=False):
     index: int  # X-Consul-Index
     is_empty: bool
     is_lock: bool  # whether the response shows a locked key
+    modify_index: int  # of the key, if the response shows a single key; else 0
 
 
 def size_of(key: CacheKey, response: ApiResponse) -> int:

@@ -40,7 +40,7 @@ from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
 from registry.state.freeze import FROZEN, GetFreeze
-from registry.state.kv import KvGet
+from registry.state.kv import KvGet, known_index
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
@@ -177,7 +177,7 @@ class Reads:
                 result = await answer(query, options, token)
                 if self._has_lost_index(options):
                     deadline = min(deadline, began + RESET_WAIT_S)
-                is_newer = result.index > options.min_index
+                is_newer = result.index > known_index(result, options.min_index)
                 if is_newer and self._access is not None and not (has_slept or result.value):
                     # Keep blocking if the token can see no key here. The empty listing has the
                     # index of the whole KV store, and would return after every write.

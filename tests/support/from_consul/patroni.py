@@ -15,7 +15,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -34,6 +34,8 @@ from support.loads.fleet_load import PAUSE_S, REQUEST_TIMEOUT_S, eventually
 
 PATRONI_VARIABLE = "REGISTRY_TEST_PATRONI"
 _SCOPE = "db"
+#: Patroni runs one cycle in 10 s, and one after each change of its leader key.
+_CYCLES_PER_SECOND_MAX = 10
 _ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
 
@@ -114,6 +116,12 @@ class Node:
             with suppress(FileNotFoundError, ProcessLookupError):
                 pid = (self._data_dir / "postmaster.pid").read_text().split()[0]
                 os.kill(abs(int(pid)), signal.SIGQUIT)
+
+    def has_spun(self) -> bool:
+        """Whether Patroni has been in a busy loop, as when its blocking reads do not block."""
+        lines = self.log_path.read_text().splitlines()
+        seconds = Counter(line.partition(",")[0] for line in lines if "no action" in line)
+        return max(seconds.values(), default=0) > _CYCLES_PER_SECOND_MAX
 
     async def connect(self) -> Any:
         url = f"postgresql://postgres:{self._password}@{self.address}:{self._port}/postgres"
@@ -197,9 +205,9 @@ class Database:
         self.wait_until_served()
 
     def failures(self) -> list[str]:
-        """Return the times with two primaries, and the committed rows that the primary lacks."""
+        """Return busy loops, times with two primaries, and committed rows that are lost."""
         terms = self._terms()
-        found = []
+        found = [f"{node.name} was in a busy loop" for node in self.nodes if node.has_spun()]
         for (one, a), (other, b) in combinations(terms, 2):
             both_s = min(a[-1].sent, b[-1].sent) - max(a[0].acknowledged, b[0].acknowledged)
             if both_s > 0:
