@@ -31,6 +31,7 @@ from registry.errors import TokenNotFound, Unavailable
 from registry.runtime.background import in_background
 from registry.server.views.rows import ROWS_ON_LOOP_MAX, row_decoder
 from registry.state.base import DiscoveryQuery, Query, ReadOptions, ReadResult, Refused, T_co
+from registry.state.kv import known_index
 from registry.state.machine import encode_query
 from registry.state.results import result_type
 
@@ -131,7 +132,8 @@ async def answer(
         if not view.age_s:
             aged = replace(view.result, last_contact_ms=int(AGE_S_MIN * 1000))
             view = View(views, query, token, aged)
-    has_waited = options.min_index > 0 and view.result.index <= options.min_index
+    sent = options.min_index
+    has_waited = sent > 0 and view.result.index <= known_index(view.result, sent)
     if not options.min_index and view.may_lack_own_change():
         view = await view.with_own_changes()
     found = await wait_at_any_age(views, view, options)

@@ -35,7 +35,9 @@ from registry.state.acl.declarations import (
     unfiltered,
 )
 from registry.state.base import Command, Kept, Query, ReadResult, T_co, Transaction, max_index
+from registry.state.indexes import last_indexes
 from registry.state.invariants import Invariants, assert_keys
+from registry.state.level import state_level
 from registry.state.tables import (
     PlainRows,
     any_row,
@@ -52,6 +54,9 @@ from registry.words import Verb
 
 #: How long a deleted key's tombstone is kept. Meanwhile it counts for the index of listings.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
+
+#: The feature level from which a check-and-set accepts the raised index of a read (`is_current`).
+_FLOOR_CAS_LEVEL: Final = 3
 
 #: The most rows that one `KvReap` removes, so that other commands do not wait long.
 REAP_MAX: Final = 1024
@@ -234,13 +239,26 @@ def set_key(tx: Transaction, key: bytes, value: bytes, flags: int) -> KvEntry:
     return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
 
+def is_current(reader: Reader, entry: KvEntry, index: int) -> bool:
+    """Whether `index` is the entry's modify index, or the index that a read of the entry has.
+
+    The two differ after a restore or a move from Consul (`registry.state.indexes`), until the key
+    changes. In Consul they are equal, so clients such as libkv send the read's index as `?cas=`.
+    Like any index above a snapshot's, it may by chance equal one from a lost state.
+    """
+    return index == entry.modify_index or (
+        entry.modify_index < index == last_indexes(reader).floor
+        and state_level(reader) >= _FLOOR_CAS_LEVEL
+    )
+
+
 def cas_key(tx: Transaction, key: bytes, value: bytes, flags: int, index: int) -> KvEntry | None:
-    """Check-and-set: write the key only if its modify index is `index` (0: it does not exist).
+    """Check-and-set: write the key only if `index` is current (0: the key does not exist).
 
     Returns the new entry, or None if nothing was written.
     """
     existing = entry_to_change(tx, key)
-    if index != (existing.modify_index if existing is not None else 0):
+    if not (index == 0 if existing is None else is_current(tx, existing, index)):
         return None
     return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
@@ -297,11 +315,11 @@ def _delete_entry(tx: Transaction, key: bytes, existing: KvEntry) -> None:
 
 
 def delete_key_cas(tx: Transaction, key: bytes, index: int) -> bool:
-    """Delete the entry if its modify index is `index`. Returns True also for a missing key."""
+    """Delete the entry if `index` is current. Returns True also for a missing key."""
     existing = entry_to_change(tx, key)
     if existing is None:
         return True
-    if existing.modify_index != index:
+    if not is_current(tx, existing, index):
         return False
     _delete_entry(tx, key, existing)
     return True
@@ -583,7 +601,7 @@ class KvDelete(KeyCommand[bool], tag="kv-delete", frozen=True, kw_only=True):
 
 
 class KvDeleteCas(KeyCommand[bool], tag="kv-delete-cas", frozen=True, kw_only=True):
-    """Delete one key if its modify index is `index`. Returns False if the index differs."""
+    """Delete one key if `index` is current. Returns False if the index differs."""
 
     key: bytes
     index: Unsigned
@@ -709,7 +727,8 @@ def known_index(result: ReadResult, sent: int) -> int:
     """Return the index up to which a caller that has `sent` an index knows the result's value.
 
     A caller that sends a key's `modify_index` has that entry, even if a restore has raised the
-    result's index since. Patroni sends it with each read, and would otherwise never wait.
+    result's index since. Patroni sends it with each read, and would otherwise never wait. If
+    its index is from a lost state and equal by chance, it gets the value at the end of its wait.
     """
     entry = result.value
     return result.index if type(entry) is KvEntry and entry.modify_index == sent else sent

@@ -409,15 +409,15 @@ def _read_key(tx: Transaction, op: KvOperation) -> _Outcome:
         case "check-not-exists":
             return Refused(f"key {quote(op.key)} exists") if entry else []
         case "check-index" | "check-session":
-            return _compare_entry(op, entry)
+            return _compare_entry(tx, op, entry)
     return Refused(f"unknown KV verb {quote(op.verb)}")
 
 
-def _compare_entry(op: KvOperation, entry: KvEntry | None) -> _Outcome:
+def _compare_entry(tx: Transaction, op: KvOperation, entry: KvEntry | None) -> _Outcome:
     field = op.verb.removeprefix("check-")
     if entry is None:
         return Refused(f"failed to check {field}, key {quote(op.key)} doesn't exist")
-    if field == "index" and entry.modify_index != op.index:
+    if field == "index" and not kv.is_current(tx, entry, op.index):
         difference = f"modify index {entry.modify_index} != {op.index}"
     elif field == "session" and entry.session != op.session:
         difference = f"session {quote(entry.session)} != {quote(op.session)}"

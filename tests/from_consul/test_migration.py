@@ -27,9 +27,11 @@ PAUSE_S_MAX = 15
 
 def test_a_fleet_moves(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet, fleet.under_load() as (load, lock):
+        fleet.clients[0].client.put("/v1/kv/moved", body=b"on Consul")
         move_servers(fleet, load)
         move_client(fleet, load, 0)
         ours, consul, _ = fleet.clients
+        assert_one_writer_wins_with_the_index_of_a_read(consul, "/v1/kv/moved")
         assert_events_reach_all(ours, fleet)
         assert_events_reach_all(consul, fleet)
         assert_keys_reach_all(ours, fleet)
@@ -90,6 +92,12 @@ def assert_nothing_is_lost(fleet: Fleet, load: FleetLoad, lock: HeldLock) -> Non
         assert NODE_META.items() <= node["Meta"].items()
         assert node["TaggedAddresses"]["lan"] == client.address
     assert_in_time(load.longest_pause_s(), PAUSE_S_MAX, "the longest pause of writes")
+
+
+def assert_one_writer_wins_with_the_index_of_a_read(agent: AgentProcess, path: str) -> None:
+    query = {"cas": agent.client.get(path).index}
+    wins = [agent.client.put(path, query, body=value).json() for value in (b"1", b"2")]
+    assert wins == [True, False]
 
 
 def assert_events_reach_all(sender: AgentProcess, fleet: Fleet) -> None:

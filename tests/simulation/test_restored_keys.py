@@ -5,6 +5,7 @@ A move from Consul raises the indexes as a restore does.
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from itertools import product
 
 import pytest
@@ -57,5 +58,17 @@ async def watch_a_restored_key(cluster: Cluster) -> None:
     )
 
 
-def test_only_a_caller_that_has_the_restored_entry_waits(simulated_cluster: Simulator) -> None:
-    simulated_cluster.play(watch_a_restored_key)
+async def watch_a_restored_lock(cluster: Cluster) -> None:
+    await cluster.put("/v1/catalog/register", '{"Node": "db", "Address": "10.9.9.9"}')
+    await cluster.put("/v1/session/create", '{"Node": "db", "Checks": []}')
+    (session,) = (await cluster.read("/v1/session/node/db?consistent")).json()
+    await cluster.put(f"{KEY}?acquire={session['ID']}", "held")
+    await watch_a_restored_key(cluster)
+    assert (await cluster.read(KEY)).json()[0]["Session"] == session["ID"]
+
+
+@pytest.mark.parametrize("script", [watch_a_restored_key, watch_a_restored_lock])
+def test_only_a_caller_that_has_the_restored_entry_waits(
+    simulated_cluster: Simulator, script: Callable[[Cluster], Awaitable[None]]
+) -> None:
+    simulated_cluster.play(script)

@@ -140,7 +140,7 @@ class Reads:
     def read(
         self, query: Query[T], options: ReadOptions, token: str = ""
     ) -> Coroutine[Any, Any, ReadResult[T]]:
-        """Answer `query`; with `options.min_index`, sleep until the index is above it.
+        """Answer `query`; with `options.min_index`, sleep until the index passes `known_index`.
 
         A blocking read ends when the result changes, at its deadline (with the unchanged answer),
         or when it is cancelled. It also ends when the whole state is replaced, and within a second

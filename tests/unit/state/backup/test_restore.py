@@ -24,12 +24,15 @@ from registry.state.base import Refused
 from registry.state.cluster import ClusterIdentity, CreateIdentity, cluster_identity
 from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvGet, KvSet
+from registry.state.level import RaiseLevel
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.tables import INDEX_MAX
+from registry.state.txn import KvOperation, Txn
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, Store
+from registry.words import Verb
 from support.agents.state import START_MS, Replica, checksum
 from support.invariants import assert_state
 
@@ -91,6 +94,25 @@ def test_indexes_continue_one_above_the_snapshot(restores: int) -> None:
     assert source.machine.index_floor == source.machine.index == expected
     source.apply(KvSet(key=b"key/0001", value=b"new"))
     assert source.index_of(KvGet(key=b"key/0001")) == expected + 1
+
+
+@pytest.mark.parametrize("verb", ["cas", "delete-cas", "check-index"])
+def test_the_index_of_a_read_matches_a_restored_key(replica: Replica, verb: Verb) -> None:
+    def matches(key: bytes, index: int) -> bool:
+        operation = KvOperation(verb=verb, key=key, value=b"new", index=index)
+        outcome = replica.apply(Txn(operations=(operation,)))
+        return not (isinstance(outcome, Refused) or outcome.errors)
+
+    replica.apply_all([KvSet(key=key) for key in (b"a", b"b", b"changed")])
+    replica.restore(replica.dump())
+    read_index = replica.machine.index_floor
+    assert not matches(b"a", read_index)  # as on the older servers of an open upgrade
+    replica.apply_all([RaiseLevel(to=3), KvSet(key=b"changed", value=b"since the read")])
+    assert not matches(b"changed", read_index)
+    assert not any(matches(b"a", index) for index in (0, read_index - 1, read_index + 1))
+    assert matches(b"a", read_index)
+    assert verb != "cas" or not matches(b"a", read_index)  # only one of two writers wins
+    assert matches(b"b", replica.ask(KvGet(key=b"b")).modify_index)
 
 
 def test_an_older_snapshot_lowers_no_index() -> None:
