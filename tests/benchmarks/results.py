@@ -147,8 +147,9 @@ def ratios_of(rows: dict[str, RowResult]) -> dict[str, float]:
 
 
 def merge(parts: Sequence[Results]) -> Results:
-    """Combine partial runs. If several have a row, the last one counts.
+    """Combine partial runs. If several have a row, it gets the rounds of all of them.
 
+    Of `scale` and `sizing_*`, which have no rounds, the last run counts.
     Raises ValueError if their settings differ.
     """
     dates = sorted({date for part in parts for date in part.dates})
@@ -161,14 +162,21 @@ def merge(parts: Sequence[Results]) -> Results:
     for part in parts:
         if part.setting != merged.setting:
             raise ValueError(f"the runs are not comparable: {merged.setting} and {part.setting}")
-        merged.rows |= part.rows
-        merged.engines |= part.engines
-        merged.aged |= part.aged
-        merged.etcd |= part.etcd
-        merged.floor |= part.floor
+        _add_rounds(merged.rows, part.rows)
+        _add_rounds(merged.engines, part.engines)
+        _add_rounds(merged.aged, part.aged)
+        _add_rounds(merged.etcd, part.etcd)
+        _add_rounds(merged.floor, part.floor)
         merged.sizing |= part.sizing
         merged.skipped |= part.skipped
         merged.scale = part.scale or merged.scale
     for name in (*merged.all_rows, *merged.sizing):
         merged.skipped.pop(name, None)
     return merged
+
+
+def _add_rounds(rows: dict[str, RowResult], more: dict[str, RowResult]) -> None:
+    for name, row in more.items():
+        known = rows.get(name, RowResult([], []))
+        took_s = known.took_s + row.took_s
+        rows[name] = RowResult(known.ours + row.ours, known.peer + row.peer, took_s)

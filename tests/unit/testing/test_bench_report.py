@@ -68,9 +68,9 @@ def test_goals_name_rows_and_names_are_unique() -> None:
 
 
 def test_partial_runs_become_one_report(tmp_path: Path) -> None:
-    first = results_of(dns_a_3=row([1] * 3, [8] * 3), put_cas=RowResult([BROKEN], [BROKEN]))
+    first = results_of(dns_a_3=row([1] * 2, [8] * 2))
     first.scale = ScaleResult(2000, 100, spreads=[Spread("web", 2000, 7, [10, 20, 1500], 4, 5)])
-    second = results_of(put_cas=row([2], [1]))
+    second = results_of(put_cas=row([2], [1]), dns_a_3=row([5], [5]))
     parts = saved(first, tmp_path / "a"), saved(second, tmp_path / "b")
     assert main(["--merge", *parts, f"--out={tmp_path}"]) == 0
     report = " ".join((tmp_path / "results.md").read_text().split())
@@ -84,7 +84,8 @@ def test_partial_runs_become_one_report(tmp_path: Path) -> None:
         "| web | 2,000 | 7 | 3 | 20.0 | 1,500 | MISSED |",
     ):
         assert text in report
-    assert main(["--merge", parts[0], f"--out={tmp_path}"]) == 1  # its failed row
+    failed = saved(results_of(put_cas=RowResult([BROKEN], [BROKEN])), tmp_path / "c")
+    assert main(["--merge", failed, *parts, f"--out={tmp_path}"]) == 1  # a repeat hides no failure
 
 
 def test_the_published_page_leads_with_medians_and_losses(tmp_path: Path) -> None:
