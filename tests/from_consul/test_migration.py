@@ -69,10 +69,16 @@ def test_exec_and_coordinates_include_both_kinds_of_clients(tmp_path: Path) -> N
         )
 
 
+def raft_of(server: AgentProcess) -> dict[str, str]:
+    return dict(server.client.get("/v1/agent/self").json()["Stats"]["raft"])
+
+
 def move_servers(fleet: Fleet, load: FleetLoad, *, kills: bool = False) -> None:
     load.phase = "servers"
-    consul = fleet.old.servers[0]
-    assert "blockers 0" in command(consul, "from-consul", "check", f"-token={MASTER_TOKEN}")
+    follower = next(each for each in fleet.old.servers if raft_of(each)["state"] != "Leader")
+    before = raft_of(follower)["last_snapshot_index"]
+    assert "blockers 0" in command(follower, "from-consul", "check", f"-token={MASTER_TOKEN}")
+    assert raft_of(follower)["last_snapshot_index"] != before, "it must not ask the leader"
     InPlace(fleet, kills=kills).over()
     load.wait_until_served()
 

@@ -69,7 +69,9 @@ def _try_snapshot(server: Client) -> Trial:
 
     # A snapshot contains all tokens, so use an unnamed file, which disappears even after SIGKILL.
     with tempfile.TemporaryFile() as file:
-        file.writelines(server.stream("/v1/snapshot", timeout=SNAPSHOT_TIMEOUT_S))
+        # With `stale`, this server takes the snapshot itself. A follower of Consul sometimes loses
+        # the connection while it passes on the leader's, and a trial needs no latest write.
+        file.writelines(server.stream("/v1/snapshot", {"stale": True}, timeout=SNAPSHOT_TIMEOUT_S))
         size_bytes = file.tell()
         file.seek(0)
         return Trial(size_bytes=size_bytes, report=consul_report(file))
