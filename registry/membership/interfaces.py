@@ -51,6 +51,11 @@ class Recipient(msgspec.Struct, frozen=True):
 ANYBODY = Recipient()
 
 
+#: A generator that checks a peer's nodes. It yields between small steps of work, because there may
+#: be thousands. Its return value is an error text, or None.
+CheckSteps: TypeAlias = Generator[None, None, str | None]
+
+
 class Delegate(Protocol):
     """The layer above the SWIM core, which asks it for data and reports events to it."""
 
@@ -101,7 +106,7 @@ class Delegate(Protocol):
         """Whether `other`, with the same name at another address, is the same agent restarted."""
         ...
 
-    def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
+    def merge_error(self, nodes: Sequence[SwimNode]) -> CheckSteps:
         """Check the peer's nodes during a join. Return an error text to refuse it, or None.
 
         `nodes` may omit nodes that are already known and unchanged, but never omits the sender or
@@ -109,11 +114,11 @@ class Delegate(Protocol):
         """
         ...
 
-    def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
+    def reply_error(self, nodes: Sequence[SwimNode]) -> CheckSteps:
         """Check a joining peer's nodes before we reply. An error text withholds our node list."""
         ...
 
-    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
+    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> CheckSteps:
         """Return an error text if these nodes of a push/pull are from another cluster, or None.
 
         Unless `join` is set, `nodes` has only this node and the nodes with new metadata.

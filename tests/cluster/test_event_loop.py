@@ -181,7 +181,7 @@ def test_restoring_a_snapshot_keeps_turns_short(cluster: AgentCluster) -> None:
 
 
 def push_pull() -> bytes:
-    """Return a message with the maximum number of nodes, none of which can be in this pool."""
+    """Return a message with the maximum number of nodes, which are all the same stranger."""
     node = SwimNode("x" * 50, ("10.9.9.9", 8301), bytes(350), 1, NodeState.ALIVE, Versions())
     return encode_push_pull(PushPull(False, [node] * NODES_MAX))
 

@@ -13,12 +13,12 @@ Source: gossip.md, section 8.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Iterable, Mapping, Sequence
 
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import unpack_ip
 from registry.membership.agent_tags import SERVER_ROLE
-from registry.membership.interfaces import ANYBODY, Recipient
+from registry.membership.interfaces import ANYBODY, CheckSteps, Recipient
 from registry.membership.merge_rules import has_server
 from registry.membership.serf.clusters import ClusterFilter
 from registry.membership.serf.conflict import ConflictNotes
@@ -57,6 +57,9 @@ from registry.membership.serf.values import SerfOutput
 from registry.membership.swim.wire import SwimNode
 from registry.values.coordinates import Coordinate
 from registry.values.members import Member
+
+#: Nodes whose tags are decoded in one step, which takes a few milliseconds at most.
+_DECODED_PER_STEP = 100
 
 
 class SerfCore:
@@ -193,23 +196,25 @@ class SerfCore:
         node_id = member_of(existing).tags.get("id", "")
         return bool(node_id) and node_id == member_of(other).tags.get("id")
 
-    def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        return self._context.settings.merge_error([member_of(node) for node in nodes])
+    def merge_error(self, nodes: Sequence[SwimNode]) -> CheckSteps:
+        members = yield from _members_of(nodes)
+        return self._context.settings.merge_error(members)
 
-    def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
+    def reply_error(self, nodes: Sequence[SwimNode]) -> CheckSteps:
         foreign = self._context.settings.foreign_servers
         role = SERVER_ROLE.encode()
         if foreign is None:
             return None
         # Decode only the nodes whose raw tags contain the server role; the others do not matter.
-        servers = [member_of(node) for node in nodes if role in node.meta]
+        servers = yield from _members_of(node for node in nodes if role in node.meta)
         if foreign.was_one(self._context.settings.tags, servers):
             return None
         reason = foreign.pool_error(servers)
         return reason if reason and has_server(self._context.members) else None
 
-    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
-        return self.clusters.state_error([member_of(node) for node in nodes], join=join)
+    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> CheckSteps:
+        members = yield from _members_of(nodes)
+        return self.clusters.state_error(members, join=join)
 
     def is_foreign(self, node: SwimNode) -> bool:
         return self.clusters.alive_error(member_of(node)) is not None
@@ -302,3 +307,12 @@ class SerfCore:
         self._catch_up(state.l_time - 1, state.event_l_time - 1, state.query_l_time - 1)
         self.intents.merge(state)
         self.events.merge(state.events, state.event_l_time, join=join)
+
+
+def _members_of(nodes: Iterable[SwimNode]) -> Generator[None, None, list[Member]]:
+    members = []
+    for node in nodes:
+        members.append(member_of(node))
+        if not len(members) % _DECODED_PER_STEP:
+            yield
+    return members

@@ -242,7 +242,7 @@ class Exchange:
         self, message: PushPull, make_reply: Callable[[], StreamContent]
     ) -> StreamSteps:
         context = self._context
-        if message.join and (reason := context.delegate.reply_error(message.nodes)):
+        if message.join and (reason := (yield from context.delegate.reply_error(message.nodes))):
             context.drop("join", reason)
             return context.stream_content(encode(ErrorReply(reason)))
         reply = make_reply()
@@ -274,12 +274,12 @@ class Exchange:
         sender = [node.name for node in message.nodes[:1]]
         changed = listing.to_merge(message.nodes, also=[context.name, *sender])
         validate_versions({*listing.spoken, *((node.state, node.versions) for node in changed)})
-        if join and (reason := context.delegate.merge_error(changed)):
+        if join and (reason := (yield from context.delegate.merge_error(changed))):
             raise RemoteProtocolError(reason)
         if len(changed) > _NODES_PER_STEP:
             yield
         news = changed if join else list(filter(self._is_news, changed))
-        if reason := context.delegate.cluster_error(news, join=join):
+        if reason := (yield from context.delegate.cluster_error(news, join=join)):
             for node in news:
                 self._precedence.suspect_if_foreign(node)
             raise OtherCluster(reason)

@@ -30,7 +30,8 @@ class AddressBook:
         self._stored_name = stored_name
         # Server id -> node name. Kept after the server leaves gossip, while Raft still lists it.
         self._names: dict[str, str] = {}
-        self._members: dict[str, ServerMember] = {}  # by name; without members that have left
+        self._ids: dict[str, str] = {}  # by member name; without members that have left
+        self._claimants: dict[str, dict[str, ServerMember]] = {}  # the same members, by id and name
         self._holders: dict[str, ServerMember] = {}  # server id -> the member that owns the id
         self._configured: dict[str, str] = {}
         # By server id, one address per open connection: a new one may open before the old one ends.
@@ -72,13 +73,17 @@ class AddressBook:
 
     def member_changed(self, member: Member) -> None:
         """Update the addresses after a gossip member has changed."""
-        found = [self._members.pop(member.name, None)]
+        changed = []
+        if former_id := self._ids.pop(member.name, None):
+            changed.append(former_id)
+            del self._claimants[former_id][member.name]
         server = server_of(member)
         if server is not None and server.datacenter == self._datacenter and server.id:
-            found.append(server)
+            changed.append(server.id)
             if not server.status.is_gone:
-                self._members[server.name] = server
-        for server_id in {each.id: None for each in found if each is not None}:
+                self._ids[member.name] = server.id
+                self._claimants.setdefault(server.id, {})[member.name] = server
+        for server_id in dict.fromkeys(changed):
             self._update(server_id)
 
     def configure(self, configuration: Configuration) -> None:
@@ -90,12 +95,13 @@ class AddressBook:
                 self._update(server_id)
 
     def _update(self, server_id: str) -> None:
-        claimants = [member for member in self._members.values() if member.id == server_id]
+        claimants = list(self._claimants.get(server_id, {}).values())
         alive = [member for member in claimants if member.status is not MemberStatus.FAILED]
         if claimants:
             self._holders[server_id] = self._choose(server_id, alive or claimants)
             self._names[server_id] = self._holders[server_id].name
         else:
+            self._claimants.pop(server_id, None)
             self._holders.pop(server_id, None)
             if server_id not in self._configured:
                 self._names.pop(server_id, None)

@@ -16,7 +16,14 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from registry.membership.addresses import Address
-from registry.membership.interfaces import ANYBODY, OpenStream, Recipient, SendPacket, SwimOutput
+from registry.membership.interfaces import (
+    ANYBODY,
+    CheckSteps,
+    OpenStream,
+    Recipient,
+    SendPacket,
+    SwimOutput,
+)
 from registry.membership.pool_core import PoolCore, PoolOutput
 from registry.membership.serf.context import SerfContext
 from registry.membership.serf.core import SerfCore
@@ -78,13 +85,16 @@ class RecordingDelegate:
     def is_same_agent(self, existing: SwimNode, other: SwimNode) -> bool:
         return existing.meta == other.meta != b""
 
-    def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
+    def merge_error(self, nodes: Sequence[SwimNode]) -> CheckSteps:
+        yield from ()
         return next((reason for node in nodes if (reason := self.refuses(node))), None)
 
-    def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
+    def reply_error(self, nodes: Sequence[SwimNode]) -> CheckSteps:
+        yield from ()
         return None
 
-    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
+    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> CheckSteps:
+        yield from ()
         return None
 
     def is_foreign(self, node: SwimNode) -> bool:

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from registry.agent.gossip.consul_servers import CONSUL_SERVERS
+from registry.membership.fields import unpack_prefix
 from registry.membership.interfaces import OpenStream, StreamSteps
 from registry.membership.merge_rules import LanRules
 from registry.membership.pool_core import PoolCore
@@ -102,6 +103,24 @@ def test_known_members_cost_no_calls(join: bool, is_whole: bool) -> None:
         return made
 
     assert calls(20) >= calls(100) > 0  # the first one may also fill caches
+
+
+@pytest.mark.parametrize("join", [True, False])
+def test_the_tags_of_many_new_members_are_decoded_in_steps(
+    join: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    core = pool_of(1)
+    nodes = [
+        replace(node(n), meta=messages.encode_tags({**server_member("s").tags, "id": str(n)}))
+        for n in range(1, 250)
+    ]
+    unpack = Mock(wraps=unpack_prefix)
+    monkeypatch.setattr(messages, "unpack_prefix", unpack)
+    for _ in core.swim.handle_request(PushPull(join, nodes)):
+        assert unpack.call_count < len(nodes)
+        unpack.reset_mock()
+    assert 0 < unpack.call_count < len(nodes)
+    assert all(core.swim.node(each.name) for each in nodes)
 
 
 def test_a_reply_has_each_earlier_change() -> None:

@@ -119,6 +119,11 @@ class Alpha:
             self.core.message_received(message)
         return self.core.take_output()
 
+    def merge_error(self, node: SwimNode) -> object:
+        with pytest.raises(StopIteration) as end:
+            next(self.core.merge_error([node]))
+        return end.value.value
+
     def pass_time(self, now_ms: int) -> list[SerfOutput]:
         self.core.at(now_ms)
         self.core.advance()
@@ -250,7 +255,7 @@ def test_the_merge_rules_apply_to_all_other_members() -> None:
     alpha = Alpha()
     assert alpha.core.alive_error(ALPHA) is None
     assert alpha.core.alive_error(BETA) == "Member 'beta' is not a server"
-    assert alpha.core.merge_error([BETA]) == "Member 'beta' is not a server"
+    assert alpha.merge_error(BETA) == "Member 'beta' is not a server"
 
 
 def test_a_failed_member_is_contacted_again() -> None:
@@ -486,7 +491,7 @@ def test_the_snapshot_records_facts_for_the_next_run() -> None:
 def test_the_merge_rules_see_left_nodes() -> None:
     alpha = Alpha()
     gone = SwimNode("gone", ("10.0.0.9", 1), b"", state=NodeState.LEFT)
-    assert alpha.core.merge_error([gone]) == "Member 'gone' is not a server"
+    assert alpha.merge_error(gone) == "Member 'gone' is not a server"
 
 
 def test_a_lasting_name_conflict_does_not_fill_the_log() -> None:
