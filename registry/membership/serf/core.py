@@ -17,7 +17,6 @@ from collections.abc import Generator, Iterable, Mapping, Sequence
 
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import unpack_ip
-from registry.membership.agent_tags import SERVER_ROLE
 from registry.membership.interfaces import ANYBODY, CheckSteps, Recipient
 from registry.membership.merge_rules import has_server
 from registry.membership.serf.clusters import ClusterFilter
@@ -28,7 +27,7 @@ from registry.membership.serf.events import EventHandling
 from registry.membership.serf.gone_members import GoneMembers
 from registry.membership.serf.intents import IntentHandling
 from registry.membership.serf.leaving import Leaving
-from registry.membership.serf.member_table import member_of
+from registry.membership.serf.member_table import may_be_server, member_of
 from registry.membership.serf.messages import (
     EventSlot,
     JoinIntent,
@@ -202,11 +201,9 @@ class SerfCore:
 
     def reply_error(self, nodes: Sequence[SwimNode]) -> CheckSteps:
         foreign = self._context.settings.foreign_servers
-        role = SERVER_ROLE.encode()
         if foreign is None:
             return None
-        # Decode only the nodes whose raw tags contain the server role; the others do not matter.
-        servers = yield from _members_of(node for node in nodes if role in node.meta)
+        servers = yield from _members_of(filter(may_be_server, nodes))
         if foreign.was_one(self._context.settings.tags, servers):
             return None
         reason = foreign.pool_error(servers)

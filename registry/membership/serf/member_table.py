@@ -22,7 +22,7 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.errors import RemoteProtocolError
-from registry.membership.agent_tags import is_server, reconnect_timeout_ms
+from registry.membership.agent_tags import SERVER_ROLE, is_server, reconnect_timeout_ms
 from registry.membership.serf.messages import decode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.swim.wire import NodeState, SwimNode
@@ -51,6 +51,11 @@ def member_of(node: SwimNode) -> Member:
         tags = {}
     versions = msgspec.structs.asdict(node.versions)
     return Member(node.name, *node.address, tags, _STATUSES[node.state], **versions)
+
+
+def may_be_server(node: SwimNode) -> bool:
+    """Whether the node's raw tags contain the server role. This is far cheaper than `member_of`."""
+    return SERVER_ROLE.encode() in node.meta
 
 
 class IntentKind(enum.Enum):

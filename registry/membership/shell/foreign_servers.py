@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address
 from registry.membership.merge_rules import ForeignServers, has_server
-from registry.membership.serf.member_table import member_of
+from registry.membership.serf.member_table import may_be_server, member_of
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.shell.streams import Streams
@@ -51,7 +51,7 @@ class ForeignServerGuard:
         alive = [m for m in self._live.running.serf.members if m.status is MemberStatus.ALIVE]
         if not has_server(alive) or any(_address(member) == address for member in alive):
             return ()
-        nodes = await self._streams.read_nodes(address)
+        nodes = list(filter(may_be_server, await self._streams.read_nodes(address)))
         members = [member_of(node) for node in nodes]
         if has_server(members) or rule.was_one(self._live.settings.tags, members):
             return ()
@@ -100,10 +100,11 @@ class ForeignServerGuard:
         """
         address = _address(server)
         try:
-            members = map(member_of, await self._streams.read_nodes(address))
+            nodes = await self._streams.read_nodes(address)
         except RemoteProtocolError:
             return False
-        there = [m for m in members if m.status is MemberStatus.ALIVE and _address(m) == address]
+        members = [member_of(node) for node in nodes if node.address == address]
+        there = [member for member in members if member.status is MemberStatus.ALIVE]
         is_listed = any(member.name == server.name for member in there)
         return is_listed and all(rule.has_tags(member.tags) for member in there)
 
