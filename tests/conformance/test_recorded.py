@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from conformance.departures import SETTINGS
+from conformance.departures import SETTINGS, extended_objects
 from conformance.recordings import (
     IN_A_CLUSTER,
     ON_A_CLIENT,
@@ -79,6 +79,14 @@ def engine_case() -> list[Recording]:
     return [] if CHOSEN == "raft" else [Recording("chosen-engine", (case,), {})]
 
 
+def allow_engine_health(recordings: list[Recording]) -> None:
+    """Allow `LogEngine` in a server's health. It has the engine's warnings, for `status`."""
+    areas = [{"cases": each.cases} for each in recordings]
+    servers = {"to": "GET /v1/operator/autopilot/health", "beside": "SerfStatus"}
+    for server in extended_objects(areas, servers):
+        server["<more>"] = True
+
+
 def replay(program: str, *arguments: str) -> str:
     """Run a program of the kit and return its output, which ends with `N passed, N failed`."""
     done = subprocess.run(
@@ -116,7 +124,10 @@ def comparing(folder: Path) -> Iterator[str]:
 )
 def test_http(mode: str, number: int, tmp_path: Path) -> None:
     folder = tmp_path / "cases"
-    write(recordings_of(KIT / "cases") + engine_case(), folder)
+    recordings = recordings_of(KIT / "cases")
+    if CHOSEN != "raft":
+        allow_engine_health(recordings)
+    write(recordings + engine_case(), folder)
     count = case_count(KIT / "cases", dev=mode == "dev") + len(engine_case())
     with comparing(tmp_path) if mode == "server" else nullcontext(PROGRAM) as program:
         agent = agent_command(program, mode)
