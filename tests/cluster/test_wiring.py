@@ -89,7 +89,8 @@ def statuses(agent: AgentProcess) -> dict[str, str]:
 def peers(agent: AgentProcess) -> dict[str, tuple[str, str]]:
     """Return state and vote of each server, as `operator raft list-peers` prints them."""
     rows = command(agent, "operator", "raft", "list-peers").splitlines()[1:]
-    return {row[0]: (row[3], row[4]) for row in map(str.split, rows)}
+    # A log engine's warnings follow the table, on standard error.
+    return {row[0]: (row[3], row[4]) for row in map(str.split, rows) if row[0] != "Warning:"}
 
 
 def serf_health(agent: AgentProcess, node: str) -> str:
