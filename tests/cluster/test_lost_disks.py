@@ -138,7 +138,7 @@ class Trouble:
             assert f"at {rpc_address(original)}" in log.splitlines()[-1], log
         finally:
             copy.kill()
-            shutil.rmtree(copy.root)
+        shutil.rmtree(copy.root)
 
     async def wipe_behind(self) -> None:
         """The last writes are on a and c.

@@ -65,7 +65,8 @@ class CoreStartup:
             install_snapshot(self._parts, meta, staged=None)
         self._raise_term()
         is_quarantined = self._may_have_forgotten()
-        if not is_quarantined:
+        # A blank store is no copy of any votes, and its own later copies must be noticed.
+        if self._log.is_empty or not is_quarantined:
             self._log.trust(TrustedStart(self._born_at, self._log.origin.vote_floor))
         # A killed process leaves unsynced writes. The core will treat the whole log as durable, so
         # sync it before any vote or acknowledgement relies on it.

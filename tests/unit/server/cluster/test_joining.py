@@ -87,6 +87,7 @@ class Machine:
         node_id: str = "",
         store: MemoryStore | None = None,
         reuses_id: bool = False,
+        born_at: int = 1,
         engine: str = "",
         **tags: str,
     ) -> None:
@@ -104,6 +105,7 @@ class Machine:
             LOCAL_POOL,
             raft=RaftSettings(election_timeout_ms=400),
             reuses_id=reuses_id,
+            born_at=born_at,
             autopilot=SETTINGS,
             bootstrap_expect=expect,
             first_engine=engine,
@@ -274,6 +276,20 @@ async def test_a_configured_id_is_reused_only_after_its_old_entry_is_removed(
     await until(lambda: "promoted a server to voter" in caplog.text)
     assert leader.roles()[back.id] is VotingRole.VOTER
     await until(lambda: back.driver.applied_index == leader.driver.applied_index)
+
+
+@pytest.mark.parametrize(("born_at", "is_copy"), [(1, False), (2, True)])
+async def test_a_copy_from_the_first_run_with_a_configured_id_is_noticed(
+    cluster: Cluster, born_at: int, is_copy: bool
+) -> None:
+    leader = await cluster.leader()
+    lost = next(machine for machine in cluster.machines.values() if machine is not leader)
+    await cluster.kill(lost.name)
+    first = cluster.start_again(lost, store=None, reuses_id=True)
+    await until(lambda: first.id in first.roles())
+    await cluster.kill(first.name)
+    second = cluster.start_again(first, reuses_id=True, born_at=born_at)
+    assert second.driver.is_quarantined is is_copy
 
 
 async def test_a_wiped_server_cannot_help_a_server_that_lacks_the_latest_writes(
