@@ -27,7 +27,7 @@ from registry.membership.serf.events import EventHandling
 from registry.membership.serf.gone_members import GoneMembers
 from registry.membership.serf.intents import IntentHandling
 from registry.membership.serf.leaving import Leaving
-from registry.membership.serf.member_table import may_be_server, member_of
+from registry.membership.serf.member_table import member_of, possible_servers
 from registry.membership.serf.messages import (
     EventSlot,
     JoinIntent,
@@ -203,7 +203,7 @@ class SerfCore:
         foreign = self._context.settings.foreign_servers
         if foreign is None:
             return None
-        servers = yield from _members_of(filter(may_be_server, nodes))
+        servers = yield from _members_of(possible_servers(nodes))
         if foreign.was_one(self._context.settings.tags, servers):
             return None
         reason = foreign.pool_error(servers)

@@ -16,7 +16,7 @@ The methods change the table and return the event to publish. Source: gossip.md,
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 import msgspec
@@ -53,9 +53,10 @@ def member_of(node: SwimNode) -> Member:
     return Member(node.name, *node.address, tags, _STATUSES[node.state], **versions)
 
 
-def may_be_server(node: SwimNode) -> bool:
-    """Whether the node's raw tags contain the server role. This is far cheaper than `member_of`."""
-    return SERVER_ROLE.encode() in node.meta
+def possible_servers(nodes: Iterable[SwimNode]) -> list[SwimNode]:
+    """Return the nodes whose raw tags contain the server role, without decoding any tags."""
+    role = SERVER_ROLE.encode()
+    return [node for node in nodes if role in node.meta]
 
 
 class IntentKind(enum.Enum):

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address
 from registry.membership.merge_rules import ForeignServers, has_server
-from registry.membership.serf.member_table import may_be_server, member_of
+from registry.membership.serf.member_table import member_of, possible_servers
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.shell.streams import Streams
@@ -51,7 +51,7 @@ class ForeignServerGuard:
         alive = [m for m in self._live.running.serf.members if m.status is MemberStatus.ALIVE]
         if not has_server(alive) or any(_address(member) == address for member in alive):
             return ()
-        nodes = list(filter(may_be_server, await self._streams.read_nodes(address)))
+        nodes = possible_servers(await self._streams.read_nodes(address))
         members = [member_of(node) for node in nodes]
         if has_server(members) or rule.was_one(self._live.settings.tags, members):
             return ()
