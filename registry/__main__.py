@@ -1,5 +1,6 @@
 """The start of the `registry` command, and of `python -m registry`."""
 
+import io
 import sys
 
 
@@ -20,6 +21,8 @@ def main() -> int:
 
             pause_collector()
             use_one_arena()
+        else:
+            sys.unraisablehook = _report_unraisable
         from registry.runtime.utf8_mode import restart_in_utf8_mode
 
         restart_in_utf8_mode()
@@ -30,6 +33,17 @@ def main() -> int:
     except KeyboardInterrupt:
         return 130
     return run()
+
+
+def _report_unraisable(error: "sys.UnraisableHookArgs") -> None:
+    """Report the error of a finalizer, unless a file object misses an attribute.
+
+    Ctrl-C can interrupt a constructor, such as that of an HTTP response. The finalizer of the
+    incomplete object then fails, and its traceback would look like a crash of the command.
+    """
+    cause = error.exc_value
+    if not (isinstance(cause, AttributeError) and isinstance(cause.obj, io.IOBase)):
+        sys.__unraisablehook__(error)
 
 
 if __name__ == "__main__":

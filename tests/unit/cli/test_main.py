@@ -634,6 +634,30 @@ sys.exit(main(["kv", "put", "a", "-"]))
 """
 
 
+#: `registry`, which gets Ctrl-C when it calls the function that its first argument names.
+_INTERRUPTED_IN = """
+import sys
+from registry.__main__ import main
+
+def interrupt(frame, event, argument):
+    if frame.f_code.co_qualname == function:
+        raise KeyboardInterrupt
+
+function = sys.argv.pop(1)
+sys.settrace(interrupt)
+sys.exit(main())
+"""
+
+
+@pytest.mark.parametrize("function", ["HTTPResponse.__init__", "SocketIO.__init__"])
+def test_ctrl_c_in_a_constructor_prints_no_traceback(agent: AgentProcess, function: str) -> None:
+    # Before 3.13, Python reports the errors of a file's finalizer only in development mode.
+    python = [sys.executable, "-Xdev", "-Wignore", "-c", _INTERRUPTED_IN]
+    words = [function, "monitor", f"-http-addr={agent.http_address}"]
+    done = subprocess.run([*python, *words], capture_output=True, timeout=30, check=False)
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
 def test_completion_has_priority_over_commands(
     monkeypatch: pytest.MonkeyPatch, cli: RunCommand
 ) -> None:
