@@ -298,8 +298,8 @@ class RaftDriver:
         """Let a server on a copied data directory take part again; see `RaftCore.resume`."""
 
         def begin(future: asyncio.Future[Any]) -> None:
-            self._startup.trust_copy(position)
             self._state.core.resume(term, position)
+            self._startup.trust_copy(self._state.core.hard_state, position)
             future.set_result(None)
 
         await self._request(begin)

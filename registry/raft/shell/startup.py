@@ -86,8 +86,10 @@ class CoreStartup:
         # A sole voter needs no quarantine: no other server relies on its votes or acknowledgements.
         return bool(others) and self._log.origin.born_at not in (0, self._born_at)
 
-    def trust_copy(self, vote_floor: LogPosition) -> None:
+    def trust_copy(self, hard_state: HardState, vote_floor: LogPosition) -> None:
         """Accept a copied data directory as this server's own. This is synced before any vote."""
+        # The term goes first. After a crash, a trusted copy with its old term could vote twice.
+        self._log.save(hard_state, ())
         self._log.trust(TrustedStart(self._born_at, vote_floor))
 
     def bootstrap(self, configuration: Configuration) -> RaftCore:

@@ -16,9 +16,10 @@ import pytest
 
 from registry.calls.cluster import AutopilotCall, FactsCall, PeersCall
 from registry.errors import Rejected
-from registry.hooks import ExternalLog
+from registry.hooks import Batch, ExternalLog
 from registry.raft.messages import VotingRole
 from registry.raft.ready import RaftRole
+from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.settings import RaftSettings
 from registry.server.cluster import autopilot
 from registry.server.cluster.autopilot import DEFAULT_SETTINGS
@@ -290,6 +291,28 @@ async def test_a_copy_from_the_first_run_with_a_configured_id_is_noticed(
     await cluster.kill(first.name)
     second = cluster.start_again(first, reuses_id=True, born_at=born_at)
     assert second.driver.is_quarantined is is_copy
+
+
+async def test_no_crash_leaves_a_trusted_copy_with_its_old_term(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    former = await cluster.leader()
+    await cluster.kill(former.name)
+    term = (await cluster.leader()).driver.term
+    write = MemoryStore.write
+    trusted = []
+
+    def write_and_reload(store: MemoryStore, batch: Batch) -> None:
+        write(store, batch)
+        after_a_crash = DiskLog(former.store)
+        if after_a_crash.origin.born_at == 2:
+            trusted.append(after_a_crash.hard_state)
+
+    monkeypatch.setattr(MemoryStore, "write", write_and_reload)
+    cluster.start_again(former, born_at=2)
+    await until(lambda: bool(trusted), "the end of the quarantine")
+    assert trusted[0].term >= term
+    assert trusted[0].voted_for  # so it gives no vote in that term
 
 
 async def test_a_wiped_server_cannot_help_a_server_that_lacks_the_latest_writes(
