@@ -26,7 +26,7 @@ from benchmarks.rows import (
     watches,
 )
 from benchmarks.rows.discovery import busy, dns, health
-from benchmarks.rows.large_catalog import first_reads, list_after_change
+from benchmarks.rows.large_catalog import first_list, first_reads, list_after_change
 from benchmarks.rows.row import Row, of_leader
 from benchmarks.sides import Side
 
@@ -169,8 +169,8 @@ _LARGE_CATALOG = {
     "big_nodes": list_after_change("/v1/catalog/nodes", '"Node":"host', 5000, 3),
     "big_services": list_after_change("/v1/catalog/services", '"b-', 2500, 3),
     "big_state_critical": list_after_change("/v1/health/state/critical", '"CheckID"', 1, 3),
-    "big_state_any": list_after_change("/v1/health/state/any", '"CheckID":"service:b-', 50_000, 1),
-    "big_ui_services": list_after_change("/v1/internal/ui/services", '"Name":"b-', 2500, 1),
+    "big_state_any": first_list("/v1/health/state/any", '"CheckID":"service:b-', 50_000),
+    "big_ui_services": first_list("/v1/internal/ui/services", '"Name":"b-', 2500),
     "big_snapshot_save": large_catalog.save(),
     "big_restart": large_catalog.restart(),
     "big_snapshot_restore": large_catalog.restore(),

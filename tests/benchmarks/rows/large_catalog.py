@@ -52,6 +52,11 @@ def list_after_change(path: str, expect: str, times: int, count: int) -> Row:
     return Row(lambda side: replace(median([read(side) for _ in range(count)]), rate=None), _fill)
 
 
+def first_list(path: str, expect: str, times: int) -> Row:
+    """Read a whole list for the first time. Later reads cost the registry far less."""
+    return Row(list_after_change(path, expect, times, 1).measure, _fill, is_repeatable=False)
+
+
 def save() -> Row:
     """Download a snapshot."""
     return Row(lambda side: side.timed(lambda: _download(side)), _fill)
