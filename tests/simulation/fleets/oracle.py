@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from simulation.fleets.programs import EXITS, FAILS, ONCE, REJECTS, SILENT, Poison, Program
-from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, TIMEOUT_S, Site
+from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, TIMEOUT_S, Answer, Site
 
 #: For the leader's next look, and the way of an answer.
 SLACK_S = 15
@@ -45,6 +45,7 @@ class Oracle:
     amended_s: float = 0  # when the last further release with the tag was made
     _got_s: dict[Program, float] = field(default_factory=dict)
     _harmed_s: dict[Program, float] = field(default_factory=dict)
+    _lost_release: dict[Program, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self._began_s = self.site.now_s
@@ -102,6 +103,14 @@ class Oracle:
     def harmed(self, program: Program) -> None:
         if program.got.tag == self.tag:
             self._harmed_s.setdefault(program, self.site.now_s)
+
+    def will_get(self, program: Program, answer: Answer) -> None:
+        """Time a program anew if a further release brings the tag back after its rollback."""
+        if program.got.tag == self.tag != answer.tag:
+            self._lost_release[program] = program.got.release
+        elif answer.tag == self.tag and answer.release > self._lost_release.pop(program, math.inf):
+            self._harmed_s.pop(program, None)
+            self._got_s.pop(program, None)
 
     def answered(self, program: Program) -> None:
         if program.got.tag != self.tag and program in self._got_s:

@@ -105,6 +105,7 @@ class Program:
     def _take(self, answer: Answer) -> None:
         poison = self._fleet.poison_for(self, answer.tag)
         before = self.runs
+        self._fleet.oracle.will_get(self, answer)
         self.got = answer
         if poison and poison.symptom == REJECTS and self.habits.kind == REPORTS and before.tag:
             self._fleet.oracle.harmed(self)
