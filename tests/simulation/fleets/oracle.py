@@ -105,12 +105,13 @@ class Oracle:
             self._harmed_s.setdefault(program, self.site.now_s)
 
     def will_get(self, program: Program, answer: Answer) -> None:
-        """Time a program anew if a further release brings the tag back after its rollback."""
+        """Time a program anew if the operator releases the tag again after its rollback."""
         if program.got.tag == self.tag != answer.tag:
             self._lost_release[program] = program.got.release
-        elif answer.tag == self.tag and answer.release > self._lost_release.pop(program, math.inf):
-            self._harmed_s.pop(program, None)
-            self._got_s.pop(program, None)
+        elif answer.tag == self.tag:
+            is_newer = answer.release > self._lost_release.pop(program, math.inf)
+            if is_newer and self.amended_s:
+                self._harmed_s.pop(program, None)
 
     def answered(self, program: Program) -> None:
         if program.got.tag != self.tag and program in self._got_s:
