@@ -1,7 +1,8 @@
 """Memory, disk and the CPU time of a round level off under churn with ever new names.
 
 The campaign lasts 30 minutes, and writes its samples and their plot to `build/soak`. The short form
-ends before the limits are reached, so it checks only descriptors and threads.
+ends before the limits are reached, so it checks only descriptors and threads: it notices a leak
+of one per round.
 """
 
 from __future__ import annotations
@@ -14,21 +15,23 @@ from pathlib import Path
 import pytest
 
 from registry.client import ApiError
+from registry.plugins.workers import IDLE_S
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.process import AgentProcess, wait_until
 from support.runs.campaign import IS_LONG, SCALE, size
 from support.runs.campaigns import REPOSITORY
 from support.soak import churn, leaky_agent, small_limits
 from support.soak.plot import plot
-from support.soak.usage import Usage, cpu_s_of, growth, usage_of
+from support.soak.usage import Usage, cpu_s_of, growth, usages_of
 
 pytestmark = pytest.mark.slow
 
 SAMPLES = size(10, 90)
 #: Rounds are counted, not minutes: a machine that cannot keep the pace must still reach the limits.
-ROUNDS_PER_SAMPLE = 4 if IS_LONG else 1
-#: A round begins this often, so that the campaign takes about a third of a core.
-ROUND_S = 5 if IS_LONG else 0
+ROUNDS_PER_SAMPLE = 4
+#: A round begins this often, so that the campaign takes about a third of a core. In the short form,
+#: the plugins' workers that one sample starts have just the time to end before the next sample.
+ROUND_S = 5 if IS_LONG else 1.5 * IDLE_S / ROUNDS_PER_SAMPLE
 #: The measures that level off only when the limits are reached.
 SLOW_MEASURES = {"memory_mib", "objects", "disk_mib", "round_cost"}
 LEAKY = "client with a planted leak"
@@ -55,7 +58,8 @@ def soak(agents: Sequence[AgentProcess]) -> list[Sequence[Usage]]:
             rounds += 1
             time.sleep(max(0, next_round_s - time.monotonic()))
         reference_s = time.process_time() - own_before_s
-        row = [usage_of(each, (cpu_s_of(each) - before_s[each]) / reference_s) for each in agents]
+        costs = [(cpu_s_of(each) - before_s[each]) / reference_s for each in agents]
+        row = usages_of(agents, costs)
         rows.append(row)
         cells = ("{:6.1f}/{:.0f}/{:.1f}/{:.2f}/{}/{}".format(*each) for each in row)
         print(f"{rounds:4} {reference_s:.2f}", *cells, flush=True)

@@ -30,7 +30,13 @@ def cpu_s_of(agent: AgentProcess) -> float:
     return float(times.user + times.system)
 
 
-def usage_of(agent: AgentProcess, round_cost: float) -> Usage:
+def usages_of(agents: Sequence[AgentProcess], round_costs: Sequence[float]) -> list[Usage]:
+    # First, because reading the leader's metrics starts a worker for each plugin on all servers.
+    threads = [_process_of(each).num_threads() for each in agents]
+    return list(map(_usage_of, agents, round_costs, threads))
+
+
+def _usage_of(agent: AgentProcess, round_cost: float, threads: int) -> Usage:
     process = _process_of(agent)
     gauges = agent.client.get("/v1/agent/metrics").json()["Gauges"]
     (objects,) = (each["Value"] for each in gauges if each["Name"].endswith(".heap_objects"))
@@ -42,7 +48,7 @@ def usage_of(agent: AgentProcess, round_cost: float) -> Usage:
         disk_mib=_bytes_in(agent.data_dir) / 2**20,
         round_cost=round_cost,
         descriptors=process.num_fds(),
-        threads=process.num_threads(),
+        threads=threads,
     )
 
 
@@ -50,9 +56,7 @@ def growth(samples: Sequence[Usage]) -> dict[str, float]:
     """Return each excessive growth between the first and the last third after the warm-up."""
     judged = samples[int(len(samples) * WARM_UP) :]
     third = len(judged) // 3
-    # Idle threads end and start again, so only a number above the earlier peak is growth.
-    threads_max = max(each.threads for each in samples[: -len(judged) + third])
-    early = _medians(judged[:third])._replace(threads=threads_max)
+    early = _medians(judged[:third])
     late = _medians(judged[-third:])
     allowed = Usage(
         memory_mib=3,
@@ -60,7 +64,7 @@ def growth(samples: Sequence[Usage]) -> dict[str, float]:
         disk_mib=3,
         round_cost=early.round_cost / 5,
         descriptors=6,
-        threads=2,
+        threads=10,  # a pool starts its next thread when calls first overlap, which can be late
     )
     return {
         name: after - before
