@@ -30,7 +30,7 @@ SAMPLES = size(10, 90)
 #: Rounds are counted, not minutes: a machine that cannot keep the pace must still reach the limits.
 ROUNDS_PER_SAMPLE = 4
 #: A round begins this often, so that the campaign takes about a third of a core. In the short form,
-#: the plugins' workers that one sample starts have just the time to end before the next sample.
+#: the plugins' workers that one sample starts have enough time to end before the next sample.
 ROUND_S = 5 if IS_LONG else 1.5 * IDLE_S / ROUNDS_PER_SAMPLE
 #: The measures that level off only when the limits are reached.
 SLOW_MEASURES = {"memory_mib", "objects", "disk_mib", "round_cost"}

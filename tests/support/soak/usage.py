@@ -31,7 +31,7 @@ def cpu_s_of(agent: AgentProcess) -> float:
 
 
 def usages_of(agents: Sequence[AgentProcess], round_costs: Sequence[float]) -> list[Usage]:
-    # First, because reading the leader's metrics starts a worker for each plugin on all servers.
+    # First, because a server's metrics run self-checks, which start plugin workers on all servers.
     threads = [_process_of(each).num_threads() for each in agents]
     return list(map(_usage_of, agents, round_costs, threads))
 

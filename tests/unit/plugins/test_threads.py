@@ -146,7 +146,7 @@ def test_closing_ends_the_threads() -> None:
 
 
 def test_threads_start_when_they_are_needed() -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     threads = PluginThreads("idle")
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
     threads.close()
