@@ -65,9 +65,9 @@ def follow(message: str, agent: AgentProcess, backup: Path | None) -> None:
     operator.wait()
     if backup and "only server, start it and run `registry snapshot restore`" in message:
         agent.run("snapshot", "restore", f"-token={ROOT}", str(backup))
-    if "`registry acl set-agent-token`" in message:
+    if re.search("`registry acl set-agent-token`|only the tokens of its configuration", message):
         agent.run("acl", "set-agent-token", f"-token={ROOT}", "default", DEFAULT_TOKEN)
-    if "register its services and checks again" in message:
+    if re.search("register its services and checks again|must be registered again", message):
         operator.register()
 
 
@@ -122,6 +122,8 @@ def test_the_remedy_works(
                 (message,) = re.findall(f"{path} was deleted.*", agent.log_path.read_text())
             elif message:
                 validate_message(message, path)
+            elif clients and how == "empty":  # a client agent starts, and warns
+                (message,) = re.findall(f"{path} has lost its.*", agent.log_path.read_text())
             print(f"{how} {kind} at {at}: {message or 'starts'}")
             assert message or kind != kinds[0], "any damage to the first kind is reported"
             if message:
