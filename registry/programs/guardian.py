@@ -1,6 +1,8 @@
 """The helper processes that start programs for a command, and kill them when the command ends.
 
-This file runs as a standalone script, so it may import only the standard library.
+This file runs as a standalone script, so it may import only the standard library. After an
+installation, an older command that is still running may start it. So a new field of the job needs
+a default.
 
 The spawner forks one guardian for each program, which is ten times cheaper than a new interpreter.
 On Linux the guardian adopts orphans (`PR_SET_CHILD_SUBREAPER`), so it finds every process that the
@@ -245,7 +247,7 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
             _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
         if not job["shares_terminal"]:
             os.setsid()
-        numbers = [0, 1, 2, *job["inherited"]]
+        numbers = [0, 1, 2, *job.get("inherited", ())]
         errors, *streams = (_moved_from(numbers, each) for each in (errors, *streams))
         for number, descriptor in zip(numbers, streams, strict=True):
             os.dup2(descriptor, number)

@@ -80,7 +80,9 @@ def execute(job: Job) -> Reply:
     except (MemoryError, SystemError):  # C code that runs out of memory may raise SystemError
         raise
     except Exception as error:
-        return Reply("bug", _without_text(error))
+        # This process runs the installed code, which can differ from that of its parent.
+        hint = "if a host has just got another version, restart its agent"
+        return Reply("bug", f"{_without_text(error)}; {hint}")
     if len(result) > RESULT_BYTES_MAX:
         return over_limit(f"space for its result (over {RESULT_BYTES_MAX >> 20} MiB)")
     return Reply("result", result=result)

@@ -10,12 +10,13 @@ import asyncio
 import random
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from registry.client import ApiError
+from registry.client import ApiError, Client
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.services import register
@@ -46,6 +47,7 @@ ROUNDS = size(1, 3)
 SEED = seed_from("REGISTRY_UPGRADE_SEED")
 
 CONFIG = {
+    "enable_script_checks": True,
     "encrypt": "A" * 43 + "=",
     "restart_grace": "10m",  # no busy machine needs this long
     # A short log, so that the versions also send snapshots to each other.
@@ -237,6 +239,11 @@ def secondary_of(root: Path, version: Version, primary: AgentCluster) -> AgentCl
     return cluster_of(root / "dc2", [version] * 2, config, joins)
 
 
+def wait_until_ok_to_stop(client: Client, node: str) -> None:
+    ask = partial(client.get, "/v1/operator/ok-to-stop", {"node": node}, accept=(200, 409))
+    wait_until(lambda: ask().status == 200, lambda: f"a yes, but got {ask().text}", seconds=60)
+
+
 async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
     old = present_version(tmp_path / "old")
     with primary_of(tmp_path, old) as cluster:
@@ -258,3 +265,44 @@ def test_from_a_former_version_and_back(tmp_path: Path, name: str, setup: str) -
         if setup == "two datacenters":
             secondary = stack.enter_context(secondary_of(tmp_path, old, cluster)).agents
         asyncio.run(Upgrade(cluster, secondary).run(old, present_version(tmp_path / "new"), 1))
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("direction", ["forward", "back"])
+@pytest.mark.parametrize("name", FORMER_VERSIONS)
+def test_agents_work_between_installation_and_restart(
+    tmp_path: Path, name: str, direction: str
+) -> None:
+    """Their helper processes then start from the files of the other version."""
+    old = former_version(tmp_path / "old", name)
+    new = present_version(tmp_path / "new")
+    running, installed = (old, new) if direction == "forward" else (new, old)
+    with primary_of(tmp_path, old) as cluster:
+        client = cluster.clients[0].client
+        apply = partial(client.put, "/v1/release/apply")
+        answers = fill(client)
+        for pool in (1, 2):
+            release = {"Files": {"undone/default.yaml": f"pool: {pool}"}, "Repository": "undone"}
+            apply(json_body=release)
+        apply(json_body={"Rollback": {"Application": "undone"}})
+        del answers["release/repositories"]
+        for agent in cluster.agents:
+            assert not agent.stop_for_restart()  # ends its helpers and empties its caches
+            running.install(agent)
+            agent.start()
+            installed.install(agent)
+        for server in cluster.servers:
+            wait_until_ok_to_stop(client, server.name)
+        assert answers_now(client, answers) == answers
+
+        release["Files"] = {"undone/default.yaml": "pool: 2\nrate: 1"}
+        answer = apply(json_body=release, accept=(200, 500))
+        assert client.get("/v1/appconfig/undone?consistent").json() == {"pool": 1}
+        if direction == "forward":
+            assert answer.status == 200 or "restart its agent" in answer.text
+
+        if name != "0.9.0":  # its helper for scripts works with no other version
+            check = {"Name": "script", "Args": ["true"], "Interval": "1s"}
+            client.put("/v1/agent/check/register", json_body=check)
+            checks = partial(client.get, "/v1/agent/checks")
+            wait_until(lambda: checks().json()["script"]["Status"] == "passing", "a passing script")

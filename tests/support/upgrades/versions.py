@@ -98,7 +98,7 @@ class Version(NamedTuple):
     is_pretended: bool = False
 
     def install(self, agent: AgentProcess) -> None:
-        """Use this version from the next start."""
+        """Replace the files at once. The agent itself runs this version from its next start."""
         (agent.root / "site").unlink(missing_ok=True)
         (agent.root / "site").symlink_to(self.site)
 

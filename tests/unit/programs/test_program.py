@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+import socket
 import subprocess
+import sys
+from math import inf
 from pathlib import Path
 
 import pytest
 
+from registry.programs import guardian
 from registry.programs import program as module
 from registry.programs.guardian import now
 from registry.programs.program import Program
@@ -101,3 +106,26 @@ def test_the_program_inherits_nothing_from_the_guardian(tmp_path: Path) -> None:
 def test_a_null_byte_is_an_error_of_the_start() -> None:
     with pytest.raises(OSError, match="Invalid argument"):
         Program(["echo", "\0"]).wait()
+
+
+def test_the_guardian_runs_a_job_of_version_0_9() -> None:
+    """An agent or a waiting `registry lock` can be older than the files that are installed."""
+    job = {
+        "words": ["/bin/sh", "-c", "exit 3"],
+        "environment": {},
+        "directory": "/",
+        "shares_terminal": False,
+        "open_files": 0,
+        "keeps_background": False,
+        "grace_s": 5,
+        "deadline": [inf, inf],
+    }
+    requests, spawners_end = socket.socketpair()
+    channel, guardians_end = socket.socketpair()
+    command = [sys.executable, "-I", "-S", guardian.__file__]
+    with subprocess.Popen(command, stdin=spawners_end.fileno()), requests, channel:
+        with spawners_end, guardians_end:
+            socket.send_fds(requests, [b"."], [guardians_end.fileno(), 0, 1, 2])
+        guardian.send(channel, job)
+        with channel.makefile("rb") as lines:
+            assert json.loads(lines.readlines()[-1]) == ["ended", 3, False]

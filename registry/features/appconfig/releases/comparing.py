@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from registry.errors import InvalidInput
+from registry.errors import InvalidInput, LocalProtocolError
 from registry.features.appconfig.files.content import DEFAULT
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases.proposals import Assignment, Change
@@ -43,7 +43,7 @@ class Case(msgspec.Struct, frozen=True):
     objects: dict[str, bytes]  # the compressed documents and schemas of both revisions
     secrets: dict[str, str] = {}  # id -> plain value of each new secret, for schema validation
     reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
-    withdrawn: dict[int, tuple[int, ...]] = {}  # unused, but earlier versions send it
+    withdrawn: dict[int, tuple[int, ...]] = {}  # only earlier versions set it
 
 
 class Comparison(msgspec.Struct):
@@ -179,6 +179,10 @@ def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
 
 def compare(case: Case, room_bytes: int) -> Comparison:
     """Compare the old and new revision for each set of profiles. Return changes and new errors."""
+    if case.withdrawn:
+        # A leader of 0.9 is still running after this version's installation. It expects to hear
+        # which rolled-back changes are repeated, and would take our silence for "none".
+        raise LocalProtocolError("cannot compare with the rollbacks of an earlier version")
     merger = _Merger(case)
     found = Comparison(room_bytes)
     validated = _configurations(case.new)
