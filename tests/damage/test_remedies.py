@@ -117,12 +117,13 @@ def test_the_remedy_works(
             assert all(map(kind_of, image_of(agent.data_dir)))
             path = max(agent.data_dir.glob(kind))
             at = damage(path, how, rng)
+            is_emptied = path.exists() and not path.stat().st_size
             message = refusal(agent)
             if (kind, how) in resets:
                 (message,) = re.findall(f"{path} was deleted.*", agent.log_path.read_text())
             elif message:
                 validate_message(message, path)
-            elif clients and how == "empty":  # a client agent starts, and warns
+            elif clients and is_emptied:  # a client agent starts, and warns
                 (message,) = re.findall(f"{path} has lost its.*", agent.log_path.read_text())
             print(f"{how} {kind} at {at}: {message or 'starts'}")
             assert message or kind != kinds[0], "any damage to the first kind is reported"
