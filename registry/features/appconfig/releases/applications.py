@@ -23,7 +23,7 @@ from registry.features.appconfig.store.current import (
     served_topics,
 )
 from registry.features.appconfig.store.objects import get_revision, packed_object
-from registry.features.appconfig.store.releases import TOPIC, get_release
+from registry.features.appconfig.store.releases import TOPIC, get_release, may_see
 from registry.features.appconfig.store.repositories import (
     REPOSITORIES,
     claimant_of,
@@ -148,9 +148,9 @@ class ListRepositories(
             claims = [claim for claim in held if may_read_claims(permissions, [claim])]
             if claims or (not held and may_read_claims(permissions, each.claims)):
                 head = get_release(reader, each.head)
-                about = (
-                    (shown_time(head.time_ms), head.message, head.commit) if head else ("", "", "")
-                )
+                about = "", "", ""
+                if head and may_see(permissions, head):
+                    about = shown_time(head.time_ms), head.message, head.commit
                 yield RepositoryObject(each.name, claims, each.head, *about)
         return 0
 

@@ -286,10 +286,12 @@ def needs_approval(case: Case) -> bool:
     listed = (tuple(name for name in each.split(",") if name != DEFAULT) for each in policy)
 
     def guarded(revision: Revision, profiles: Profiles) -> object:
-        # Include secrets that another override hides, because a rollback can remove that override.
+        # Include hidden secrets, and the values that secrets hide. A rollback needs no approval,
+        # and combines the present secrets with earlier files and overrides.
         active = revision.content.positions(profiles)
         secrets = {it.secret for it in revision.overrides if it.secret and it.profile in active}
-        return merger.result(revision, profiles).identity, secrets
+        plain = replace(revision, overrides=tuple(it for it in revision.overrides if not it.secret))
+        return secrets, [merger.result(it, profiles).identity for it in (revision, plain)]
 
     return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
 

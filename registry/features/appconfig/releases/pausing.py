@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.releases import comparing
@@ -20,7 +22,7 @@ from registry.features.appconfig.rollouts.storage import rollouts_of
 from registry.features.appconfig.store.current import PAUSE_LEVEL, is_behind
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import get_revision
-from registry.features.appconfig.store.releases import Release, get_release
+from registry.features.appconfig.store.releases import Release, get_release, may_see
 from registry.features.appconfig.store.revisions import Revision
 from registry.runtime.sandbox import in_sandbox
 from registry.state.level import had_level, state_level
@@ -161,6 +163,7 @@ def _end_pause(draft: AppDraft) -> None:
 def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
     """Draft a release of an application's newest files. Return the release that has stored them.
 
+    That release may be another team's, so it is returned without what the token may not see.
     Raises `PermissionDenied`, or `Conflict` if no files wait.
     """
     proposal = attempt.proposal
@@ -182,6 +185,8 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
     draft.files_number = newest.number
     source = get_release(reader, newest.number)
     text = f"{app}: this releases the files of release {newest.number}"
+    if source and not may_see(attempt.permissions, source):
+        source = replace(source, message="", commit="", commit_author="")
     if source and source.commit:
         text += f", commit {source.commit[:8]} by {source.commit_author}".removesuffix(" by ")
     attempt.plan.warnings.append(

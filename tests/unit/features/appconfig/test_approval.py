@@ -183,3 +183,25 @@ async def test_resumed_files_keep_their_author(agent: Guarded, approver: str) ->
     assert await agent.status("PUT release/approve/3", author) == 403
     await agent.ok("PUT release/approve/3", approver)
     await agent.until("appconfig/pay?profile=prod", lambda it: it["a"] == 9)
+
+
+@pytest.mark.parametrize(
+    ("change", "is_needed"),
+    [
+        pytest.param(with_file("pay/default.yaml", "a: 0\nb: 9"), True, id="a file"),
+        pytest.param(setting("b", "9", "pay"), True, id="an override"),
+        pytest.param(setting("b", "new", "pay", Secret=True, Profile="prod"), True, id="itself"),
+        pytest.param(with_file("pay/dev.yaml", "b: 9"), False, id="another profile"),
+    ],
+)
+async def test_a_value_that_a_secret_hides_needs_approval(
+    agent: Guarded, approver: str, change: dict[str, Any], is_needed: bool
+) -> None:
+    only_prod = FILES | {"registry.yaml": "rollout: {approval: [prod]}"}
+    for body in {"Files": only_prod}, setting("b", "s", "pay", Secret=True, Profile="prod"):
+        number = (await agent.ok(APPLY, body=body))["Number"]
+        await agent.ok(f"PUT release/approve/{number}", approver)
+    if "Files" in change:
+        change = {"Files": change["Files"] | {"registry.yaml": only_prod["registry.yaml"]}}
+    found = states(await agent.ok(PLAN, body=change))
+    assert found == {"pay": "waiting" if is_needed else "applied"}

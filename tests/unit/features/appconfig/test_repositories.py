@@ -377,3 +377,23 @@ async def test_a_replayed_history_ends_with_its_last_commit(agent: Guarded, seed
             paths = [f"{stem}{it}.yml" for it in suffixes for stem in ("application", name)]
             pairs = (files[path].split(": ") for path in paths if path in files)
             assert await read(agent, name, profile) == {key: int(it) for key, it in pairs}
+
+
+@pytest.mark.parametrize("reads_job", [False, True])
+async def test_a_token_sees_no_message_of_another_application(
+    agent: Guarded, reads_job: bool
+) -> None:
+    token = await agent.token(key="config/web/:write" + " config/job/:read" * reads_job)
+    wrong = FOLDERS | {"web/default.yaml": "a: 2"}
+    await apply(agent, FOLDERS)
+    await apply(agent, wrong)
+    await agent.ok(APPLY, body=rollback("web"))
+    about = {"Message": "merger", "Commit": "abcdef12" * 5, "CommitAuthor": "Grace"}
+    await apply(agent, wrong | {"job/default.yaml": "b: 2"}, **about)
+    shown = [
+        await agent.ok(PLAN, token, {"Resume": "web"}),
+        await agent.ok(APPLY, token, {"Resume": "web"}),
+        await agent.ok("GET release/repositories", token),
+        await agent.ok("GET release/list", token),
+    ]
+    assert [word in str(shown) for word in ("merger", "abcdef12", "Grace")] == [reads_job] * 3
