@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 import re
+import socket
 import uuid
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -288,3 +289,14 @@ def test_cached_answers_outlast_all_servers(scene: Scene) -> None:
     scene.start_servers()
     scene.register("app-0", "host-3", "warning")
     scene.converge()
+
+
+@pytest.mark.parametrize("query", ["raw", "raw&index=1"])
+def test_a_client_that_half_closes_gets_its_answer(cluster: AgentCluster, query: str) -> None:
+    agent = cluster.clients[0]
+    agent.client.kv_put("half-closed", b"yes")
+    with socket.create_connection((agent.address, agent.ports["http"]), timeout=30) as sock:
+        sock.sendall(f"GET /v1/kv/half-closed?{query} HTTP/1.0\r\n\r\n".encode())
+        sock.shutdown(socket.SHUT_WR)
+        with sock.makefile("rb") as answer:
+            assert answer.read().endswith(b"\r\n\r\nyes")

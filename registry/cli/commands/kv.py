@@ -86,7 +86,7 @@ def _exists(call: Invocation, key: str) -> bool:
     FORMAT,
     switch("keys", "List key names only."),
     switch("recurse", "Read everything below the prefix."),
-    Flag("separator", 'Separator at which -keys truncates names; default "/".', default="/"),
+    Flag("separator", 'Where -keys without -recurse cuts names; default "/".', default="/"),
 )
 def get(call: Invocation) -> None:
     """Reads a key, or with -recurse or -keys everything below a prefix. In JSON, values are in
@@ -98,7 +98,8 @@ def get(call: Invocation) -> None:
     """
     key = _only_key(call, needed=not (call["keys"] or call["recurse"]))
     if call["keys"]:
-        names = _query(call, key, {"keys": True, "separator": call["separator"]})
+        separator = "" if call["recurse"] else call["separator"]
+        names = _query(call, key, {"keys": True, "separator": separator})
         if call.wants_json:
             print_json(names)
             return

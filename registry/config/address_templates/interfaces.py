@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
+from itertools import product
 from pathlib import Path
 
 import msgspec
@@ -96,19 +97,33 @@ def private_ipv4(interfaces: Iterable[Interface]) -> list[str]:
 
     Special-purpose addresses count only if there are no private ones.
     """
-    found = _running(interfaces, version=4)
-    ordinary = [item.address for item in found if _is_in(item, _PRIVATE)]
-    return ordinary or [item.address for item in found if _is_in(item, _SPECIAL)]
+    found = [item for item in interfaces if item.version == 4]
+    ordinary = [item for item in found if _is_in(item, _PRIVATE)]
+    special = [item for item in found if _is_in(item, _SPECIAL)]
+    return _usable(ordinary, special)
 
 
 def public_ipv6(interfaces: Iterable[Interface]) -> list[str]:
     """Return the addresses that an agent bound to :: may advertise."""
     others = f"{_PRIVATE} ::1/128 fe80::/10 ff00::/8"
-    return [item.address for item in _running(interfaces, version=6) if not _is_in(item, others)]
+    return _usable([item for item in interfaces if item.version == 6 and not _is_in(item, others)])
 
 
-def _running(interfaces: Iterable[Interface], *, version: int) -> list[Interface]:
-    return [item for item in interfaces if "running" in item.flags and item.version == version]
+def _usable(*groups: list[Interface]) -> list[str]:
+    """Return the addresses of the first group in which an interface has a carrier.
+
+    While a host boots, its interfaces may be up without a carrier. Then the one with the default
+    route is preferred, because an idle bridge such as `docker0` has no carrier either.
+    """
+    conditions: list[Callable[[Interface], bool]] = [
+        lambda item: "running" in item.flags,
+        lambda item: "up" in item.flags and item.is_default,
+        lambda item: "up" in item.flags,
+    ]
+    for is_usable, group in product(conditions, groups):
+        if addresses := [item.address for item in group if is_usable(item)]:
+            return addresses
+    return []
 
 
 def _is_in(item: Interface, networks: str) -> bool:

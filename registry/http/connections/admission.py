@@ -150,12 +150,7 @@ class Admission:
             return False
         self._entered = lane, flow
         self._ticket = lane.enter(flow, self._decide, self._refuse)
-        # A client may close its sending side and still wait for the response. Allow that for writes
-        # and queued reads. Other reads are either answered immediately, or are blocking reads,
-        # which must be cancelled when the client closes.
-        self._half_closes_until_s = 0.0
-        if method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING):
-            self.allow_half_close()
+        self.allow_half_close()
         if self._bursts.has_ended:
             self.start_now()
         elif self._ticket is None:

@@ -162,6 +162,7 @@ def test_refusals(registry: RunCommand, words: list[str], message: str) -> None:
         pytest.param(["-recurse", "k/none"], "", id="recurse-nothing"),
         pytest.param(["-keys", "k/"], "k/a\nk/b/\n", id="keys"),
         pytest.param(["-keys", "-separator=", "k/"], "k/a\nk/b/c\nk/b/d\n", id="keys-all"),
+        pytest.param(["-keys", "-recurse", "k/"], "k/a\nk/b/c\nk/b/d\n", id="keys-recurse"),
         pytest.param(["-keys", "k/none"], "", id="keys-nothing"),
     ],
 )

@@ -531,6 +531,26 @@ def test_an_agent_finds_its_only_address(addresses: list[str], expected: str) ->
     assert loaded.config.advertise_addr == expected
 
 
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        pytest.param([], "10.0.0.1", id="alone"),
+        pytest.param([("docker0", "172.17.0.1", ("up",))], "10.0.0.1", id="beside an idle bridge"),
+        pytest.param([("wlan0", "10.0.1.1", ("up", "running"))], "10.0.1.1", id="a carrier wins"),
+    ],
+)
+def test_an_agent_starts_before_its_interface_has_a_carrier(
+    others: list[tuple[str, str, tuple[str, ...]]], expected: str
+) -> None:
+    interfaces = [
+        Interface(name="down0", address="10.9.0.1", flags=()),
+        Interface(name="eth0", address="10.0.0.1", flags=("up",), is_default=bool(others)),
+        *(Interface(name=name, address=address, flags=flags) for name, address, flags in others),
+    ]
+    loaded = load("-data-dir=/nowhere", host=HostFacts("box", interfaces))
+    assert loaded.config.advertise_addr == expected
+
+
 @pytest.mark.parametrize("log", ["raft/raft.db", "raft/wal/wal-meta.db"])
 def test_the_data_of_a_consul_server_is_never_ignored(tmp_path: Path, log: str) -> None:
     arguments = [f"-data-dir={tmp_path}"]
