@@ -26,9 +26,9 @@ def main() -> int:
         from registry.runtime.utf8_mode import restart_in_utf8_mode
 
         restart_in_utf8_mode()
-        from registry.runtime.network_defaults import apply_to_process
+        from registry.runtime.network_defaults import keep_all_sockets_alive
 
-        apply_to_process()
+        keep_all_sockets_alive()
         from registry.cli.main import main as run
     except KeyboardInterrupt:
         return 130

@@ -92,6 +92,7 @@ from registry.words import Access, Resource, TimelineKind
 if TYPE_CHECKING:
     from registry.runtime.disk_tree import read_directory, repository_name
     from registry.runtime.file_tree import EntryKind, FileTree, TreeEntry, TreePath
+    from registry.runtime.network_defaults import set_peer_rules
     from registry.runtime.tasks import task_group
     from registry.values.health.traffic import locality_of
     from registry.values.sizes.bounded_dict import BoundedDict
@@ -101,6 +102,7 @@ else:
         {
             "registry.runtime.disk_tree": ["read_directory", "repository_name"],
             "registry.runtime.file_tree": ["FileTree", "TreeEntry", "EntryKind", "TreePath"],
+            "registry.runtime.network_defaults": ["set_peer_rules"],
             "registry.runtime.tasks": ["task_group"],
             "registry.values.health.traffic": ["locality_of"],
             "registry.values.sizes.bounded_dict": ["BoundedDict"],
@@ -189,6 +191,7 @@ __all__ = [
     "read_directory",
     "redact_url",
     "repository_name",
+    "set_peer_rules",
     "task_group",
 ]
 

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlsplit
 
 from registry.errors import ConfigError, Unavailable
 from registry.redaction import INVALID_URL, redact_url
-from registry.runtime.network_defaults import keep_alive, set_peer_rules
+from registry.runtime.network_defaults import keep_alive, trusting_context
 
 DEFAULT_ADDRESS = "http://127.0.0.1:8500"
 
@@ -181,7 +181,7 @@ def _tls_context(settings: Settings) -> Any:
     ca_file = settings.ca_file or environment("CACERT") or None
     ca_path = settings.ca_path or environment("CAPATH") or None
     try:
-        context = set_peer_rules(ssl.create_default_context(cafile=ca_file, capath=ca_path))
+        context = trusting_context(ca_file=ca_file, ca_path=ca_path)
         # Load each file ourselves: in a directory, OpenSSL finds only files with hashed names.
         for folder, _, names in os.walk(ca_path) if ca_path else ():
             for name in names:

@@ -17,7 +17,7 @@ from registry.config.data_dir import own_directory
 from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig, ListenerTls, Tls
 from registry.rpc.security import BOUND_KEY_PROTOCOL
-from registry.runtime.network_defaults import set_peer_rules
+from registry.runtime.network_defaults import new_context
 
 Listener = Literal["https", "internal_rpc"]
 LISTENERS: tuple[Listener, ...] = ("internal_rpc", "https")
@@ -81,7 +81,7 @@ def accepting_context(
 
     `authority` is a certificate in PEM form to trust instead of `ca_file` and `ca_path`.
     """
-    context = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config, listener, authority)
+    context = _context(new_context(is_server=True), config, listener, authority)
     if not config.tls_prefer_server_cipher_suites:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     if verifies:
@@ -97,7 +97,7 @@ def accepting_context(
 
 def dialling_context(config: AgentConfig) -> ssl.SSLContext:
     """Return the context for connections to the server port. The caller checks the peer's name."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = new_context()
     context.check_hostname = False
     context.set_alpn_protocols([BOUND_KEY_PROTOCOL])
     return _context(context, config, "internal_rpc")
@@ -121,7 +121,6 @@ def _context(
     is_newest = settings.tls_min_version in _TLS_1_3
     context.minimum_version = ssl.TLSVersion.TLSv1_3 if is_newest else ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
-    set_peer_rules(context)
     for key in ("cert_file", "key_file", "ca_file"):
         _validate_readable(f"{path}.{key}", getattr(settings, key))
     if uses_issued(config, listener):

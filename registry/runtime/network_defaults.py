@@ -1,12 +1,13 @@
 """TCP keepalive and the rules for TLS peers, where Python's defaults differ from Go's.
 
-The program calls `apply_to_process` at its start. Code that also runs inside other programs, such
-as `registry.client`, calls `keep_alive` and `set_peer_rules` itself. The package
-`registry_agent_client` cannot import this module, and repeats its values.
+Each part that opens a TLS connection sets up its own context, so what other code in the process
+has chosen stays as it is. The package `registry_agent_client` cannot import this module, and
+repeats its values.
 """
 
 from __future__ import annotations
 
+import _ssl
 import socket
 import ssl
 from collections.abc import Callable
@@ -25,15 +26,35 @@ KEEPALIVE_OPTIONS = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
 
 
 def keep_alive(sock: socket.socket) -> None:
-    """Turn on keepalive if this is a TCP socket. A listener passes it on to its connections."""
+    """Turn on keepalive for a TCP socket that has none. A listener's connections inherit it."""
     if sock.type == socket.SOCK_STREAM and sock.family in (socket.AF_INET, socket.AF_INET6):
         with suppress(OSError):  # the peer may have left
-            for option in KEEPALIVE_OPTIONS:
-                sock.setsockopt(*option)
+            if not sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE):
+                for option in KEEPALIVE_OPTIONS:
+                    sock.setsockopt(*option)
+
+
+def keep_all_sockets_alive() -> None:
+    """Call `keep_alive` for every later socket of this process. Call it once.
+
+    This wraps methods of `socket`, because the libraries of plugins (Apprise, boto3, lightkube and
+    others) create their sockets without a way to configure them.
+    """
+    for name in ("connect", "connect_ex", "listen"):
+        setattr(socket.socket, name, _with_keepalive(getattr(socket.socket, name)))
+
+
+def _with_keepalive(method: Callable[..., object]) -> Callable[..., object]:
+    @wraps(method)
+    def prepared(sock: socket.socket, *arguments: object) -> object:
+        keep_alive(sock)
+        return method(sock, *arguments)
+
+    return prepared
 
 
 def set_peer_rules(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Make a context accept the same certificates on every Python, and return it.
+    """Make a TLS context accept the same certificates on every Python, and return the context.
 
     Python 3.13 began to reject an authority made by a plain `openssl req -x509`, and to accept an
     intermediate authority as the end of a chain. Go accepts both.
@@ -47,24 +68,46 @@ def set_peer_rules(context: ssl.SSLContext) -> ssl.SSLContext:
     return context
 
 
-def apply_to_process() -> None:
-    """Apply both defaults to every later connection of this process. Call it once.
+def _with_plain_setter(name: str) -> Any:
+    return vars(ssl.SSLContext)[name].setter(vars(_ssl._SSLContext)[name].__set__)
 
-    This wraps methods of the standard library, because the libraries of plugins (Apprise, boto3,
-    lightkube and others) create their sockets and contexts without a way to configure them.
+
+class _PlainContext(ssl.SSLContext):
+    """Python's own context, also after a plugin has replaced `ssl.SSLContext`.
+
+    The replacement of `truststore` adds the system's authorities to every context, so a public
+    certificate would pass `verify_incoming`. Python's setters look their class up by that name, and
+    then recurse without end. So this class uses the setters of the C class.
     """
-    for name in ("connect", "connect_ex", "listen"):
-        _call_before(socket.socket, name, keep_alive)
-    for name in ("wrap_socket", "wrap_bio"):
-        _call_before(ssl.SSLContext, name, set_peer_rules)
+
+    options = _with_plain_setter("options")
+    verify_flags = _with_plain_setter("verify_flags")
+    verify_mode = _with_plain_setter("verify_mode")
+    minimum_version = _with_plain_setter("minimum_version")
+    maximum_version = _with_plain_setter("maximum_version")
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[ssl.SSLContext]:  # type: ignore[override]
+        """Let `isinstance(context, ssl.SSLContext)` stay true, which `start_tls` demands."""
+        return ssl.SSLContext
 
 
-def _call_before(owner: type, name: str, prepare: Callable[[Any], object]) -> None:
-    method = getattr(owner, name)
+def new_context(*, is_server: bool = False) -> ssl.SSLContext:
+    """Return a TLS context with the rules of `set_peer_rules`, which trusts no authority yet."""
+    protocol = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
+    return set_peer_rules(_PlainContext(protocol))
 
-    @wraps(method)
-    def prepared(self: object, *arguments: object, **options: object) -> object:
-        prepare(self)
-        return method(self, *arguments, **options)
 
-    setattr(owner, name, prepared)
+def trusting_context(
+    *, ca_file: str | None = None, ca_path: str | None = None, ca_pem: str | None = None
+) -> ssl.SSLContext:
+    """Return a client's TLS context that trusts the given authorities, or else the system's.
+
+    Blocks to read files. Raises `OSError` if a file or `ca_pem` holds no certificate.
+    """
+    context = new_context()
+    if ca_file or ca_path or ca_pem:
+        context.load_verify_locations(ca_file or None, ca_path or None, ca_pem or None)
+    else:
+        context.load_default_certs()
+    return context

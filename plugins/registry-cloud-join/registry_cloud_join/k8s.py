@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import ssl
 from typing import Any
 from urllib.parse import quote
 
 from registry.hooks import DiscoveryFailed
+from registry.plugin_api import set_peer_rules
 
 from .common import (
     TIMEOUT_S,
@@ -109,8 +111,19 @@ def _list(configuration: Any, path: str, arguments: Arguments) -> list[Any]:
         return json.loads(response.data)
 
     with RESTClientObject(configuration).pool_manager as connections:
+        connections.connection_pool_kw["ssl_context"] = _tls_context(connections.connection_pool_kw)
         found = pages(read, lambda page: page.get("metadata", {}).get("continue"))
         return [pod for page in found for pod in page.get("items") or ()]
+
+
+def _tls_context(pool: dict[str, Any]) -> ssl.SSLContext:
+    """Return the context that urllib3 would create for a pool, with the agent's rules for peers."""
+    from urllib3.util import create_urllib3_context
+
+    context = create_urllib3_context(cert_reqs=pool["cert_reqs"])
+    if not (pool.get("ca_certs") or pool.get("ca_cert_data")):
+        context.load_default_certs()
+    return set_peer_rules(context)
 
 
 def _is_ready(pod: Any) -> bool:

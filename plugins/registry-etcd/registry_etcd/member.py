@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import grpc  # type: ignore[import-untyped]
 
 from registry.errors import RegistryError
+from registry.plugin_api import set_peer_rules
 
 from . import wire
 from .settings import Settings
@@ -78,7 +79,7 @@ def read_quota_bytes(endpoint: str, settings: Settings) -> int:
         address = urlsplit(endpoint).netloc
         connection = HTTPConnection(address, timeout=1)
         if settings.uses_tls:
-            context = ssl.create_default_context(cafile=settings.ca_file or None)
+            context = set_peer_rules(ssl.create_default_context(cafile=settings.ca_file or None))
             if settings.cert_file:
                 context.load_cert_chain(settings.cert_file, settings.key_file, password="")
             connection = HTTPSConnection(address, timeout=1, context=context)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from http import HTTPStatus
@@ -16,9 +17,10 @@ import httpx2
 import msgspec
 import yaml
 from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
+from lightkube.config.client_adapter import verify_cluster
 
 from registry.hooks import PluginContext
-from registry.plugin_api import Backoff
+from registry.plugin_api import Backoff, set_peer_rules
 
 from .instances import Key
 from .settings import Settings
@@ -65,7 +67,7 @@ class Watcher:
         """Run until cancelled. Each attempt reads the credentials again."""
         while True:
             try:
-                client = await asyncio.to_thread(_connect, self._context.settings.kubeconfig)
+                client = await asyncio.to_thread(connect, self._context.settings.kubeconfig)
                 async with client:
                     version = await self._list(client)
                     self._context.tasks.report_attempt(None)
@@ -162,17 +164,41 @@ def _describe(error: Exception, status: int | None) -> str:
     return f"status {status}" if status else str(error) or type(error).__name__
 
 
-def _connect(kubeconfig: str) -> AsyncClient:
+def connect(kubeconfig: str) -> AsyncClient:
     """Create a Kubernetes client. Blocks to read the credentials. Raises `ConfigError`."""
     if not kubeconfig:
         try:
-            return AsyncClient(KubeConfig.from_service_account(SERVICE_ACCOUNT))
+            return _client(KubeConfig.from_service_account(SERVICE_ACCOUNT))
         except (ConfigError, KeyError):
             raise ConfigError(
                 "not running in a pod with a service account; set kubeconfig"
             ) from None
     try:
-        return AsyncClient(KubeConfig.from_file(kubeconfig))
+        return _client(KubeConfig.from_file(kubeconfig))
     except (yaml.YAMLError, LookupError, TypeError, ValueError, AttributeError, AssertionError):
         # The error's own text may quote a line with a token.
         raise ConfigError(f"{kubeconfig} is not a kubeconfig with a cluster and a user") from None
+
+
+def _client(config: KubeConfig) -> AsyncClient:
+    current = config.get()
+    if current is None or current.user is None:
+        raise ValueError("the current context has no user")
+    context = verify_cluster(current.cluster, current.user, current.abs_file)
+    return AsyncClient(current, transport=_Transport(set_peer_rules(context)))
+
+
+class _Transport(httpx2.AsyncBaseTransport):
+    """Sends requests with a given TLS context, for which lightkube has no argument.
+
+    It uses a whole client, because a plain transport would ignore `HTTPS_PROXY` and `NO_PROXY`.
+    """
+
+    def __init__(self, context: ssl.SSLContext) -> None:
+        self._client = httpx2.AsyncClient(verify=context)
+
+    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
+        return await self._client.send(request, stream=True)
+
+    async def aclose(self) -> None:
+        await self._client.aclose()

@@ -12,7 +12,7 @@ from contextlib import suppress
 import msgspec
 
 from registry.hooks import PluginContext
-from registry.plugin_api import Backoff
+from registry.plugin_api import Backoff, set_peer_rules
 
 from .backlog import Backlog, Delivery
 from .messages import SENT_KEY, STATE_KEY, Message, State, sent_number
@@ -120,7 +120,9 @@ async def _send_signed(context: PluginContext[Settings], message: Message) -> No
     }
     try:
         async with (
-            httpx.AsyncClient(timeout=None) as client,
+            httpx.AsyncClient(
+                timeout=None, verify=set_peer_rules(httpx.create_ssl_context())
+            ) as client,
             asyncio.timeout(TIMEOUT_S),
             client.stream("POST", settings.url, content=body, headers=headers) as response,
         ):

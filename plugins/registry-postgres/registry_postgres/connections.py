@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from registry.errors import RegistryError
-from registry.plugin_api import task_group
+from registry.plugin_api import set_peer_rules, task_group
 
 from . import statements
 from .problems import FAILURES, reason
@@ -221,7 +221,7 @@ def _tls(settings: Settings) -> ssl.SSLContext | str:
         return settings.sslmode
     files = f"ca_file {settings.ca_file}"
     try:
-        context = ssl.create_default_context(cafile=settings.ca_file or None)
+        context = set_peer_rules(ssl.create_default_context(cafile=settings.ca_file or None))
         if settings.cert_file:
             files = f"cert_file {settings.cert_file} with key_file {settings.key_file}"
             # Pass an empty password, or OpenSSL would prompt on the terminal for an encrypted key.

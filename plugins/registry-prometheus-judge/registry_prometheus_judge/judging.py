@@ -14,6 +14,7 @@ import httpx
 from msgspec.structs import asdict, replace
 
 from registry.hooks import RolloutInstance, RolloutStep, StepVerdict
+from registry.plugin_api import set_peer_rules
 
 from .settings import Metric, Settings
 
@@ -25,6 +26,12 @@ WINDOW_MS_MAX = 3_600_000
 
 class QueryFailed(Exception):
     """Prometheus has given no usable answer, so the rollout is held."""
+
+
+def _tls_context(ca_file: str) -> ssl.SSLContext:
+    if ca_file:
+        return set_peer_rules(ssl.create_default_context(cafile=ca_file))
+    return set_peer_rules(httpx.create_ssl_context(trust_env=False))
 
 
 async def judge(settings: Settings, step: RolloutStep) -> StepVerdict | None:
@@ -39,7 +46,7 @@ async def judge(settings: Settings, step: RolloutStep) -> StepVerdict | None:
         headers=settings.headers,
         timeout=TIMEOUT_S,
         trust_env=False,
-        verify=ssl.create_default_context(cafile=settings.ca_file) if settings.ca_file else True,
+        verify=_tls_context(settings.ca_file),
     ) as client:
         verdict = StepVerdict("pass")
         for part in _by_profiles(step):

@@ -21,7 +21,7 @@ import httpx
 
 from registry.errors import InvalidInput, RegistryError
 from registry.hooks import PluginContext
-from registry.plugin_api import InstanceHealth, InstanceReport, task_group
+from registry.plugin_api import InstanceHealth, InstanceReport, set_peer_rules, task_group
 
 from .settings import REFRESH_META, RefreshSettings
 
@@ -48,7 +48,10 @@ class Refresher:
         self._context = context
         self._api = context.api
         self._slots = asyncio.Semaphore(ALL_AT_ONCE)
-        self._transport = httpx.AsyncHTTPTransport(limits=httpx.Limits(max_keepalive_connections=0))
+        self._transport = httpx.AsyncHTTPTransport(
+            verify=set_peer_rules(httpx.create_ssl_context()),
+            limits=httpx.Limits(max_keepalive_connections=0),
+        )
         context.metrics.describe("requests", "requests", "Refresh requests sent to instances.")
         context.metrics.describe("failures", "attempts", "Failed attempts to refresh an instance.")
 

@@ -10,12 +10,16 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 from urllib.parse import urlsplit
 
 import hvac
 import msgspec
 import requests
+from requests.adapters import HTTPAdapter
+from urllib3.util import create_urllib3_context
+
+from registry.plugin_api import set_peer_rules
 
 from .settings import FollowedPath, Settings
 
@@ -92,6 +96,18 @@ def _read(client: hvac.Client, path: FollowedPath) -> object:
         return error.json
 
 
+class _PeerRulesAdapter(HTTPAdapter):
+    """Accepts the same certificates on every Python. requests adds the authorities."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._context = set_peer_rules(create_urllib3_context())
+
+    def build_connection_pool_key_attributes(self, *arguments: Any, **options: Any) -> Any:
+        host, pool = super().build_connection_pool_key_attributes(*arguments, **options)
+        return host, {**pool, "ssl_context": self._context}
+
+
 @contextmanager
 def _connect(settings: Settings) -> Iterator[hvac.Client]:
     """Yield a client, and turn the failures of its connection into `VaultUnavailable`."""
@@ -102,6 +118,7 @@ def _connect(settings: Settings) -> Iterator[hvac.Client]:
         verify=settings.ca_file or True,
         timeout=TIMEOUT_S,
     )
+    client.adapter.session.mount("https://", _PeerRulesAdapter())
     if urlsplit(settings.url).scheme == "https":
         # A standby redirects to the active server, and requests sends the token along.
         del client.adapter.session.adapters["http://"]

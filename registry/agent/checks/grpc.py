@@ -20,7 +20,7 @@ from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise
 from registry.config import check_types
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
-from registry.runtime.network_defaults import set_peer_rules
+from registry.runtime.network_defaults import new_context
 from registry.runtime.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
 from registry.values.definitions import CheckDefinition
@@ -201,7 +201,7 @@ class GrpcRunner(BoundRunner):
     async def _name_of(self, certificate: bytes) -> str:
         """Return a name in the target's certificate. Python decodes only what it has verified."""
         dialer = self.context.dialer
-        context = set_peer_rules(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+        context = new_context()
         context.check_hostname = False
         accept_dated_servers(context)
         context.load_verify_locations(cadata=certificate.decode())

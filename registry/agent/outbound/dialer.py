@@ -22,7 +22,7 @@ from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise
 from registry.config.tls import authority_files, issued_file, load_authorities
 from registry.config.values import AgentConfig
 from registry.errors import Overloaded
-from registry.runtime.network_defaults import set_peer_rules
+from registry.runtime.network_defaults import new_context, trusting_context
 from registry.runtime.tasks import is_set_within, shielded
 
 #: Most concurrent DNS lookups. Each takes a thread, which cannot be interrupted.
@@ -177,11 +177,11 @@ class Dialer:
     def _ssl_context(self, verify: bool, is_check: bool) -> ssl.SSLContext:
         tls = self.tls or ClientTls()
         if tls.ca_file or tls.ca_path:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context = new_context()
             load_authorities(context, tls.ca_file)
             load_authorities(context, tls.ca_path)
         else:
-            context = ssl.create_default_context()
+            context = trusting_context()
             if is_check and verify:
                 load_system_authorities(context)
         tls.load_certificate(context)
@@ -190,7 +190,7 @@ class Dialer:
             context.verify_mode = ssl.CERT_NONE
         if is_check:
             accept_dated_servers(context)
-        return set_peer_rules(context)
+        return context
 
 
 def tls_name(host: str) -> str:

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from registry.redaction import INVALID_URL
+from registry.runtime.network_defaults import trusting_context
 
 FETCH_LIMIT_S: Final = 5.0
 DOCUMENT_BYTES_MAX: Final = 512 << 10
@@ -24,7 +25,7 @@ T = TypeVar("T")
 def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
     """Return a TLS context that trusts `ca_cert`, else the system's CAs. Raises `ValueError`."""
     try:
-        return ssl.create_default_context(cadata=ca_cert or None)
+        return trusting_context(ca_pem=ca_cert)
     except (ssl.SSLError, TypeError, ValueError):
         raise ValueError(f"'{field}' is not a certificate in PEM format") from None
 

@@ -19,6 +19,7 @@ import msgspec
 
 from registry.hooks import LoginClaims, LoginRefused
 from registry.redaction import redact_url
+from registry.runtime.network_defaults import trusting_context
 from registry.runtime.tasks import import_in_thread
 from registry.values.acl import HIDDEN
 
@@ -141,7 +142,7 @@ def _settings(config: Mapping[str, Any]) -> _Settings:
         raise ValueError("Config.ServiceAccountJWT is not a JWT")
     try:
         # An empty `cadata` would trust the system's authorities.
-        trust = ssl.create_default_context(cadata=ca_cert or "none")
+        trust = trusting_context(ca_pem=ca_cert or "none")
     except (ssl.SSLError, TypeError, ValueError):
         raise ValueError("Config.CACert is not a certificate in PEM format") from None
     return _Settings(host.rstrip("/"), trust, token, audiences)

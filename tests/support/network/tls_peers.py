@@ -78,8 +78,13 @@ def _write_files(peer: Peer, directory: Path) -> None:
 
 
 @asynccontextmanager
-async def serving(peer: Peer, directory: Path) -> AsyncIterator[tuple[str, str]]:
-    """Yield the address and the file to trust. Each response ends without TLS's `close_notify`."""
+async def serving(
+    peer: Peer, directory: Path, requests: list[bytes] | None = None
+) -> AsyncIterator[tuple[str, str]]:
+    """Yield the address and the file to trust, and add each request to `requests`.
+
+    Each response ends without TLS's `close_notify`.
+    """
     _write_files(peer, directory)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_ciphers(f"{peer.ciphers}:@SECLEVEL=0")
@@ -95,7 +100,8 @@ async def serving(peer: Peer, directory: Path) -> AsyncIterator[tuple[str, str]]
                 listener.accept()[0] as plain,
                 context.wrap_socket(plain, server_side=True) as sock,
             ):
-                sock.recv(65536)
+                if (request := sock.recv(65536)) and requests is not None:
+                    requests.append(request)
                 sock.sendall(b"HTTP/1.0 200 OK\r\n\r\ntrue")
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
