@@ -16,10 +16,11 @@ from registry.features.appconfig.releases import retention
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
 from registry.features.appconfig.releases.queries import GetRelease, ListReleases
 from registry.features.appconfig.releases.retention import PurgeRelease
-from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRollout
-from registry.features.appconfig.rollouts.records import BAKING
+from registry.features.appconfig.rollouts.commands import OVERTAKEN, AdvanceRollout, EndRollout
+from registry.features.appconfig.rollouts.records import BAKING, RETURNING, STARTING, Instance
 from registry.features.appconfig.rollouts.storage import (
     ROLLOUTS,
+    get_rollout,
 )
 from registry.features.appconfig.rollouts.transitions import TRANSITIONS
 from registry.features.appconfig.serving.query import ReadSources
@@ -233,6 +234,46 @@ def test_aborted_rollouts_do_not_push_out_the_last_good_release(
         replica.apply(release_of({"web": {"a": number}}, terms=Terms()))
         replica.apply(EndRollout(app="web", number=number, state=State.FAILED))
     assert [each.release.number for each in replica.ask(ListReleases())] == [6, 5, 1]
+
+
+def returning_replica() -> Replica:
+    """Release 2 has failed, and its two canaries have not both returned to release 1."""
+    replica = newest_replica()
+    canaries = [
+        Instance(app="web", node="n", id=name, service="web", follows=True) for name in ("w1", "w2")
+    ]
+    for each in canaries:
+        service = Service(id=each.id, name="web")
+        replica.apply(Register(node="n", address="10.0.0.1", service=service))
+    release(replica, web={"a": 1})
+    replica.apply(release_of({"web": {"a": 2}}, terms=Terms()))
+    replica.apply(AdvanceRollout(app="web", number=2, step=0, phase=BAKING, taken=tuple(canaries)))
+    assert replica.apply(EndRollout(app="web", number=2, state=State.FAILED)) is None
+    assert get_rollout(replica.machine.reader, "web", 2).phase == RETURNING
+    return replica
+
+
+@pytest.mark.parametrize(
+    "late",
+    [
+        EndRollout(app="web", number=2, state=State.PROMOTED),
+        AdvanceRollout(app="web", number=2, step=1, phase=STARTING),
+    ],
+    ids=["a verdict", "a step"],
+)
+def test_a_late_decision_does_not_revive_a_failed_rollout(late: Any) -> None:
+    replica = returning_replica()
+    failed = get_rollout(replica.machine.reader, "web", 2)
+    assert replica.apply(late) == OVERTAKEN
+    assert get_rollout(replica.machine.reader, "web", 2) == failed
+    assert values(replica.machine.reader) == {"a": 1}
+
+
+@pytest.mark.parametrize("phase", [RETURNING, ""])
+def test_a_failed_rollout_continues_or_finishes_its_return(phase: Any) -> None:
+    assert (
+        returning_replica().apply(AdvanceRollout(app="web", number=2, step=0, phase=phase)) is None
+    )
 
 
 def test_the_oldest_release_goes_and_is_still_served(monkeypatch: pytest.MonkeyPatch) -> None:
