@@ -14,6 +14,8 @@ JOBS ?= 4
 # With a word here, `make test` runs only the tests that have it in their name or path.
 # Only the command line sets it: an exported variable of this name must not leave out tests.
 FOR =
+# What `make test` does with the long tests: skip, run, or record (run them, and measure their list).
+LONG = $(if $(FOR),run,skip)
 PYTEST_ARGS ?= $(if $(FOR),--for '$(FOR)',-n $(JOBS) --dist loadfile --no-loadscope-reorder)
 SCALE ?= 1
 DOCS_PORT ?= 8000
@@ -106,17 +108,17 @@ docs: $(VENV)/.docs  ## build the manual as a site, in build/docs/site
 docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl-C)
 	@$(BIN)/python -u -m http.server --bind 127.0.0.1 --directory build/docs/site $(DOCS_PORT)
 
-test: $(VENV)/.test  ## all tests that need only Python; with FOR=drain, the tests of one feature
-	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
+test: $(VENV)/.test  ## the quick tests; with FOR=drain, those of one feature and its long ones; with LONG=run, all long ones too
+	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow" --long=$(LONG)
 
-coverage: $(VENV)/.test  ## `make test`, with a report of the lines that it ran, in build/coverage
+coverage: $(VENV)/.test  ## `make test LONG=run`, with a report of the lines that it ran, in build/coverage
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow" --cov --cov-report=term --cov-report=html
 
 test-all: $(VENV)/.test-all  ## also browsers, other languages' clients, engines and long cluster tests
 ifdef FOR
 	$(BIN)/python -m pytest --for '$(FOR)'
 else
-	@$(MAKE) --no-print-directory test
+	@$(MAKE) --no-print-directory test LONG=run
 	@$(MAKE) --no-print-directory test-slow
 	@$(MAKE) --no-print-directory --jobs 2 test-alone test-simulated
 endif

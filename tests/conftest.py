@@ -16,7 +16,6 @@ from collections.abc import Callable, Generator, Iterator
 
 import pytest
 import uvloop
-from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from registry import builtins
@@ -40,16 +39,6 @@ if sys.platform != "linux":
 _soft_files, _hard_files = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (max(_soft_files, min(_hard_files, 4096)), _hard_files))
 
-# Examples have no deadline, since other tests may keep the machine busy.
-settings.register_profile(
-    "tests",
-    deadline=None,
-    derandomize=not seeds.is_random(),
-    database=None,
-    print_blob=True,
-    suppress_health_check=[HealthCheck.too_slow],
-)
-settings.load_profile("tests")
 if not seeds.is_random():
     # Hypothesis also draws the constants of all loaded modules, and has no setting against that.
     # A test's examples would depend on the tests that its worker happened to run before.
@@ -66,8 +55,10 @@ pytest_plugins = [
     "support.forking.popen",
     "support.runs.file_times",
     "support.plugins.installed_plugins",
+    "support.runs.long_tests",
     "support.runs.progress",
     "support.runs.selection",
+    "support.runs.shrinking",
 ]
 
 

@@ -23,7 +23,7 @@ jobs:
       matrix:
         os: [ubuntu-latest, macos-latest]
         python: ["3.11", "3.14"]
-        target: [test]
+        target: [test LONG=run]
         include:
           - {os: ubuntu-latest, python: "3.11", target: check ui-fresh docs test-lowest}
     steps:

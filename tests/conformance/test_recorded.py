@@ -120,7 +120,11 @@ def comparing(folder: Path) -> Iterator[str]:
 
 @pytest.mark.parametrize("number", range(ROUNDS))
 @pytest.mark.parametrize(
-    "mode", ["dev", pytest.param("server", marks=[pytest.mark.slow, pytest.mark.alone])]
+    "mode",
+    [
+        pytest.param("dev", marks=pytest.mark.always),
+        pytest.param("server", marks=[pytest.mark.slow, pytest.mark.alone]),
+    ],
 )
 def test_http(mode: str, number: int, tmp_path: Path) -> None:
     folder = tmp_path / "cases"

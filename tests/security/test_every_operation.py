@@ -14,6 +14,8 @@ from pathlib import Path
 from random import Random
 from unittest.mock import patch
 
+import pytest
+
 from registry.agent.gossip import pool_settings
 from registry.membership.serf.config import SerfConfig
 from registry.testing.process import wait_until
@@ -27,6 +29,7 @@ from support.leaks.oracle import NAMED, UNNAMED, OracleRule, parse_needs
 LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/acl/logout"
 
 
+@pytest.mark.always
 @patch.object(pool_settings, "SerfConfig", partial(SerfConfig, leave_propagate_delay_ms=1))
 def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None:
     with guarded_cluster(tmp_path, stabilization="1ms") as (_, follower, _):

@@ -1,8 +1,8 @@
 """A pytest plugin that decides which tests a run has, and which of them may be skipped.
 
-    make test        every test without a marker; it needs only Python
-    make test-all    also those marked `slow`; last, one at a time, those marked `alone`,
-                     and beside these, on idle cores, the slow tests in `tests/simulation`
+    make test        every test without a marker, except the long ones (`long_tests.py`)
+    make test-all    also those, and those marked `slow`; last, one at a time, those marked
+                     `alone`, and beside these, on idle cores, the slow tests in `tests/simulation`
     make campaign    also those marked `campaign`, in the files of that campaign
 
 `--for drain`, as in `make test FOR=drain`, keeps the tests that have this word in their name or in

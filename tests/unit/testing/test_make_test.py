@@ -13,12 +13,14 @@ import pytest
 
 from support.runs import campaigns
 from support.runs.campaign import SCALE_VARIABLE
+from support.runs.long_tests import LIST
 from support.runs.selection import REQUIRE_PROGRAMS
 from tools.docs.terminal import copy_makefile
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 
-CONFTEST = 'pytest_plugins = ["support.runs.file_times", "support.runs.selection"]'
+PLUGINS = [f"support.runs.{name}" for name in ("file_times", "long_tests", "selection")]
+CONFTEST = f"pytest_plugins = {PLUGINS}"
 FAILS_AFTER_ANOTHER = """
 seen = []
 def test_first(): seen.append(1)
@@ -32,6 +34,22 @@ def test_plain(): pass
 def test_slow(): assert False
 @pytest.mark.campaign
 def test_campaign(): assert False
+"""
+LONG_AND_QUICK = """
+import pytest, time
+@pytest.fixture(scope="module", autouse=True)
+def shared(): time.sleep(0.4)
+@pytest.mark.parametrize("number", range(20))
+def test_quick(number): pass
+def test_long(): time.sleep(0.3)
+@pytest.mark.always
+def test_story(): time.sleep(0.3)
+"""
+LONG_IDS = ["tests/test_planted.py::test_long", "tests/test_planted.py::test_story"]
+FAILING_EXAMPLE = """
+from hypothesis import given, strategies
+@given(strategies.integers())
+def test_it(number): assert number < 1000
 """
 
 
@@ -78,6 +96,49 @@ def test_a_test_that_fails_only_after_another_one_fails_the_run(tmp_path: Path) 
     assert not passed
 
 
+@pytest.mark.parametrize(
+    ("target", "passed", "left_out"),
+    [("test", 21, ["1"]), ("test FOR=planted", 22, []), ("test LONG=run", 22, [])],
+)
+def test_only_a_plain_run_leaves_out_the_listed_tests_and_says_so(
+    tmp_path: Path, target: str, passed: int, left_out: list[str]
+) -> None:
+    (tmp_path / "tests").mkdir()
+    (tmp_path / LIST).write_text("\n".join([*LONG_IDS, "tests/test_gone.py::test_it"]))
+    quick = LONG_AND_QUICK.replace("time.sleep", "")
+    command = ["make", *target.split(), "JOBS=1"]
+    _, output = run(command, quick, tmp_path, "test_planted.py")
+    assert f" {passed} passed" in output
+    assert re.findall(r"Left out: (\d+) long tests", output) == left_out
+
+
+@pytest.mark.slow
+@pytest.mark.alone
+def test_the_long_tests_are_measured_without_their_shared_fixtures(tmp_path: Path) -> None:
+    command = ["make", "test", "LONG=record", "JOBS=1"]
+    assert run(command, LONG_AND_QUICK, tmp_path, "test_planted.py")[0]
+    assert (tmp_path / LIST).read_text().splitlines()[1:] == LONG_IDS
+
+
+def test_a_failing_example_is_shrunk_on_request(tmp_path: Path) -> None:
+    (tmp_path / "test_planted.py").write_text(FAILING_EXAMPLE)
+    environment = os.environ | {"PYTHONPATH": str(REPOSITORY / "tests")}
+    environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    plugins = "-p", "support.runs.shrinking", "-p", "_hypothesis_pytestplugin"
+
+    def output(*words: str) -> str:
+        command = [sys.executable, "-m", "pytest", *plugins, *words]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True)
+        return done.stdout.decode()
+
+    first = output()
+    assert "number=1000," not in first
+    (advice,) = re.findall(r"(?m)^\.venv/bin/python -m pytest (.*)", first)
+    second = output(*advice.split())
+    assert "number=1000," in second
+    assert "not shrunk" not in second
+
+
 def test_a_word_selects_tests_and_other_files_are_not_imported(tmp_path: Path) -> None:
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests" / "test_seconds.py").write_text("def test_it(): pass")
@@ -99,6 +160,7 @@ def test_a_word_also_selects_among_the_slow_simulations(tmp_path: Path) -> None:
 def test_test_all_adds_the_slow_tests_but_no_campaign(tmp_path: Path) -> None:
     passed, output = make("test-all", MARKED, tmp_path)
     assert "1 passed, 2 deselected" in output
+    assert "Left out" not in output
     assert "FAILED tests/test_planted.py::test_slow" in output
     assert "1 failed, 2 deselected" in output
     assert not passed
@@ -125,6 +187,7 @@ def test_ci_ends_with_its_times_also_after_a_failure(
 ) -> None:
     passed, output = ci(phases, MARKED, tmp_path)
     assert "1 passed" in output
+    assert "Left out" not in output
     assert re.findall(r"(?m)^ +\d+ s  (.*)$", output) == ["tests/test_planted.py", *times]
     assert passed == passes
 

@@ -100,6 +100,7 @@ async def test_only_a_renewal_is_evidence_of_a_leased_instance(agent: Guarded) -
 
 
 @pytest.mark.parametrize("limit", [4, 1], ids=["too much on four", "all fail"])
+@pytest.mark.always
 async def test_an_overloaded_database_rolls_it_back(agent: Guarded, limit: int) -> None:
     def check(program: Program) -> bool:
         return have(programs, "new") < limit
