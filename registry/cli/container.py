@@ -42,6 +42,7 @@ from registry.cli.command import PROGRAM
 from registry.cli.container_variables import validate_variables
 from registry.cli.table import COMMANDS
 from registry.runtime.private_files import open_private
+from registry.runtime.process_names import name_this_process
 
 DATA_DIR = Path("/consul/data")
 CONFIG_DIR = Path("/consul/config")
@@ -290,4 +291,5 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    name_this_process("init")
     sys.exit(main())

@@ -17,6 +17,7 @@ from math import inf
 from registry.programs import guardian
 from registry.programs.guardian import DESCRIPTORS_MAX, GIVE_UP_S, descendants, now, send
 from registry.runtime import open_files
+from registry.runtime.process_names import RUN_FILE, named
 
 #: The default time between SIGTERM and SIGKILL.
 GRACE_S = 5.0
@@ -277,11 +278,12 @@ class _Spawner:
         return descendants(self._pid)
 
     def _start(self) -> socket.socket:
+        python = [sys.executable, "-I", "-S", "-Xutf8", "-c", named("programs", RUN_FILE)]
         ours, theirs = socket.socketpair()
         with ours, theirs:
             self._pid = os.posix_spawn(
                 sys.executable,
-                [sys.executable, "-I", "-S", "-Xutf8", guardian.__file__],
+                [*python, guardian.__file__],
                 os.environ,
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0),

@@ -329,7 +329,7 @@ def main() -> None:
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
-    # A signal for the agent may reach this process too, as with `pkill -HUP -f registry`.
+    # A signal for the agent may reach this process too, as with `systemctl kill`.
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     reaper = Reaper(os.dup(1), int(sys.argv[1]))

@@ -33,6 +33,7 @@ from msgspec import Raw, msgpack
 
 from registry.errors import InvalidInput, LocalProtocolError, OverLimit, Unavailable
 from registry.runtime import memory, sandbox_child
+from registry.runtime.process_names import named
 from registry.runtime.sandbox_child import Job, Reply, decoders, over_limit, receive, send
 from registry.runtime.shares import CALL_BYTES, Budget
 from registry.runtime.tasks import shielded
@@ -233,8 +234,9 @@ def _collect_all() -> None:
 
 def _start_process() -> subprocess.Popen[bytes]:
     environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+    code = named("sandbox", f"from {sandbox_child.__name__} import main; main()")
     return subprocess.Popen(
-        [sys.executable, "-P", "-X", "utf8", "-m", sandbox_child.__name__],
+        [sys.executable, "-P", "-X", "utf8", "-c", code],
         env=environment | {"PYTHONPATH": os.pathsep.join(sys.path)},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

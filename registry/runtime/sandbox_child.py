@@ -143,5 +143,6 @@ def main() -> None:
             signal.raise_signal(signal.SIGKILL)
 
 
+# A running agent of 0.10.0 starts this module with `-m`, until its restart.
 if __name__ == "__main__":
     main()

@@ -26,6 +26,7 @@ from registry.programs.start_errors import (
     start_error,
 )
 from registry.runtime import open_files
+from registry.runtime.process_names import RUN_FILE, named
 from registry.runtime.tasks import is_set_within
 
 _REAPER_ENDED = "the process that runs scripts has ended"
@@ -223,8 +224,9 @@ async def _connect_to_new_reaper() -> _Reaper:
 
 
 def _start_process(channel: socket.socket) -> subprocess.Popen[bytes]:
+    python = [sys.executable, "-I", "-S", "-Xutf8", "-c", named("scripts", RUN_FILE)]
     return subprocess.Popen(
-        [sys.executable, "-I", "-S", "-Xutf8", reaper.__file__, str(open_files.original_limit)],
+        [*python, reaper.__file__, str(open_files.original_limit)],
         stdin=subprocess.DEVNULL,
         stdout=channel.fileno(),
         start_new_session=True,  # shield the reaper from signals to the agent's group

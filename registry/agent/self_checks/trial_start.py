@@ -25,6 +25,7 @@ from registry.agent.process.listening import PortUse
 from registry.agent.process.startup import BROKEN_PLUGIN, TRIAL_REPORT
 from registry.calls.base import decode
 from registry.errors import NoPath, PermissionDenied, RegistryError, Rejected
+from registry.runtime.process_names import named
 
 logger = logging.getLogger("registry.agent")
 
@@ -88,7 +89,7 @@ async def run_trial(
     output = OutputTail(_OUTPUT_BYTES_MAX)
     # Only `python -m registry` imports from the working directory.
     options = () if sys.modules["__main__"].__spec__ else ("-P",)
-    command = [sys.executable, "-Xutf8", *options, "-c", _PROGRAM, str(data_level)]
+    command = [sys.executable, "-Xutf8", *options, "-c", named("trial", _PROGRAM), str(data_level)]
     try:
         async with asyncio.timeout(TRIAL_S):
             status = await run_process(command, output, stdin=request)
