@@ -706,9 +706,9 @@ def _record_hook_errors(
         function = getattr(plugin, name, None)
         # An imported declaration is not an implementation: `from registry.hooks import *`.
         if callable(function) and function not in (*functions, getattr(hooks, name)):
-            record.failed(name, "not marked with @hookimpl, so never called")
-    if not marked and not of_features:
-        record.failed("load", "implements no hook")
+            record.failed_to_load(name, "not marked with @hookimpl, so never called")
+    if not (marked or of_features or record.load_errors):
+        record.failed_to_load("load", "implements no hook; a helper module needs a leading _")
 
 
 def _last_line(error: Exception) -> str:

@@ -27,6 +27,9 @@ def registry_settings():
 BROKEN = {
     "import": "import gone_with_the_upgrade",
     "hook": PLUGIN.replace("settings=object", "former_argument=1") + SETTINGS,
+    "emptied": "",
+    "unmarked": PLUGIN.replace("@hookimpl", ""),
+    "one unmarked": PLUGIN.replace("@hookimpl", "", 1) + SETTINGS,
 }
 CHECK = {"probe": "x", "interval": "1h", "status": "passing"}
 

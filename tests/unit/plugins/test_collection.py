@@ -504,7 +504,7 @@ def test_broken_modules_are_reported_and_the_others_loaded(
     assert "SyntaxError" in errors["a_syntax"][0]
     assert "a_module_that_nobody_has" in errors["b_import"][0]
     assert errors["c_exit"] == ["load: SystemExit: 1"]
-    assert errors["d_empty"] == ["load: implements no hook"]
+    assert errors["d_empty"] == ["load: implements no hook; a helper module needs a leading _"]
     assert errors["e_good"] == []
     assert "plugin=b_import hook=load" in caplog.text
 
