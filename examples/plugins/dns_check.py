@@ -47,6 +47,11 @@ def create(settings: Settings, definition: CheckDefinition) -> DnsCheck:
     return DnsCheck(settings.name, {str(ip_address(each)) for each in settings.expect})
 
 
+class DnsType(CheckType[Settings], frozen=True):
+    # A lookup runs no program and reads no file, so this check may be registered over HTTP.
+    allows_any_caller = True
+
+
 @hookimpl
 def registry_check_types() -> list[CheckType[Settings]]:
-    return [CheckType(key="dns", type_name="dns", settings=Settings, create=create)]
+    return [DnsType(key="dns", type_name="dns", settings=Settings, create=create)]

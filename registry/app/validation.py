@@ -12,9 +12,10 @@ from msgspec.structs import replace
 from registry import builtins
 from registry.agent.consul_import import consul_import
 from registry.agent.files.kept import lost_settings, stored_versions
-from registry.agent.files.problems import lost_checks
+from registry.agent.files.problems import DefinitionValidator, lost_checks
 from registry.agent.process.startup import load_plugins, start_errors
 from registry.app.lint import Linter
+from registry.config.check_types import check_key
 from registry.config.definition_schema import Schema, definition_schema
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, Content, read_paths
@@ -22,9 +23,10 @@ from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
 from registry.config.skipped_files import unread_definitions
 from registry.config.validation_report import Finding, Verdict
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import ConfigError, StorageError, escape_bytes
 from registry.http.watch_data import filter_error
 from registry.plugins import Plugins
+from registry.plugins.isolation import IsolatedCheckType
 
 #: Files that set any of these keys are taken for a whole agent's configuration, which must be
 #: complete.
@@ -72,6 +74,7 @@ def validate_paths(
             _add_start_errors(examination, plugins)
             of_plugins = _examine_plugins(examination, plugins)
             imported = _previewed_import(examination, plugins)
+            stored = list(_stored_checks(examination, plugins))
             mistakes = list(_mistakes(examination, plugins))
     except ConfigError as error:  # usually a plugin that cannot be loaded
         if error.field == "config-format":
@@ -79,7 +82,7 @@ def validate_paths(
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
     findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
-    findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins]
+    findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins, *stored]
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
@@ -161,6 +164,36 @@ def _previewed_import(examination: Examination, plugins: Plugins) -> list[Findin
         if each.verdict is Verdict.FAILS:
             errors.add(ConfigError(each.reason, file=each.place))
     return [each for each in findings if each.verdict is not Verdict.FAILS]
+
+
+def _stored_checks(examination: Examination, plugins: Plugins) -> Iterator[Finding]:
+    """Report each check in the data directory that would be critical after a restart.
+
+    If the check's plugin is loaded, this is a failure, which is added to `examination.errors`. The
+    others are warnings, because a flag of the agent is their usual explanation.
+    """
+    loaded, _, errors, is_finalized = examination
+    config = loaded.config
+    if not is_finalized or not config.data_dir or config.dev_mode:
+        return
+    validator = DefinitionValidator.for_start(config, plugins)
+    try:
+        unusable = list(validator.unusable_stored_checks(loaded))
+    except (StorageError, ValueError) as error:  # ValueError: no valid path
+        yield Finding(Verdict.WARNING, "data_dir", f"the stored checks are not examined: {error}")
+        return
+    for check, cause in unusable:
+        owner = f'the service "{check.service_id}"' if check.service_id else "the node"
+        text = (
+            f'the stored check "{check.id}" of {owner} would be critical after a restart: {cause}'
+        )
+        kind = plugins.check_type(check_key(check))
+        if isinstance(kind, IsolatedCheckType):
+            errors.add(ConfigError(text, file=config.data_dir))
+            continue
+        if kind is None:
+            text += "; if the agent has the flag -plugin-dir, give it to validate too"
+        yield Finding(Verdict.WARNING, f"check {check.id}", text, config.data_dir)
 
 
 def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:

@@ -158,27 +158,31 @@ def validate_script_permission(check: CheckDefinition, source: str, config: Agen
     """
     if not check.args:
         return
-    if config.enable_script_checks:
-        if source == "file" or config.restricts_writers:
-            return
-        raise DefinitionRefused(
-            "Scripts are disabled on this agent from remote calls, because every client in the"
-            " network could run programs; set http_config.allow_write_http_from, or enable ACLs"
-            " with neither default_policy nor down_policy allow",
-            status=500,
-        )
     if source != "file":
-        raise DefinitionRefused(
-            "Scripts are disabled on this agent from remote calls; to enable, configure"
-            " 'enable_script_checks' to true",
-            status=500,
-        )
-    if not config.enable_local_script_checks:
+        if reason := remote_scripts_error(config):
+            raise DefinitionRefused(reason, status=500)
+    elif not (config.enable_script_checks or config.enable_local_script_checks):
         raise DefinitionRefused(
             "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or"
             " 'enable_local_script_checks' to true",
             status=500,
         )
+
+
+def remote_scripts_error(config: AgentConfig) -> str:
+    """Return why this agent accepts no script that does not come from a file, or ""."""
+    if not config.enable_script_checks:
+        return (
+            "Scripts are disabled on this agent from remote calls; to enable, configure"
+            " 'enable_script_checks' to true"
+        )
+    if not config.restricts_writers:
+        return (
+            "Scripts are disabled on this agent from remote calls, because every client in the"
+            " network could run programs; set http_config.allow_write_http_from, or enable ACLs"
+            " with neither default_policy nor down_policy allow"
+        )
+    return ""
 
 
 def with_minimums(

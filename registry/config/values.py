@@ -623,7 +623,8 @@ class AgentConfig(Struct, frozen=True):
     enable_agent_tls_for_checks: bool = False
     #: Open the paths below `/debug/pprof/` without access control.
     enable_debug: bool = False
-    #: Checks may run programs, whether they come from files or over HTTP.
+    #: Checks may run programs, whether they come from files or over HTTP. Callers may also register
+    #: the check types of plugins that do not declare `allows_any_caller`.
     enable_script_checks: Annotated[bool, flat("EnableRemoteScriptChecks")] = False
     #: Checks from files may run programs. Default: `enable_script_checks`.
     enable_local_script_checks: bool = False

@@ -6,7 +6,7 @@ from collections.abc import (
     Callable,
     Iterable,
 )
-from typing import Any, Generic, Literal, Protocol
+from typing import Any, ClassVar, Generic, Literal, Protocol
 
 import msgspec
 
@@ -31,6 +31,9 @@ class CheckTarget(msgspec.Struct, frozen=True, kw_only=True):
     `address` and `port` are those that clients get for the check's service. If the service has no
     address, `address` is the node's. A check of the node has the port 0. `timeout_s` is the time
     limit of one run in seconds: pass it to your driver.
+
+    Whoever may register the service chooses `address`, even if the check comes from a file. So
+    never pass it to a shell.
     """
 
     address: str = ""
@@ -78,7 +81,14 @@ class CheckType(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
     `create(settings, definition)` receives the converted value, and the `CheckDefinition` with the
     fields that all checks have. To reject the definition, it raises `ValueError` with one sentence.
     The agent also calls it to validate a definition, so open connections in `run`.
+
+    A check of this type may always come from a file. From anywhere else, such as the HTTP API, it
+    counts as a script, and needs `enable_script_checks`. If no value of `settings` lets a caller
+    run a program, read a file or use the agent's credentials, return an instance of a subclass
+    that sets `allows_any_caller = True`. Version 0.10.0 loads such a subclass too.
     """
+
+    allows_any_caller: ClassVar[bool] = False
 
     key: str
     type_name: str

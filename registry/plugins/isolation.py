@@ -149,6 +149,8 @@ class IsolatedCheckType(CheckType[Any], frozen=True, kw_only=True):
     """
 
     create_soon: Callable[[object, CheckDefinition], Awaitable[CheckRunner]]
+    #: True unless the plugin's type declares `allows_any_caller`.
+    counts_as_script: bool
 
 
 def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> IsolatedCheckType:
@@ -171,6 +173,7 @@ def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> Isol
         settings=kind.settings,
         create=create,
         create_soon=create_soon,
+        counts_as_script=kind.allows_any_caller is not True,
     )
 
 

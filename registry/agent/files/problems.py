@@ -10,9 +10,15 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from registry.agent.consul_import import consul_import
-from registry.agent.local.persistence import stored_services
-from registry.agent.local.preparing import complete_check, prepare_check, service_checks, stand_in
-from registry.agent.records import FROM_FILE
+from registry.agent.local.persistence import stored_checks, stored_services
+from registry.agent.local.preparing import (
+    complete_check,
+    prepare_check,
+    service_checks,
+    stand_in,
+    stored_readings,
+)
+from registry.agent.records import FROM_API, FROM_FILE
 from registry.agent.watches.handlers import make_handler
 from registry.config.definition_rules import validate_script_permission
 from registry.config.loading import LoadedConfig
@@ -69,6 +75,27 @@ class DefinitionValidator:
             except (Rejected, ConfigError) as cause:
                 error = ConfigError(str(cause), file=place, field=f"check {check.id}")
                 yield Problem(error, stand_in(check, error))
+
+    def unusable_stored_checks(
+        self, loaded: LoadedConfig
+    ) -> Iterator[tuple[CheckDefinition, Exception]]:
+        """Yield each check from the HTTP API that a start would make critical, with the cause.
+
+        Raises `StorageError`.
+        """
+        filed = {fold(check.id) for check, _ in _placed_checks(loaded)}
+        for stored in stored_checks(self.config.data_dir):
+            if stored.type or fold(stored.check.id) in filed:
+                continue
+            errors = []
+            for check in stored_readings(stored.check):
+                try:
+                    prepare_check(check, FROM_API, self.config, self.plugins.check_type)
+                    break
+                except (Rejected, ConfigError) as error:
+                    errors.append(error)
+            else:
+                yield stored.check, errors[0]
 
     def watch_errors(self, loaded: LoadedConfig) -> Iterator[ConfigError]:
         running = set(map(repr, self.running_watches))  # definitions are not hashable

@@ -47,7 +47,7 @@ class LocalPermissions:
     def validate_new_service(self, service: ServiceDefinition) -> None:
         if self._permissions is ALL_PERMISSIONS:
             return
-        runs_program = any(check.args for check in service_checks(service))
+        runs_program = any(map(self._local.counts_as_script, service.checks))
         (self._enforced() if runs_program else self)._validate_new_service(service)
 
     def _validate_new_service(self, service: ServiceDefinition) -> None:
@@ -64,7 +64,8 @@ class LocalPermissions:
         """Require the permissions to add a check. Raises `Rejected` if its service is unknown."""
         if self._permissions is ALL_PERMISSIONS:
             return
-        (self._enforced() if check.args else self)._validate_new_check(check)
+        runs_program = self._local.counts_as_script(check)
+        (self._enforced() if runs_program else self)._validate_new_check(check)
 
     def _validate_new_check(self, check: CheckDefinition) -> None:
         self._local.validate_owner(check.service_id)

@@ -85,6 +85,14 @@ def stored_services(data_dir: str) -> Callable[[str], bool]:
     return lambda service_id: bool(data_dir) and service_id in ids()
 
 
+def stored_checks(data_dir: str) -> list[StoredCheck]:
+    """Return the stored checks, also while the agent runs. Blocks. Raises `StorageError`."""
+    with _storage_errors("read", Path(data_dir)):
+        file = RecordFile(own_directory(data_dir) / REGISTRATIONS_FILE)
+        file.read()
+    return list(_decoded(file, _CHECKS, StoredCheck))
+
+
 def store_change(data_dir: Path, change: EncodedRecords, *, replaces: bool) -> None:
     """Store a change before the agent runs. With `replaces`, all other records are removed.
 
@@ -120,17 +128,9 @@ class Persistence:
         with _storage_errors("read", self._file.path):
             self._file.read()
         return (
-            list(self._decoded(_SERVICES, StoredService)),
-            list(self._decoded(_CHECKS, StoredCheck)),
+            list(_decoded(self._file, _SERVICES, StoredService)),
+            list(_decoded(self._file, _CHECKS, StoredCheck)),
         )
-
-    def _decoded(self, kind: str, record: type[T]) -> Iterator[T]:
-        for name, raw in self._file.values(kind).items():
-            try:
-                yield msgspec.json.decode(raw, type=record)
-            except ValueError as error:
-                text = "cannot read a registration, it is skipped and kept: file=%s id=%s error=%s"
-                logger.error(text, self._file.path, name, error)
 
     async def save(self, *changes: EncodedRecords) -> None:
         """Store changes with one sync. They are durable on return. Raises `StorageError`."""
@@ -164,6 +164,15 @@ class Persistence:
         return await wait_despite_cancellation(
             asyncio.get_running_loop().run_in_executor(self._thread, work)
         )
+
+
+def _decoded(file: RecordFile, kind: str, record: type[T]) -> Iterator[T]:
+    for name, raw in file.values(kind).items():
+        try:
+            yield msgspec.json.decode(raw, type=record)
+        except ValueError as error:
+            text = "cannot read a registration, it is skipped and kept: file=%s id=%s error=%s"
+            logger.error(text, file.path, name, error)
 
 
 @contextmanager

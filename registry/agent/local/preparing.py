@@ -14,6 +14,7 @@ from registry.config.check_types import check_key
 from registry.config.definition_rules import (
     DefinitionRefused,
     check_error,
+    remote_scripts_error,
     validate_script_permission,
     with_minimums,
 )
@@ -154,7 +155,7 @@ async def plugin_runner(
     if not isinstance(kind, IsolatedCheckType):
         return None
     authorize()
-    _validate_check(definition, source, config)
+    _validate_check(definition, source, config, find_type)
     try:
         return await kind.create_soon(
             unpack_settings(kind.key, definition.plugin_settings), definition
@@ -175,7 +176,7 @@ def prepare_check(
     Creates the runner unless one is given. A plugin may block while it creates a runner, so callers
     on the event loop pass the result of `plugin_runner`. Raises `Rejected` or `DefinitionRefused`.
     """
-    _validate_check(definition, source, config)
+    _validate_check(definition, source, config, find_type)
     key = check_key(definition)
     kind = find_type(key)
     if kind is None:
@@ -188,10 +189,33 @@ def prepare_check(
     return LocalCheck(definition, kind.type_name, source, cast("CheckRunner", made))
 
 
-def _validate_check(definition: CheckDefinition, source: str, config: AgentConfig) -> None:
+def stored_readings(check: CheckDefinition) -> list[CheckDefinition]:
+    """Return the definitions that a check from the disk may stand for, the most likely first."""
+    # Version 0.9.0 stored `"dns": {"dns": "a"}` like `"dns": "a"`, so try the object too.
+    if check.plugin_settings.keys() == {check.plugin_type}:
+        return [check, replace(check, plugin_settings={check.plugin_type: check.plugin_settings})]
+    return [check]
+
+
+def counts_as_script(definition: CheckDefinition, find_type: FindCheckType) -> bool:
+    """Whether the rules for scripts apply to this check, if it does not come from a file."""
+    kind = find_type(check_key(definition))
+    return bool(definition.args) or (isinstance(kind, IsolatedCheckType) and kind.counts_as_script)
+
+
+def _validate_check(
+    definition: CheckDefinition, source: str, config: AgentConfig, find_type: FindCheckType
+) -> None:
     if not definition.id:
         raise Rejected("CheckID missing")
     validate_script_permission(definition, "file" if source == FROM_FILE else "http", config)
+    is_script = source != FROM_FILE and counts_as_script(definition, find_type)
+    if is_script and (reason := remote_scripts_error(config)):
+        raise DefinitionRefused(
+            f'A check of the type "{definition.plugin_type}" counts as a script, unless it comes'
+            f" from a file or its plugin declares allows_any_caller. {reason}",
+            status=500,
+        )
     if reason := check_error(definition):
         raise _invalid(reason)
 

@@ -7,7 +7,7 @@ import json
 import logging
 import random
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 
@@ -36,11 +36,13 @@ from registry.agent.local.preparing import (
     FindCheckType,
     complete_check,
     complete_service,
+    counts_as_script,
     listed_check,
     plugin_runner,
     prepare_check,
     service_checks,
     stand_in,
+    stored_readings,
 )
 from registry.agent.local.reaper import reap
 from registry.agent.local.spellings import Spellings
@@ -287,16 +289,13 @@ class LocalState:
 
     async def _prepare_stored(self, check: CheckDefinition) -> LocalCheck:
         """Prepare a check from the disk. Raises `Rejected` or `DefinitionRefused`."""
-        try:
-            return self._prepare(check, await self._plugin_runner(check))
-        except DefinitionRefused:
-            # Version 0.9.0 stored `"dns": {"dns": "a"}` like `"dns": "a"`, so try the object too.
-            if check.plugin_settings.keys() == {check.plugin_type}:
-                check = replace(check, plugin_settings={check.plugin_type: check.plugin_settings})
-                with suppress(DefinitionRefused):
-                    if (runner := await self._plugin_runner(check)) is not None:
-                        return self._prepare(check, runner)
-            raise
+        errors = []
+        for each in stored_readings(check):
+            try:
+                return self._prepare(each, await self._plugin_runner(each))
+            except DefinitionRefused as error:
+                errors.append(error)
+        raise errors[0]
 
     async def run(self) -> None:
         """Run checks, store their states and remove critical services, until cancelled."""
@@ -468,6 +467,9 @@ class LocalState:
 
     def _prepare(self, definition: CheckDefinition, runner: CheckRunner | None) -> LocalCheck:
         return prepare_check(definition, FROM_API, self.config, self._check_types, runner)
+
+    def counts_as_script(self, definition: CheckDefinition) -> bool:
+        return counts_as_script(definition, self._check_types)
 
     def validate_owner(self, service_id: str) -> None:
         """Raise `Rejected` if a check cannot belong to this service; "" means the node."""

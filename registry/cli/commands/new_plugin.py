@@ -32,7 +32,8 @@ PARTS = {
     "check": PluginPart(
         "registry_check_types",
         "A check for free disk space. A definition selects it with\n"
-        '`"${key}_disk": {"path": "/", "free_mb_min": 100}`.',
+        '`"${key}_disk": {"path": "/", "free_mb_min": 100}`. Define it in a file of the agent:\n'
+        "over HTTP it counts as a script, unless `check.py` declares `allows_any_caller`.",
     ),
     "route": PluginPart(
         "registry_http_routes",

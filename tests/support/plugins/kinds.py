@@ -8,6 +8,12 @@ from typing import Any
 from registry.hooks import CheckType, WatchHandler, hookimpl
 
 
+class OpenCheckType(CheckType[Any], frozen=True):
+    """A type of check that may be registered over HTTP."""
+
+    allows_any_caller = True
+
+
 class Kinds:
     """Has a check type and a watch handler, both with the key "mine"."""
 
@@ -16,7 +22,7 @@ class Kinds:
 
     @hookimpl
     def registry_check_types(self) -> list[CheckType]:
-        return [CheckType(key="mine", type_name="mine", settings=object, create=self._create)]
+        return [OpenCheckType(key="mine", type_name="mine", settings=object, create=self._create)]
 
     @hookimpl
     def registry_watch_handlers(self) -> list[WatchHandler]:

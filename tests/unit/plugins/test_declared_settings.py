@@ -21,6 +21,7 @@ from registry.errors import RegistryError
 from registry.hooks import CheckDefinition, CheckResult, CheckType, WatchHandler, hookimpl
 from registry.plugins import Plugins
 from registry.values.text.durations import SECOND
+from support.plugins.kinds import OpenCheckType
 
 
 class Target(msgspec.Struct):
@@ -52,7 +53,7 @@ class Plugin:
 
     @hookimpl
     def registry_check_types(self) -> list[CheckType]:
-        return [CheckType(key="mine", type_name="mine", settings=self.kind, create=self.create)]
+        return [OpenCheckType(key="mine", type_name="mine", settings=self.kind, create=self.create)]
 
     @hookimpl
     def registry_watch_handlers(self) -> list[WatchHandler]:
