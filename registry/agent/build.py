@@ -43,6 +43,7 @@ from registry.agent.facade import (
     Replica,
     Servers,
 )
+from registry.agent.files.protections import store_protections
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import PREFIX, GossipEvents, concerns
 from registry.agent.identity import node_id, server_id
@@ -147,6 +148,8 @@ class Resources:
                 raise
         else:
             self.node_id = node_id(self.data_dir, config.node_id)
+        if self.data_dir:
+            store_protections(self.data_dir, startup.loaded.protections)
 
 
 def build_role(

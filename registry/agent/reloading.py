@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.files.kept import store_versions
 from registry.agent.files.problems import DefinitionValidator
+from registry.agent.files.protections import store_protections
 from registry.agent.files.reports import blocked_files, broken_plugins, failing_watches
 from registry.agent.files.selection import FileSelection
 from registry.agent.local.anti_entropy import AntiEntropy
@@ -41,6 +42,7 @@ from registry.config.loading import (
     plugin_selection,
 )
 from registry.config.log_levels import level_of
+from registry.config.protections import Protections
 from registry.config.reload_plan import (
     ReloadItem,
     ReloadReport,
@@ -227,7 +229,15 @@ class Reloader:
     async def _note_files(self, loaded: LoadedConfig) -> None:
         self._report(loaded.files.faults)
         if self._data_dir and self._flags.paths:
-            await asyncio.to_thread(store_versions, self._data_dir, loaded.files.versions)
+            await asyncio.to_thread(self._store, self._data_dir, loaded)
+
+    def _store(self, data_dir: Path, loaded: LoadedConfig) -> None:
+        store_protections(data_dir, self._protections())
+        store_versions(data_dir, loaded.files.versions)
+
+    def _protections(self) -> Protections:
+        """Return the protections that are in force."""
+        return self._started.protections.after_reload(self.loaded.protections)
 
     def _report(self, faults: Sequence[FileFault]) -> None:
         """Tell the leader of the faulty files, and log the errors that are new."""
@@ -275,7 +285,7 @@ class Reloader:
             if not (after_edit and await asyncio.to_thread(files.has_settings_of, settings)):
                 await asyncio.to_thread(self._enable_plugins)
                 files = await asyncio.to_thread(self._select)
-                settings = await asyncio.to_thread(files.settings)
+                settings = await asyncio.to_thread(files.settings, self._protections())
                 if after_edit:
                     validate_automatic_reload(self._facade.config, settings.config)
                 await self._configure_plugins(settings.plugin_settings)

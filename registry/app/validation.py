@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import os
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
@@ -13,6 +14,7 @@ from registry import builtins
 from registry.agent.consul_import import consul_import
 from registry.agent.files.kept import lost_settings, stored_versions
 from registry.agent.files.problems import DefinitionValidator, lost_checks
+from registry.agent.files.protections import stored_protections
 from registry.agent.process.startup import load_plugins, start_errors
 from registry.app.lint import Linter
 from registry.config.check_types import check_key
@@ -21,8 +23,9 @@ from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, Content, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
+from registry.config.protections import Protections, lost_protections, protections_error
 from registry.config.skipped_files import unread_definitions
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import Finding, Verdict, of_warning
 from registry.errors import ConfigError, StorageError, escape_bytes
 from registry.http.watch_data import filter_error
 from registry.plugins import Plugins
@@ -65,13 +68,15 @@ def validate_paths(
         with closing(load_plugins(flags, builtins.load())) as plugins:
             formats = file_formats(plugins)
             read = list(read_paths(flags.paths, config_format, formats, ErrorCollector()))
-            lost = lost_settings(flags.paths, read, stored_versions(flags, formats, read) or {})
+            kept = stored_versions(flags, formats, read) or {}
+            lost = lost_settings(flags.paths, read, kept)
             ErrorCollector(list(lost.values())).raise_any()
             empty = _empty_files(read)
             if _is_only_a_part(flags, read):
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
+            unprotected = _examine_protections(examination, _omits_files(flags, read, kept))
             of_plugins = _examine_plugins(examination, plugins)
             imported = _previewed_import(examination, plugins)
             stored = list(_stored_checks(examination, plugins))
@@ -82,7 +87,7 @@ def validate_paths(
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
     findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
-    findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins, *stored]
+    findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins, *stored, *unprotected]
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
@@ -122,9 +127,35 @@ def _is_only_a_part(flags: AgentFlags, read: Sequence[ConfigSource]) -> bool:
     """Whether the files are only a part of a configuration, such as service definitions."""
     keys = {path for source in read for path in source.written()}
     if keys:
-        are_files = [source.name for source in read] == [str(Path(path)) for path in flags.paths]
-        return are_files and keys.isdisjoint(_KEYS_OF_AN_AGENT)
+        return _are_files(flags, read) and keys.isdisjoint(_KEYS_OF_AN_AGENT)
     return any(any(source.decoded.definitions.values()) for source in read)
+
+
+def _are_files(flags: AgentFlags, read: Sequence[ConfigSource]) -> bool:
+    """Whether each path names a file, and not a directory."""
+    return [source.name for source in read] == [str(Path(path)) for path in flags.paths]
+
+
+def _omits_files(
+    flags: AgentFlags, read: Sequence[ConfigSource], kept: Mapping[str, ConfigSource]
+) -> bool:
+    """Whether single files were given, and the agent has further files of settings."""
+    others = kept.keys() - {source.name for source in read}
+    return _are_files(flags, read) and any(map(os.path.exists, others))
+
+
+def _examine_protections(examination: Examination, omits_files: bool) -> list[Finding]:
+    """Add an error for missing protections, or return warnings if other files may have them."""
+    loaded, _, errors, is_finalized = examination
+    if not is_finalized:
+        return []
+    stored = stored_protections(loaded.config)
+    lost = lost_protections(stored, Protections(loaded.protections.written | stored.of_flags))
+    if lost and not omits_files:
+        errors.add(protections_error(lost))
+        return []
+    text = "is missing in these files, so the agent will start only if another file sets it"
+    return [of_warning(f"{key} {text}") for key in lost]
 
 
 def _add_start_errors(examination: Examination, plugins: Plugins) -> None:

@@ -6,7 +6,7 @@ together, `finalize` fills in the defaults, and `rules` rejects what cannot work
 `values.AgentConfig`. `definition_reader` reads the services, checks and watches of those files.
 `dialects` says which values a file or a registration may write.
 `key_verdicts` lists the keys that do not simply work; `validation_report` collects the verdicts.
-`reload_plan` computes what a new configuration changes.
+`reload_plan` computes what a new configuration changes, and `protections` what it must not lose.
 
 Nothing here runs an agent, so `registry validate` needs no more than this package.
 """

@@ -81,7 +81,7 @@ class FileFault(msgspec.Struct, frozen=True):
 class FilesInForce(msgspec.Struct, frozen=True):
     """The versions of the files that an agent runs with (`registry.agent.files`)."""
 
-    #: The last good version of each file, by name. A deleted file of settings has a `placeholder`.
+    #: The last good version of each file, by name.
     versions: dict[str, ConfigSource] = {}
     #: For each emptied file of definitions, the monotonic time from which it counts as deleted.
     half_written: dict[str, float] = {}

@@ -47,6 +47,7 @@ from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
+from registry.config.protections import Protections, protection_keys
 from registry.config.rules import validate_host
 from registry.config.skipped_files import files_without_plugin
 from registry.config.tls import certificate_paths
@@ -95,6 +96,7 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: `FILE:LINE` by ("service", id), ("check", id, service id) or ("watch", index).
     places: dict[tuple[str, ...], str] = msgspec.field(default_factory=dict)
     files: FilesInForce = msgspec.field(default_factory=FilesInForce)
+    protections: Protections = msgspec.field(default_factory=Protections)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -159,9 +161,8 @@ def examine_sources(
 ) -> Examination:
     """Like `examine_flags`, for the result of `read_sources`. Adds to `errors`."""
     sources = [each for each in sources if each.content not in (Content.EMPTY, Content.UNREADABLE)]
-    values: dict[str, Any] = {}
-    for source in sources:
-        values = merged(values, with_new_names(source.decoded.values))
+    values = _merged_values(sources)
+    of_flags = _merged_values([each for each in sources if each.name == _HCL])
     config = overlaid(AgentConfig(), values)
     warnings = list[str | Finding]()
     is_finalized = False
@@ -203,6 +204,7 @@ def examine_sources(
         keys_text=_keys_text(sources),
         watched=flags.paths if values.get("auto_reload_config", True) else (),
         certificates=_certificate_versions(config) if is_finalized else {},
+        protections=Protections(protection_keys(values), protection_keys(of_flags)),
     )
     loaded = read_definitions(loaded, sources, errors, plugins)
     return Examination(loaded, sources, errors, is_finalized)
@@ -314,6 +316,13 @@ def _given_sources(
 def _dev_source() -> ConfigSource:
     """The keys of `-dev`. They are constants, so they are valid and need to be read only once."""
     return read_source(_DEV, "", DEV, ErrorCollector())
+
+
+def _merged_values(sources: Sequence[ConfigSource]) -> dict[str, Any]:
+    values: dict[str, Any] = {}
+    for source in sources:
+        values = merged(values, with_new_names(source.decoded.values))
+    return values
 
 
 def _certificate_versions(config: AgentConfig) -> dict[str, frozenset[FileVersion]]:

@@ -50,6 +50,7 @@ DISPENSABLE = (
     "auto_encrypt/ca.pem",
     "views",
     "last-good-files",
+    "protections",
     "*.crc",
     LAYOUT_FILE,  # unless it is deleted: see `tests/upgrades`
     CHECK_STATE,

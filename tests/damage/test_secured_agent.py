@@ -12,6 +12,7 @@ import shutil
 import ssl
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
+from itertools import chain
 from pathlib import Path
 
 import httpx
@@ -30,6 +31,27 @@ pytestmark = pytest.mark.slow
 ROOT = {"X-Consul-Token": "root"}
 DAMAGES = ("empty", "newline", "cut", "unreadable", "directory")
 
+#: Unlike JSON, HCL is often still valid if it is cut after a line.
+HCL_FILES = {
+    "acl.hcl": """# Access control
+acl_master_token = "root"
+acl {
+  enabled = true
+  enable_token_persistence = true
+}
+""",
+    "deny.hcl": """# Deny by default
+acl { default_policy = "deny" }
+""",
+    "verify.hcl": """# Each listener overrides the default
+verify_incoming = false
+verify_outgoing = true
+verify_server_hostname = true
+verify_incoming_rpc = true
+tls { https { verify_incoming = true } }
+""",
+}
+
 
 class SecuredServer:
     def __init__(self, root: Path) -> None:
@@ -39,15 +61,13 @@ class SecuredServer:
         self._certificate = FileAuthority(root.parent / "callers").issue()
         own = {key: shutil.copy(path, root / key) for key, path in self._certificate.items()}
         (self._https_port,) = free_ports(1)
-        acl = {"enabled": True, "enable_token_persistence": True, "tokens": {"master": "root"}}
         for name, keys in {
-            "acl": {"acl": acl},
             "certificates": own | {"ports": {"https": self._https_port}},
             "gossip": ENCRYPT,
-            "verify": VERIFY,
         }.items():
-            (self.files / f"{name}.json").write_text(json.dumps(keys, default=str))
-        (self.files / "deny.hcl").write_text('acl { default_policy = "deny" }')
+            (self.files / f"{name}.json").write_text(json.dumps(keys, default=str, indent=1))
+        for name, text in HCL_FILES.items():
+            (self.files / name).write_text(text)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[InProcessAgent]:
@@ -57,8 +77,9 @@ class SecuredServer:
 
     async def rights_of_a_stranger(self, agent: InProcessAgent) -> set[str]:
         rights = set()
-        if (await agent.http.get("/v1/snapshot")).status_code != 403:
-            rights.add("no token")
+        for path in ("/v1/snapshot", "/v1/agent/self"):  # only a default of deny guards the second
+            if (await agent.http.get(path)).status_code != 403:
+                rights.add(f"no token for {path}")
         callers = {"no certificate": ENCRYPT, "no gossip key": self._certificate | VERIFY}
         for right, keys in callers.items():
             with suppress(RegistryError):
@@ -70,6 +91,28 @@ class SecuredServer:
                 await https.get(f"https://127.0.0.1:{self._https_port}/v1/status/leader")
                 rights.add("no certificate for HTTPS")
         return rights
+
+    async def rights_after_a_start(self) -> set[str]:
+        rights: set[str] = set()
+        try:
+            async with self.running() as agent:
+                rights = await self.rights_of_a_stranger(agent)
+        except* RegistryError:
+            pass  # an agent that refuses to start gives nothing away
+        return rights
+
+
+def shortened(path: Path) -> Iterator[str]:
+    """Cut the file at each line, reduce it to its comments and remove it. Then repair it."""
+    lines = path.read_text().splitlines(keepends=True)
+    cuts = ("".join(lines[:count]) for count in range(len(lines)))
+    comments = "".join(line for line in lines if line.startswith("#"))
+    for text in dict.fromkeys((*cuts, comments)):
+        path.write_text(text)
+        yield f"{path.name} has only {text!r}"
+    path.unlink()
+    yield f"{path.name} is missing"
+    path.write_text("".join(lines))
 
 
 def damage(path: Path, how: str, rng: random.Random) -> None:
@@ -98,14 +141,28 @@ def cases(root: Path, rng: random.Random) -> Iterator[tuple[Path, str]]:
 
 async def test_the_stranger_finds_each_missing_protection(tmp_path: Path) -> None:
     server = SecuredServer(tmp_path / "host")
-    for name in ("acl", "gossip", "verify"):
-        (server.files / f"{name}.json").unlink()
+    for name in ("acl.hcl", "gossip.json", "verify.hcl"):
+        (server.files / name).unlink()
     async with server.running() as agent:
         rights = await server.rights_of_a_stranger(agent)
-    assert rights >= {"no token", "no gossip key", "no certificate for HTTPS"}
+    assert rights >= {"no token for /v1/snapshot", "no gossip key", "no certificate for HTTPS"}
     (server.files / "gossip.json").write_text(json.dumps(ENCRYPT))
+    (server.files / "acl.hcl").write_text(HCL_FILES["acl.hcl"])
+    (server.files / "deny.hcl").unlink()
+    assert await server.rights_after_a_start() >= {"no certificate", "no token for /v1/agent/self"}
+
+
+async def test_no_shortened_file_gives_a_stranger_a_right(tmp_path: Path) -> None:
+    server = SecuredServer(tmp_path / "host")
+    paths = sorted(server.files.iterdir())
     async with server.running() as agent:
-        assert "no certificate" in await server.rights_of_a_stranger(agent)
+        for case in chain.from_iterable(map(shortened, paths)):
+            await agent.http.put("/v1/agent/reload", headers=ROOT)
+            assert not await server.rights_of_a_stranger(agent), case
+    for case in chain.from_iterable(map(shortened, paths)):
+        assert not await server.rights_after_a_start(), case
+    async with server.running() as agent:  # no refusal outlasts the repair
+        assert not await server.rights_of_a_stranger(agent)
 
 
 async def test_no_damaged_file_gives_a_stranger_a_right(
@@ -125,15 +182,6 @@ async def test_no_damaged_file_gives_a_stranger_a_right(
         shutil.rmtree(server.root)
         shutil.copytree(intact, server.root)
 
-    async def restart() -> set[str]:
-        rights: set[str] = set()
-        try:
-            async with server.running() as agent:
-                rights = await server.rights_of_a_stranger(agent)
-        except* RegistryError:
-            pass  # an agent that refuses to start gives nothing away
-        return rights
-
     for path, how in list(cases(server.root, rng)):
         print(how, path)
         repair()
@@ -141,7 +189,7 @@ async def test_no_damaged_file_gives_a_stranger_a_right(
             damage(path, how, rng)
             await agent.http.put("/v1/agent/reload", headers=ROOT)
             assert not await server.rights_of_a_stranger(agent)
-        assert not await restart()
+        assert not await server.rights_after_a_start()
         repair()
         damage(path, how, rng)
-        assert not await restart()
+        assert not await server.rights_after_a_start()

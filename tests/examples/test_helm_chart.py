@@ -23,6 +23,9 @@ import yaml
 from cryptography import x509
 
 import registry
+from registry.config.flags import parse_agent_flags
+from registry.config.loading import examine_flags
+from registry.config.protections import Protections, lost_protections
 from registry.testing.in_process import agent_in_process
 from support.log_engines.chosen_engine import shared_engine
 from support.network.netns import NamespaceNetwork, unavailable_reason
@@ -266,6 +269,24 @@ def test_a_rollback_does_not_bring_a_replaced_token_back(release: Release) -> No
     for verb in ("upgrade", "rollback"):
         release.helm(verb)
         assert release.secrets()["registry-secrets"]["dns-token"] == "replaced"
+
+
+def test_values_turn_protections_off_explicitly(release: Release, tmp_path: Path) -> None:
+    def protections(*settings: str) -> Iterator[Protections]:
+        rendered = release.helm("template", "--set=secrets.generateOffline=true", *settings)
+        for each in objects_in(rendered):
+            if each["kind"] in ("StatefulSet", "DaemonSet"):
+                files = each["spec"]["template"]["metadata"]["annotations"]["config/10-chart.json"]
+                (tmp_path / "chart.json").write_text(files)
+                flags = parse_agent_flags([f"-config-file={tmp_path}/chart.json"])
+                yield examine_flags(flags).loaded.protections
+
+    clients = "--set=client.enabled=true"
+    secured = list(protections(clients))
+    opened = protections(clients, "--set=acl.enabled=false,tls.enabled=false")
+    assert [len(each.turned_on()) for each in secured] == [5, 5]
+    for old, new in zip(secured, opened, strict=True):
+        assert (new.turned_on(), lost_protections(old, new)) == ([], [])
 
 
 def test_only_the_number_of_servers_reaches_a_running_pod(release: Release) -> None:

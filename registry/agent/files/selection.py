@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from registry.agent.files.kept import lost_settings, stored_versions
 from registry.agent.files.problems import DefinitionValidator, Problem, lost_checks
+from registry.agent.files.protections import stored_protections
 from registry.config.error_collector import ErrorCollector
 from registry.config.files import ConfigSource, Content, FileFault, FilesInForce, placeholder
 from registry.config.flags import AgentFlags
@@ -24,6 +25,7 @@ from registry.config.loading import (
     read_definitions,
     read_sources,
 )
+from registry.config.protections import Protections, lost_protections, protections_error
 from registry.config.reload_plan import TurnsOffTls
 from registry.config.validation_report import file_and_line, of_warning
 from registry.errors import ConfigError, escape_bytes
@@ -72,15 +74,21 @@ class FileSelection:
         are_known = all(map(self._stands_alone, self._errors))
         return are_known and has_same_settings(loaded, self._sources)
 
-    def settings(self) -> LoadedConfig:
-        """Return the agent's settings, without definitions. Raises `ConfigError`."""
+    def settings(self, in_force: Protections | None = None) -> LoadedConfig:
+        """Return the agent's settings, without definitions. Raises `ConfigError`.
+
+        `in_force` has the protections of a running agent. The default is the stored ones.
+        """
         errors = ErrorCollector([each for each in self._errors if not self._stands_alone(each)])
         sources = [
             replace(each, decoded=replace(each.decoded, definitions={})) for each in self._sources
         ]
-        examination = examine_sources(self._flags, sources, errors, self._plugins)
+        loaded = examine_sources(self._flags, sources, errors, self._plugins).loaded
         errors.raise_any()
-        return examination.loaded
+        before = in_force or stored_protections(loaded.config)
+        if lost := lost_protections(before, loaded.protections):
+            raise protections_error(lost)
+        return loaded
 
     def definitions(
         self,
@@ -114,9 +122,8 @@ class FileSelection:
             raise ErrorCollector(found).error
         lost = list(lost_checks(loaded))
         names = {each.id or each.name: each.name for each in loaded.services}
-        versions = (*self._former_settings(), *filter(_has_content, sources))
         files = FilesInForce(
-            versions={each.name: each for each in versions},
+            versions={each.name: each for each in sources if _has_content(each)},
             half_written=self._half_written,
             faults=(*self._faults(errors, names), *(_conflict(each, names) for each in lost)),
             stand_ins=tuple(each.stand_in for each in (*unusable, *lost) if each.stand_in),
@@ -180,17 +187,6 @@ class FileSelection:
                 yield replace(source, is_kept=True)
             elif kept := self._kept.get(source.name):
                 yield replace(kept, is_kept=True)
-
-    def _former_settings(self) -> Iterator[ConfigSource]:
-        """Yield a placeholder for each file of settings that was deleted since the start.
-
-        Settings such as `acl` stay in force until a restart, so the file must not return empty.
-        """
-        if self._is_start:
-            return
-        for name, version in self._kept.items():
-            if version.content is Content.SETTINGS and escape_bytes(name) not in self._by_name:
-                yield placeholder(name, Content.SETTINGS)
 
     def _stands_alone(self, error: ConfigError) -> bool:
         """Whether `error` is in a file that is known to have no settings of the agent."""

@@ -117,7 +117,7 @@ async def test_no_start_with_fewer_protections(host: Host) -> None:
     host.write("web", TYPO)
     await host.assert_no_start("web.json")  # the data directory is new
     host.define("web")
-    host.write("acl", {"acl": {"enabled": True}})
+    host.write("acl", {"acl": {"down_policy": "deny"}})
     async with host.agent():
         pass
     for name, content in [
@@ -159,21 +159,6 @@ async def test_an_emptied_file_of_settings_stays_faulty(
         assert "rack" not in (await agent.ok("GET agent/self"))["Meta"]
 
 
-async def test_a_file_of_settings_that_is_moved_away_must_not_return_empty(host: Host) -> None:
-    host.write("meta", {"node_meta": {"rack": "r1"}})
-    async with host.agent() as agent:
-        (host.files / "meta.json").rename(host.files / "meta.json.old")
-        await agent.ok(RELOAD)
-        host.write("meta", "\n")
-        assert "delete the file or write {}" in (await agent.send(RELOAD)).text
-    await host.assert_no_start("meta.json")
-
-    (host.files / "meta.json").unlink()
-    async with host.agent() as agent:  # a start without the file forgets it
-        host.write("meta", "\n")
-        await agent.ok(RELOAD)
-
-
 async def test_no_start_without_the_format_of_a_file_of_settings(host: Host) -> None:
     (host.files / "acl.conf").write_text('{"acl": {"enabled": true}}')
     async with host.agent("-config-format=json"):
@@ -189,9 +174,9 @@ async def test_no_start_with_a_directory_that_can_only_be_listed(host: Host) -> 
     host.files.chmod(0o700)
 
 
-@pytest.mark.parametrize("is_deleted", [True, False], ids=["deleted", "edited"])
+@pytest.mark.parametrize("has_certificate", [False, True])
 async def test_only_a_requested_reload_turns_tls_off(
-    host: Host, tmp_path: Path, is_deleted: bool
+    host: Host, tmp_path: Path, has_certificate: bool
 ) -> None:
     def verifies(facts: dict[str, Any]) -> bool:
         return bool(facts["DebugConfig"]["VerifyIncomingRPC"])
@@ -200,10 +185,7 @@ async def test_only_a_requested_reload_turns_tls_off(
     async with host.agent("-dev") as agent:
         host.write("tls", certificate | VERIFY)
         await agent.until("agent/self", verifies)
-        if is_deleted:
-            (host.files / "tls.json").unlink()
-        else:
-            host.write("tls", certificate)
+        host.write("tls", (certificate if has_certificate else {}) | dict.fromkeys(VERIFY, False))
         host.define("web")
         await agent.until("agent/services", lambda found: "web" in found)
         assert verifies(await agent.ok("GET agent/self"))

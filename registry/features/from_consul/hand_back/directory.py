@@ -18,6 +18,7 @@ import msgspec
 from registry.agent import identity
 from registry.agent.acl import tokens
 from registry.agent.consul_import import digest_of
+from registry.agent.files.protections import PROTECTIONS_FILE
 from registry.config.data_dir import (
     CANARY_FILE,
     CANARY_ID,
@@ -203,6 +204,8 @@ def take_back(data_dir: Path) -> None:
         make_private_directory(own)
         if (data_dir / LAYOUT_FILE).exists():
             _move_own_files(data_dir, own)
+        for directory in (data_dir, own):  # Consul may have run with other settings
+            (directory / PROTECTIONS_FILE).unlink(missing_ok=True)
         crc_path(own / IMPORTED_FILE).unlink(missing_ok=True)
         (own / IMPORTED_FILE).unlink(missing_ok=True)
         replace_private_file(own / _USED_FILE, (data_dir / HANDED_BACK_FILE).read_bytes())

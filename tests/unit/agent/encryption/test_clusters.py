@@ -150,7 +150,7 @@ async def test_a_reload_turns_verification_on_and_off(authority: FileAuthority) 
             await anonymous.get(url)
         with pytest.raises(Unreachable):
             await connected(server, security_of({})).__aenter__()
-        server.write_config("verify.json", {})
+        server.write_config("verify.json", dict.fromkeys(VERIFY, False))
         (await server.http.put("/v1/agent/reload")).raise_for_status()
         (await anonymous.get(url)).raise_for_status()
         async with connected(server, security_of({})) as connection:

@@ -15,8 +15,11 @@ From a ConfigMap, a running agent would get the keys of the next version, and co
   "auto_reload_config" true
   "ports" (dict "serf_wan" -1)
 -}}
+{{- /* An agent that has run with a protection needs an explicit "off" to start without it. */ -}}
 {{- if $values.acl.enabled -}}
   {{- $_ := set $config "acl" (dict "enabled" true "default_policy" "deny") -}}
+{{- else -}}
+  {{- $_ := set $config "acl" (dict "enabled" false) -}}
 {{- end -}}
 {{- if $values.tls.enabled -}}
   {{- /* HTTPS needs no client certificate: the kubelet has none, and tokens identify callers. */ -}}
@@ -29,6 +32,11 @@ From a ConfigMap, a running agent would get the keys of the next version, and co
   -}}
   {{- $_ := set $config.ports "https" 8501 -}}
   {{- $_ := set $config "addresses" (dict "http" "127.0.0.1") -}}
+{{- else -}}
+  {{- /* In `defaults`, so that each way to turn on TLS in extraConfig overrides it. */ -}}
+  {{- $_ := set $config "tls" (dict
+    "defaults" (dict "verify_incoming" false "verify_outgoing" false "verify_server_hostname" false))
+  -}}
 {{- end -}}
 {{- if eq $role "server" -}}
   {{- $config = merge $config (include "registry.serverConfig" $ | fromYaml) -}}

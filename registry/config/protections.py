@@ -1,0 +1,99 @@
+"""A protection that was in force ends only when a setting turns it off.
+
+Files can lose a setting in many ways, so this compares the settings, and not the files. The agent
+stores them in its data directory (`registry.agent.files.protections`).
+Source: operations.md, "Turn off a protection".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from registry.config.merging import flattened, merged, nested
+from registry.errors import ConfigError
+
+_ACL: Final = "acl.enabled"
+_DENY: Final = "acl.default_policy"
+_OUTGOING: Final = "tls.internal_rpc.verify_outgoing"
+_HOSTNAME: Final = "tls.internal_rpc.verify_server_hostname"
+
+#: The key of each protection, and the more general key that can also turn it off.
+_GENERAL: Final = {
+    _ACL: _ACL,
+    _DENY: _ACL,
+    "tls.internal_rpc.verify_incoming": "tls.defaults.verify_incoming",
+    _OUTGOING: "tls.defaults.verify_outgoing",
+    _HOSTNAME: "tls.defaults.verify_server_hostname",
+    "tls.https.verify_incoming": "tls.defaults.verify_incoming",
+}
+
+
+class Protections(msgspec.Struct, frozen=True):
+    """What a configuration says about its protections."""
+
+    #: Whether each key means "on". A key that no source sets is missing.
+    written: dict[str, bool] = {}
+    #: The part of `written` that comes from `-hcl` flags, which `registry validate` cannot see.
+    of_flags: dict[str, bool] = {}
+
+    def turned_on(self) -> list[str]:
+        """Return the keys of the protections that are on."""
+        return list(filter(self._is_on, _GENERAL))
+
+    def _is_on(self, key: str) -> bool:
+        general = self.written.get(_GENERAL[key], False)
+        if key == _DENY:
+            return general and self.written.get(key, False)
+        return self.written.get(key, general)
+
+    def after_reload(self, new: Protections) -> Protections:
+        """Return what is in force after a reload: the keys of `acl` wait for a restart."""
+        of_acl = {key: is_on for key, is_on in self.written.items() if key in (_ACL, _DENY)}
+        of_tls = {key: is_on for key, is_on in new.written.items() if key not in (_ACL, _DENY)}
+        return Protections(of_acl | of_tls, self.of_flags)
+
+
+def protection_keys(values: Mapping[str, Any]) -> dict[str, bool]:
+    """Return `Protections.written` for merged keys that have their current names."""
+    leaves = flattened(values)
+    keys = (key for key in (*_GENERAL, *_GENERAL.values()) if key in leaves)
+    return {key: leaves[key] in (True, "deny") for key in keys}
+
+
+def lost_protections(old: Protections, new: Protections) -> list[str]:
+    """Return the key of each protection of `old` that `new` neither has nor turns off."""
+
+    def is_turned_off(key: str) -> bool:
+        general = _GENERAL[key]
+        # A general `false` that the protection has overridden so far is no decision to end it.
+        is_newly_off = new.written.get(general) is False and old.written.get(general) is not False
+        return is_newly_off or new.written.get(key) is False
+
+    kept = new.turned_on()
+    if _HOSTNAME in kept:
+        kept.append(_OUTGOING)  # it is implied
+    if _ACL not in kept:
+        kept.append(_DENY)  # it ends together with access control
+    return [key for key in old.turned_on() if key not in kept and not is_turned_off(key)]
+
+
+def protections_error(lost: Sequence[str]) -> ConfigError:
+    """Return one error for all `lost` keys, because a file may have each block only once."""
+    off: dict[str, Any] = {}
+    for key in lost:
+        off = merged(off, nested(key, '"allow"' if key == _DENY else "false"))
+    return ConfigError(
+        "this agent has run with this protection, but no file or flag sets it now. Restore it. "
+        f"To turn it off instead, write this line into a new .hcl file: {_hcl(off)}",
+        field=", ".join(lost),
+    )
+
+
+def _hcl(keys: Mapping[str, Any]) -> str:
+    return " ".join(
+        f"{name} = {value}" if isinstance(value, str) else f"{name} {{ {_hcl(value)} }}"
+        for name, value in keys.items()
+    )
