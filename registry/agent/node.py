@@ -206,6 +206,8 @@ class AgentNode:
                 # client may tell another agent to join this one, so gossip must be running.
                 tasks = [group.create_task(self._run_vital(work)) for work in parts.core_tasks()]
                 warning = group.create_task(supervise(parts.expiries.run))
+                plans = join_plans(self.config, resources.plugins.discovery_providers)
+                look = group.create_task(supervise(partial(role.look_for_cluster, plans[0])))
                 await is_set_within(resources.has_caught_up, OWN_CHECKS_WAIT_S)
                 watches = await parts.watches.prepare(loaded.watches)
                 for front_end in parts.front_ends:
@@ -215,7 +217,7 @@ class AgentNode:
                     group.create_task(self._run_vital(work)) for work in parts.serving_tasks()
                 ]
                 parts.watches.replace(watches)
-                lan, wan = await self._join_at_start(pools)
+                lan, wan = await self._join_at_start(pools, plans)
                 joins = (
                     group.create_task(
                         supervise(partial(stay_joined, pools, lan, pools.missing_servers))
@@ -228,7 +230,7 @@ class AgentNode:
                     yield parts.reloader
                 finally:
                     await parts.lifecycle.stop()
-                for task in (*joins, warning):
+                for task in (*joins, look, warning):
                     task.cancel()  # a later join or tag change would undo the leave
                 await self._stop_gracefully(role, parts)
                 self._left.set()
@@ -277,12 +279,13 @@ class AgentNode:
             await role.remember_servers(grace_s)
         return True
 
-    async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:
+    async def _join_at_start(
+        self, membership: Membership, plans: Sequence[JoinPlan]
+    ) -> Sequence[JoinPlan]:
         """Join the agents of `start_join`, and return the plans for later retries.
 
         A stop signal ends the wait.
         """
-        plans = join_plans(self.config, self.resources.plugins.discovery_providers)
         async with asyncio.TaskGroup() as group:
             stopping = group.create_task(self._stopping.wait())
             joining = [group.create_task(join_at_start(membership, plan)) for plan in plans]

@@ -94,7 +94,7 @@ AGENT_FLAGS = (
         "Address for cluster traffic: one IP or a template. Default: 0.0.0.0.",
         "bind_addr",
     ),
-    _flag("bootstrap", "Let this one server elect itself immediately."),
+    _flag("bootstrap", "Start a cluster alone, unless a join address leads to one."),
     _flag("bootstrap-expect", "Number of servers to wait for before the first election."),
     _flag("check_output_max_size", "Maximum bytes of check output to keep. Default: 4096."),
     _flag(

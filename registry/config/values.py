@@ -577,7 +577,7 @@ class AgentConfig(Struct, frozen=True):
     autopilot: Annotated[AutopilotConfig, flat("Autopilot*")] = AutopilotConfig()
     #: The address for traffic within the cluster: one IP address, or a template.
     bind_addr: str = "0.0.0.0"
-    #: Start a new cluster with this server alone, which elects itself at once.
+    #: Start a new cluster with this server alone, unless its join addresses lead to a cluster.
     bootstrap: bool = False
     #: The number of servers to wait for before the first election.
     bootstrap_expect: int = 0

@@ -137,6 +137,7 @@ class ServerTags(msgspec.Struct, frozen=True, kw_only=True):
     wan_join_port: int
     non_voter: bool
     feature_level: int = 0
+    has_cluster: bool = False  # whether it announces a cluster id
 
 
 def read_server(tags: Mapping[str, str]) -> ServerTags | None:
@@ -174,6 +175,7 @@ def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:
         wan_join_port=numbers["wan_join_port"],
         non_voter="nonvoter" in tags,
         feature_level=_parse_count(tags.get(_LEVEL_TAG, "0")),  # checked by `_validate_prefixed`
+        has_cluster=bool(cluster_of(tags)),
     )
 
 

@@ -257,7 +257,7 @@ class Pool:
         except RegistryError as error:
             self._count_missing_hellos(peer, error)
             self._report_handshake(peer, error)
-            if isinstance(error, Declined) and _OTHER_CLUSTER in str(error):
+            if is_from_other_cluster(error):
                 self.foreign_servers.publish(address)
             pause = self._back_off(peer)
             logger.debug("peer is unreachable: peer=%s error=%s pause=%.3f", address, error, pause)
@@ -290,6 +290,11 @@ class Pool:
                 self._connections.remove(connection)
             else:
                 connection.check(settings.silence_max_s, stalled_s=now - due_s)
+
+
+def is_from_other_cluster(error: Exception) -> bool:
+    """Whether a server has refused a connection because it is part of another cluster."""
+    return isinstance(error, Declined) and _OTHER_CLUSTER in str(error)
 
 
 def hello_error(ours: Hello, theirs: Hello) -> str:

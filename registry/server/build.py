@@ -67,7 +67,7 @@ from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
 from registry.server.migration import Migrations
 from registry.server.peers.forwarding import Forwarding
-from registry.server.peers.members import Members, ServerMember
+from registry.server.peers.members import Members
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
 from registry.server.reading.cache_validator import CacheValidator
@@ -614,17 +614,14 @@ class _Cluster:
             ask=lambda address: core.peers.ask_at(address, PeersCall(confirmed=True)),
             remove=core.departure.remove_former_entry,
         )
-
-        def only_this_server() -> list[ServerMember]:
-            return [each for each in members.servers() if each.id == facts.node_id]
-
         self.bootstrap = Bootstrap(
             expect=1 if settings.bootstrap else settings.bootstrap_expect,
+            has_tried_joins=core.host.has_tried_joins,
             find_engine=lambda: find_first_engine(
                 settings.first_engine, core.host.other_engines, driver.has_cluster_in
             ),
             consensus=driver,
-            servers=only_this_server if settings.bootstrap else members.servers,
+            servers=members.servers,
             ask=lambda address: core.peers.ask_at(address, PeersCall()),
             replace_former=self.rejoin.replace_former,
         )

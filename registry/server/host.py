@@ -80,6 +80,8 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     on_failure: Callable[[Exception], None]
     #: Set once this node's check results in the catalog are current, not from before a reboot.
     has_own_checks: asyncio.Event
+    #: Set once a blank server with `-bootstrap` has tried its join addresses.
+    has_tried_joins: asyncio.Event
     #: Returns the current token for replication from the primary datacenter.
     replication_token: Callable[[], str]
     #: Records which permissions tokens use. None if that is turned off.

@@ -110,10 +110,8 @@ def test_servers_with_different_bootstrap_expect_wait(make: Make) -> None:
     def has_logged(server: AgentProcess, line: str) -> bool:
         return line in server.log_tail()
 
-    wait_until(lambda: has_logged(two, "three expects 3 servers, and this server 2"), two.log_tail)
-    wait_until(
-        lambda: has_logged(three, "two expects 2 servers, and this server 3"), three.log_tail
-    )
+    wait_until(lambda: has_logged(two, "three has -bootstrap-expect=3, and this"), two.log_tail)
+    wait_until(lambda: has_logged(three, "two has -bootstrap-expect=2, and this"), three.log_tail)
     for server in (two, three):
         assert server.client.get("/v1/status/leader").json() == ""
 

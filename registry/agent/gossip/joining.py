@@ -10,6 +10,9 @@ Gossip retries failed members only at their old addresses. So an agent that has 
 joins through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`). If
 they belong to another cluster, a client agent switches to that cluster once none of its own servers
 is alive.
+
+A blank server with `-bootstrap` has little time to find an existing cluster, so it also tries all
+addresses at once (`try_all_addresses`).
 """
 
 from __future__ import annotations
@@ -17,22 +20,37 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from typing import TypeVar
 
 import msgspec
 
 from registry.agent.gossip.discovery import discover
 from registry.agent.gossip.missing_servers import MissingServers
+from registry.agent.outbound.dialer import Dialer
 from registry.agent.protocols import Membership
 from registry.config.address_templates import HostInterfaces, expand, is_template
 from registry.config.values import AgentConfig
 from registry.errors import OtherCluster, RegistryError, Unavailable
 from registry.hooks import DiscoveryProvider
+from registry.membership.addresses import format_address
+from registry.membership.shell.joins import split_address
 from registry.runtime.backoff import Backoff
+from registry.runtime.tasks import task_group
 from registry.values.text.discovery import is_discovery
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
+
+T = TypeVar("T")
+
+#: How long a blank server with `-bootstrap` tries its join addresses, in all.
+LOOK_S_MAX = 3.0
+
+#: Its pause before it tries an address again.
+LOOK_PAUSE_S = 0.25
 
 #: Pause after the first failed attempt. The agents of a cluster are often started together, so the
 #: first attempt often comes some tenths of a second too early.
@@ -146,6 +164,38 @@ async def stay_joined(membership: Membership, plan: JoinPlan, missing: MissingSe
         if missing.must_search():
             count, reasons = await _join_all(membership, plan.retry, plan.wan, plan.providers)
             logger.debug("servers are missing, joined again: agents=%d errors=%s", count, reasons)
+
+
+async def try_all_addresses(membership: Membership, plan: JoinPlan, default_port: int) -> None:
+    """Join through all addresses at once. Returns when all have answered, or after `LOOK_S_MAX`.
+
+    No provider, name or host that hangs can use up the time of the others. Failed steps are
+    repeated, because servers that are started together come up at slightly different times.
+    """
+
+    async def join_entry(given: str) -> None:
+        for text in await _until_success(partial(_find_addresses, given, plan.providers)):
+            group.create_task(join_host(text))
+
+    async def join_host(text: str) -> None:
+        with suppress(ValueError):  # a malformed address, which `keep_joining` reports
+            host, port = split_address(text, default_port)
+            for ip in await _until_success(partial(dialer.resolve, host)):
+                join = partial(membership.join, format_address((ip, port)))
+                group.create_task(_until_success(join))
+
+    # The dialer has threads of its own. In the event loop, two hanging lookups block all others.
+    with closing(Dialer()) as dialer, suppress(TimeoutError):
+        async with asyncio.timeout(LOOK_S_MAX), task_group() as group:
+            for given in dict.fromkeys(plan.start + plan.retry):
+                group.create_task(join_entry(given))
+
+
+async def _until_success(attempt: Callable[[], Awaitable[T]]) -> T:
+    while True:
+        with suppress(RegistryError, OSError):
+            return await attempt()
+        await _pause(LOOK_PAUSE_S)
 
 
 async def _pause(seconds: float) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from registry.agent.acl.resolver import TokenResolver
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
+from registry.agent.gossip.joining import JoinPlan
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend, Datacenters
@@ -60,6 +61,9 @@ class AgentRole:
     def pools_started(self) -> None:
         """Start using the members and the keys of the pools, which are running now."""
         self.security.keys_loaded.set()
+
+    async def look_for_cluster(self, plan: JoinPlan) -> None:
+        """Try the join addresses, if this server would otherwise start a cluster of its own."""
 
     def use_plugins(self, plugins: Plugins) -> None:
         """Start using the plugins' current hooks, after a reload has changed them."""

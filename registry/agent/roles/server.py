@@ -18,6 +18,7 @@ from registry.agent.encryption.foreign import ForeignTls
 from registry.agent.encryption.rules import security_rules
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
+from registry.agent.gossip.joining import JoinPlan, try_all_addresses
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
@@ -113,13 +114,14 @@ class ServerRole(AgentRole):
         self._store = store
         self._metrics = metrics
         self._log_engines = plugins.log_engines
+        self._has_tried_joins = asyncio.Event()
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             engines = _LogEngines(plugins, config.first_engine)
-            # With `bootstrap`, create a new cluster right away only if no other log engine is
-            # configured. Such an engine may already hold our cluster, so `Bootstrap` checks it
-            # first.
-            founds_now = config.dev_mode or (config.bootstrap and not engines.others())
+            # Our cluster may already exist at a join address or in another log engine. If there is
+            # such a place, `Bootstrap` looks there before it creates a cluster.
+            can_look = config.start_join or config.retry_join or engines.others()
+            founds_now = config.dev_mode or (config.bootstrap and not can_look)
             machine, is_recovered = _open_state(config, node_id, data_dir, store, founds_now)
             self.pools = _server_pools(config, node_id, data_dir, metrics)
             self._issuer = None
@@ -149,6 +151,7 @@ class ServerRole(AgentRole):
                 on_configuration=engines.report_mismatch,
                 on_failure=on_failure,
                 has_own_checks=has_own_checks,
+                has_tried_joins=self._has_tried_joins,
                 replication_token=replication_token,
                 observer=observer,
             )
@@ -201,7 +204,7 @@ class ServerRole(AgentRole):
             self.server.reconciler.liveness.returned_from_restart(left_s)
         gauges = [measure for each in extensions for measure in each.state_gauges]
         ServerGauges(self.server, metrics, gauges)
-        self._self_checks: SelfChecks = SelfChecks(self.server, agent)
+        self._self_checks: SelfChecks = SelfChecks(self.server, self.pools, agent)
         metrics.slow_collectors.append(SlowCollector(self._self_checks.set_gauges))
         self._plugins = plugins
 
@@ -230,6 +233,11 @@ class ServerRole(AgentRole):
         self.server.machine.topics.listen(enter_cluster)
         for member in self.pools.members():
             self.server.member_changed(member)
+
+    async def look_for_cluster(self, plan: JoinPlan) -> None:
+        if self._config.bootstrap and self.server.driver.is_blank:
+            await try_all_addresses(self.pools, plan, self.pools.lan.settings.bind[1])
+            self._has_tried_joins.set()
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))

@@ -10,8 +10,10 @@ from functools import partial
 from typing import Any, Literal, cast
 
 from registry.agent.caller import Caller
+from registry.agent.gossip.pools import Pools
 from registry.agent.process.startup import error_places
 from registry.agent.self_checks.asking import log_engine
+from registry.agent.self_checks.cluster import separate_servers
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall
@@ -42,10 +44,11 @@ def agent_check(
     return SelfCheck(name=name, run=cast("Any", run), where=where)
 
 
-def core_checks(server: Server) -> list[SelfCheck]:
+def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
     """Return the core's self-checks."""
     return [
         agent_check(name="agents", run=partial(agents, server), where="leader"),
+        agent_check(name="cluster", run=partial(separate_servers, server, pools)),
         agent_check(name="datacenters", run=partial(datacenters, server)),
         agent_check(name="disk", run=disk),
         agent_check(name="files", run=partial(faulty_files, server), where="leader"),

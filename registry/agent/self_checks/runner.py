@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
+from registry.agent.gossip.pools import Pools
 from registry.agent.process.listening import server_ports
 from registry.agent.self_checks.core import RunCheck, core_checks
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
@@ -58,10 +59,10 @@ _NO_LEADER = Finding(
 class SelfChecks:
     """Runs the self-checks of a server. Concurrent callers share one run."""
 
-    def __init__(self, server: Server, agent: Callable[[], AgentFacade]) -> None:
+    def __init__(self, server: Server, pools: Pools, agent: Callable[[], AgentFacade]) -> None:
         self._server = server
         self._agent = agent
-        self._core = core_checks(server)
+        self._core = core_checks(server, pools)
         self._flights = SingleFlight()
         self._kept = Findings([])
         self._kept_at_s = -math.inf

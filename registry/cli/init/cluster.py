@@ -164,7 +164,7 @@ def host_files(
         # With copies of the tokens, this datacenter works while the primary is down.
         config["acl"]["enable_token_replication"] = True
         config["acl"]["tokens"]["replication"] = cluster.primary.replication_token
-    # With `bootstrap_expect = 1`, an added server would start a second cluster instead of joining.
+    # With `bootstrap_expect = 1`, an added server that reaches no other starts a second cluster.
     founds_another = cluster.bootstrap_expect == 1 and len(cluster.servers) > 1
     config |= {
         "bootstrap_expect": 0 if founds_another else cluster.bootstrap_expect,

@@ -28,6 +28,7 @@ from registry.membership.serf.gone_members import GoneMembers
 from registry.membership.serf.messages import encode_tags
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: A client agent that searches for new servers stays in its cluster for this long after a state
 #: exchange with one of its own servers. If it had marked that server as dead, the server has time
@@ -36,6 +37,9 @@ REFUTATION_MS = 5000
 
 #: The most refused members that are logged per minute. Each is logged once in that minute.
 LOGGED_MAX = 32
+
+#: The most servers of other clusters that are remembered. The oldest is dropped.
+REFUSED_SERVERS_MAX = 16
 
 _REMEDY = "to move a client agent, stop it and delete the file cluster-id in its data directory"
 
@@ -52,6 +56,8 @@ class ClusterFilter:
         self._has_live_server_until_ms = -math.inf
         #: True while a client agent joins through `retry_join` or `join` in search of new servers.
         self.accepts_new_servers = False
+        #: Servers that name this datacenter but another cluster, by address. They may have stopped.
+        self.refused_servers = BoundedDict[str, Member](REFUSED_SERVERS_MAX)
 
     @property
     def _own(self) -> str:
@@ -65,6 +71,7 @@ class ClusterFilter:
             return
         context.lower.update_meta(encode_tags(tags))
         context.tags = tags
+        self._remember_refused(list(context.members))
         for member in list(context.members):
             if self._is_local(member) and cluster_of(member.tags) not in ("", cluster):
                 context.lower.expel(member.name)
@@ -102,8 +109,14 @@ class ClusterFilter:
             if (datacenter := _datacenter(member)) not in expected:
                 expected[datacenter] = self._expected(datacenter, ignored=changed)
             if expected[datacenter] not in ("", cluster_of(member.tags)):
+                self._remember_refused(members)
                 return self._refusal(member, expected[datacenter])
         return None
+
+    def _remember_refused(self, members: Sequence[Member]) -> None:
+        for member in filter(_is_live_server, members):
+            if self._is_local(member) and cluster_of(member.tags) != self._own:
+                self.refused_servers[_address(member)] = member
 
     def _expected(self, datacenter: str, ignored: Container[str]) -> str:
         """Return the cluster id that members of this datacenter must have, or "" for any."""

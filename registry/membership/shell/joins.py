@@ -156,7 +156,7 @@ class Joins:
 
 async def resolve(text: str, default_port: int) -> list[Address]:
     """Return the addresses for `host`, `host:port`, `[v6]:port` or a plain IP address."""
-    host, port = _split(text, default_port)
+    host, port = split_address(text, default_port)
     with suppress(ValueError):
         return [(str(ipaddress.ip_address(host)), port)]
     loop = asyncio.get_running_loop()
@@ -164,7 +164,8 @@ async def resolve(text: str, default_port: int) -> list[Address]:
     return list(dict.fromkeys((str(info[4][0]), int(info[4][1])) for info in found))
 
 
-def _split(text: str, default_port: int) -> Address:
+def split_address(text: str, default_port: int) -> Address:
+    """Return the host and the port of a join address. Raises `ValueError` for an invalid port."""
     with suppress(ValueError):
         return str(ipaddress.ip_address(text.strip("[]"))), default_port
     host, colon, port = text.rpartition(":")

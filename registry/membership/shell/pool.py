@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, MutableMapping, Sequence
 from contextlib import aclosing
 
 from registry.errors import NotFound, Rejected
@@ -262,6 +262,13 @@ class GossipPool:
     def enter_cluster(self, cluster: str) -> None:
         """Announce this agent's cluster, and refuse the members of other clusters from now on."""
         self._live.now().serf.clusters.enter(cluster)
+
+    def refused_servers(self) -> MutableMapping[str, Member]:
+        """The servers of this datacenter that were refused for their cluster id, by address.
+
+        The caller deletes a server that has stopped, or is no longer part of another cluster.
+        """
+        return self._live.running.serf.clusters.refused_servers
 
     async def leave(self) -> None:
         """Leave gracefully. Returns when the news had time to spread; `run` then ends too."""

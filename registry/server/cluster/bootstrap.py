@@ -15,6 +15,9 @@ Two clusters must never result (R-57, R-58). So every server must answer, and mu
 exactly the same list. Consul treats a server that does not answer as one without peers, and does
 not compare the lists: with more servers than expected, two groups could each create a cluster.
 
+A server started with `-bootstrap` (N = 1) asks the same question, because it may have lost its
+disk. It creates a cluster of its own only after the agent has tried its join addresses (R-56).
+
 A server that has found a cluster goes on asking until it has state, also with `expect=0`: a cluster
 that is recovered by hand gets a new id, and a server must adopt that id before the leader can add
 it (R-60). If the servers of that cluster stop, it waits for them. Only on a log engine do the blank
@@ -125,6 +128,8 @@ def decide(
     servers: Sequence[ServerMember],
     answers: Mapping[str, PeersAnswer],
     engine: str | None = "",
+    *,
+    has_tried_joins: bool = True,
 ) -> BootstrapDecision:
     """What a blank server does next, given the `servers` it knows and their answers by id.
 
@@ -139,13 +144,20 @@ def decide(
     if clusters:
         return Join(clusters[0])
     if not expect:
-        return Wait("no server that was found belongs to a cluster")
+        return Wait(
+            "no server that was found belongs to a cluster; to start a new cluster, give its "
+            "servers -bootstrap-expect with their number"
+        )
     if engine is None:
         return Wait("this server is looking for its cluster in the log engines")
     alive = [server for server in servers if server.status is MemberStatus.ALIVE]
+    if expect == 1:
+        if not has_tried_joins:
+            return Wait("this server has -bootstrap, and first tries its join addresses")
+        return _decide_as_only_voter(own_id, alive, answers, engine)
     for server in alive:
-        if server.id != own_id and (reason := _flags_error(server, expect)):
-            return Conflict(reason)
+        if server.id != own_id and (obstacle := _compare_flags(server, expect)):
+            return obstacle
         # Compare the engine even with servers that lack `-bootstrap-expect`: they would be members
         # of the new cluster too.
         if (answer := answers.get(server.id)) and answer.engine != engine:
@@ -158,12 +170,38 @@ def decide(
     return _decide_alone(own_id, expect, alive, answers, engine)
 
 
-def _flags_error(server: ServerMember, expect: int) -> str | None:
+def _compare_flags(server: ServerMember, expect: int) -> Wait | Conflict | None:
     if server.bootstrap:
-        return f"{server.name} was started with -bootstrap, and this server with -bootstrap-expect"
+        return Wait(f"{server.name} has -bootstrap, so this server waits for its cluster")
     if server.expect and server.expect != expect:
-        return f"{server.name} expects {server.expect} servers, and this server {expect}"
+        return Conflict(
+            f"{server.name} has -bootstrap-expect={server.expect}, and this server "
+            f"-bootstrap-expect={expect}; give both the same number"
+        )
     return None
+
+
+def _decide_as_only_voter(
+    own_id: str, alive: Sequence[ServerMember], answers: Mapping[str, PeersAnswer], engine: str
+) -> Wait | Conflict | Create:
+    """Decide whether a server with `-bootstrap` creates a cluster, if no answer has named one."""
+    own = next((server for server in alive if server.id == own_id), None)
+    if own is None:
+        return Wait("the gossip pool does not list this server yet")
+    # Client agents may still list the server that had this address before, under another name.
+    others = [server for server in alive if server.rpc_address != own.rpc_address]
+    for server in others:
+        if server.has_cluster and server.id not in answers:
+            return Wait(
+                f"{server.name} has a cluster, so -bootstrap starts no other, but it does not "
+                f"answer at {server.rpc_address}"
+            )
+    if rival := next((server for server in others if server.bootstrap), None):
+        return Conflict(
+            f"both {rival.name} and this server have -bootstrap or -bootstrap-expect=1; remove "
+            "that flag from all servers but one"
+        )
+    return Create(Configuration((Peer(own.id, own.rpc_address),), segment=Segment(engine=engine)))
 
 
 def _decide_alone(
@@ -181,7 +219,7 @@ def _decide_alone(
         return Wait("the gossip pool does not list this server yet")
     voters = sum(not server.non_voter for server in alive)
     if voters < expect:
-        return Wait(f"{voters} of {expect} expected servers found")
+        return Wait(f"{voters} of {expect} expected servers found (-bootstrap-expect={expect})")
     ours = candidates(alive)
     for server in alive:
         answer = answers.get(server.id)
@@ -263,7 +301,10 @@ class Inquiry(ABC):
 class Bootstrap(Inquiry):
     """Brings a blank server (a server without data) into a cluster. Otherwise it does nothing."""
 
+    #: The number of servers that create a cluster: 1 with `-bootstrap`, 0 to only join.
     expect: int
+    #: Set once the agent has tried its join addresses. Only a server with `expect=1` waits for it.
+    has_tried_joins: asyncio.Event
     #: Returns the engine of a new cluster; "" is Raft.
     find_engine: Callable[[], Awaitable[str]]
     #: The result of `find_engine`, once there is one.
@@ -286,9 +327,10 @@ class Bootstrap(Inquiry):
             )
         if self.consensus.is_blank:
             async with task_group() as group:
-                search = group.create_task(self._find_engine())
+                searches = [group.create_task(f()) for f in (self._find_engine, self._await_joins)]
                 await self._repeat_rounds(until=lambda: not self.consensus.is_blank)
-                search.cancel()
+                for search in searches:
+                    search.cancel()
         for _ in range(SEEDED_CAMPAIGNS if is_seeded(self.consensus.cluster_id) else 0):
             if self.consensus.term != SEED_TERM:
                 return  # another server has the imported data, or an election has begun
@@ -299,7 +341,18 @@ class Bootstrap(Inquiry):
         self.engine = await self.find_engine()
         self._news.set()
 
+    async def _await_joins(self) -> None:
+        await self.has_tried_joins.wait()
+        self._news.set()
+
+    @property
+    def waits_because(self) -> str:
+        """Why this server is not part of a cluster yet, or "" if it is."""
+        return self._logged_reason if self.consensus.is_blank else ""
+
     async def round(self) -> bool:
+        # Read this before the questions, so that each server that the joins have found is asked.
+        has_tried_joins = self.has_tried_joins.is_set()
         others = self._live_others()
         if self.engine and self.consensus.cluster_id:
             # Also ask servers that have left, because they keep running for some seconds. A cluster
@@ -310,7 +363,12 @@ class Bootstrap(Inquiry):
         # The questions take time, so read the member list again: only the present state counts.
         # Nothing else runs between here and the first log entry.
         decision = decide(
-            self.consensus.server_id, self.expect, self.servers(), answers, self.engine
+            self.consensus.server_id,
+            self.expect,
+            self.servers(),
+            answers,
+            self.engine,
+            has_tried_joins=has_tried_joins,
         )
         if isinstance(decision, Create) and self._has_found_cluster and not self.engine:
             decision = Conflict(
@@ -326,7 +384,8 @@ class Bootstrap(Inquiry):
                     return False
                 await self._join(decision)
                 return False
-            self.founders = tuple(sorted(answer.run_id for answer in answers.values()))
+            ids = {server.id for server in decision.configuration.servers}
+            self.founders = tuple(sorted(answers[each].run_id for each in ids & answers.keys()))
             await self._create(decision.configuration)
         except Rejected:
             logger.info("a cluster added this server before it could create or join one")

@@ -293,15 +293,6 @@ def _joining(
         if entry.address == address:
             return None
         return ChangeAddress(id=server.id, address=address, based_on=based_on)
-    rival = next((other.name for other in others if other.bootstrap), "")
-    if server.bootstrap and rival:  # only one server may have `-bootstrap`
-        logger.error(
-            "two servers bootstrap on their own; only one may be started with -bootstrap, so this "
-            "one is kept out: server=%s other=%s",
-            server.name,
-            rival,
-        )
-        return None
     return AddLearner(id=server.id, address=address, based_on=based_on)
 
 

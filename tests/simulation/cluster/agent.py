@@ -87,6 +87,7 @@ class Agent(Host):
     feature_level = PRETENDED_LEVEL
     #: The feature level of the version that the next start runs.
     installed_level = PRETENDED_LEVEL
+    _with_bootstrap = would_found = False
     lost_batches = 0  # of its store, in its last crash
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
@@ -134,7 +135,11 @@ class Agent(Host):
         members = self.server.members.servers()
         return any(each.id == server_id and each.status is MemberStatus.ALIVE for each in members)
 
-    def start(self) -> None:
+    def start(self, *, with_bootstrap: bool = False) -> None:
+        """`with_bootstrap` replaces `-bootstrap-expect` for this start. Such a server sets
+        `would_found` in place of founding a cluster, because the checks follow only one."""
+        self._with_bootstrap = with_bootstrap
+        self.would_found = False
         self.has_power = True
         self._has_node = False
         self.process = Process(self)
@@ -175,6 +180,8 @@ class Agent(Host):
 
     def read_startup(self) -> AgentStartup:
         keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
+        if self._with_bootstrap:
+            keys |= {"bootstrap": True, "bootstrap_expect": 0}
         return _startup(json.dumps(keys))
 
     async def _run(self) -> None:
@@ -234,6 +241,12 @@ class Agent(Host):
             install(prepared)
             self.scheduler.note("snapshot installed", self.name)
 
+        async def held_back(configuration: object) -> None:
+            self.would_found = True
+            await asyncio.Event().wait()
+
+        if self._with_bootstrap:
+            driver.bootstrap = held_back
         loop.applier._apply_now = applied
         loop.transitions.change_role = role_changed
         loop.transport.send = sent

@@ -43,9 +43,9 @@ async def failing_disk(cluster: Cluster) -> None:
 
 
 async def wiped_disk(cluster: Cluster) -> None:
-    """A server loses its store, or its whole data directory."""
+    """A server loses its store, or its whole data directory. It may return with `-bootstrap`."""
     if server := _dispensable_server(cluster):
-        async with _losing_disk(cluster, server):
+        async with _losing_disk(cluster, server, with_bootstrap=cluster.rng.random() < 0.5):
             server.disk = StoreDisk()
             if cluster.rng.random() < 0.5:
                 server.files = FileSystem(server.wall)
@@ -187,7 +187,9 @@ def _crash(server: Agent) -> list[Agent]:
 
 
 @asynccontextmanager
-async def _losing_disk(cluster: Cluster, server: Agent) -> AsyncIterator[None]:
+async def _losing_disk(
+    cluster: Cluster, server: Agent, *, with_bootstrap: bool = False
+) -> AsyncIterator[None]:
     cluster.lacks_disk = True
     # The worst case: only this server and another one have the last writes, and the third server
     # returns before that other one.
@@ -208,8 +210,38 @@ async def _losing_disk(cluster: Cluster, server: Agent) -> AsyncIterator[None]:
     for each in (server, *stopped):
         await cluster.linger()
         name_the_others(cluster, each)
-        each.start()
+        if each is server and with_bootstrap:
+            server.start(with_bootstrap=True)
+            cluster.tester.spawn(_expect_one_cluster(cluster, server))
+        else:
+            each.start()
     cluster.tester.spawn(_end_loss(cluster))
+
+
+async def _expect_one_cluster(cluster: Cluster, server: Agent) -> None:
+    """A blank server with `-bootstrap` may found a cluster only if no peer could answer it.
+
+    In that case an operator starts it again without the flag.
+    """
+    process = server.process
+    peers = {(each, each.process) for each in cluster.servers if each is not server}
+    while process.is_alive and not server.would_found:
+        if server.has_consensus and not server.driver.is_blank:
+            cluster.note("joined despite -bootstrap", server.name)
+            return
+        peers = {
+            (each, its_process)
+            for each, its_process in peers
+            if each.process is its_process and its_process.is_alive and each.is_serving
+            if not process.is_paused and cluster.network.is_flawless(server, each)
+        }
+        await asyncio.sleep(0.05)
+    if process.is_alive:
+        if names := sorted(each.name for each, _ in peers):
+            cluster.fail("bootstrap", f"{server.name} founds a cluster, although {names} answer")
+        cluster.note("-bootstrap found no peer", server.name)
+        server.crash(loses_power=False)
+        server.start()
 
 
 async def _end_loss(cluster: Cluster) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ipaddress
+import socket
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -54,6 +56,18 @@ class Network:
         """Whether a fault touches all ports of this link."""
         faults = self._faults[sender.ip, receiver.ip]
         return bool(faults) and not all(fault.port for fault in faults)
+
+    def is_flawless(self, one: Host, other: Host) -> bool:
+        """Whether no fault touches any port of this link, in either direction."""
+        return not (self._faults[one.ip, other.ip] or self._faults[other.ip, one.ip])
+
+    def resolve(self, name: str) -> str:
+        """The name of a host resolves to its present address."""
+        named = {each.name: ip for ip, each in self.hosts.items()}
+        try:
+            return str(ipaddress.IPv4Address(named.get(name, name)))
+        except ValueError:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known") from None
 
     def arrivals(self, source: Address, target: Address) -> list[float]:
         """The times at which a packet arrives that is sent now: none if it is lost."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import ipaddress
 import itertools
 import socket
 from asyncio.sslproto import SSLProtocol
@@ -222,10 +221,4 @@ class SocketCalls:
         sock.set_reader(None)
 
     async def getaddrinfo(self, host: str, port: int, *, type: int = 0) -> list[Any]:
-        """The name of a host resolves to its present address."""
-        named = {each.name: ip for ip, each in self.host.network.hosts.items()}
-        try:
-            ip = str(ipaddress.IPv4Address(named.get(host, host)))
-            return [(socket.AF_INET, type, 0, "", (ip, port))]
-        except ValueError:
-            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known") from None
+        return [(socket.AF_INET, type, 0, "", (self.host.network.resolve(host), port))]

@@ -91,6 +91,10 @@ def _sandbox_job(job: bytes, is_marked: bool) -> Future[Reply]:
     return current_process().submit("sandbox", execute, msgpack.decode(job, type=Job))
 
 
+def _look_up(name: str) -> list[str]:
+    return [current_process().host.network.resolve(name)]
+
+
 def _file_call(real: Any, method: str) -> Any:
     def call(path: Any, *arguments: Any, **options: Any) -> Any:
         is_ours = path >= FIRST_DESCRIPTOR if isinstance(path, int) else str(path).startswith(ROOT)
@@ -138,6 +142,7 @@ def substituted(scheduler: Scheduler) -> Iterator[None]:
     with ExitStack() as stack:
         stack.enter_context(patch("registry.raft.shell.group_commit.SyncThread", _SyncThread))
         stack.enter_context(patch("registry.runtime.sandbox._submit", _sandbox_job))
+        stack.enter_context(patch("registry.agent.outbound.dialer._look_up", _look_up))
         stack.enter_context(patch("registry.runtime.memory.limit_bytes", lambda: 4 << 30))
         stack.enter_context(
             patch("registry.runtime.listener._has_input_ended", Stream.has_input_ended)

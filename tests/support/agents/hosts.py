@@ -109,8 +109,8 @@ def server_without_agent(
     settings: ServerSettings, store: Store, rng: random.Random | None = None, **of_host: Any
 ) -> Server:
     """A server that is alone in its pool. `of_host` replaces fields of its `Host`."""
-    has_own_checks = asyncio.Event()
-    has_own_checks.set()
+    done = asyncio.Event()
+    done.set()
     host = Host(
         gossip=FakeGossip(FakePool(settings.facts.as_member())),
         plugins=ServerPlugins(),
@@ -121,7 +121,8 @@ def server_without_agent(
         other_engines=tuple,
         on_configuration=lambda configuration: None,
         on_failure=lambda cause: None,
-        has_own_checks=has_own_checks,
+        has_own_checks=done,
+        has_tried_joins=done,
         replication_token=str,
         observer=None,
     )

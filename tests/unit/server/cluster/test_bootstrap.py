@@ -110,7 +110,7 @@ PEER = (Peer(server_id("z"), "10.0.0.122:8300"),)
         pytest.param(
             [*expecting("ab"), server_member("c", bootstrap="1")],
             [blank("b", ABC), blank("c", ABC)],
-            Conflict,
+            Wait,
             id="one-bootstraps-alone",
         ),
         pytest.param(
@@ -161,6 +161,40 @@ def test_a_server_with_expect_0_only_joins() -> None:
     assert isinstance(decide(server_id("a"), 0, seen(ABC), both), Wait)
     there = answers(blank("b", ABC, peers=PEER, cluster_id="x"))
     assert decide(server_id("a"), 0, seen(ABC), there) == Join("x")
+
+
+OWN = server_member("a", address="10.0.0.97", bootstrap="1")
+OF_A_CLUSTER = {"cluster": "5d3f6c2b-7e41-4c1d-9a55-0123456789ab"}
+RIVAL = server_member("b", address="10.0.0.98", bootstrap="1")
+ALONE = Create(Configuration((Peer(server_id("a"), "10.0.0.97:8300"),)))
+
+
+@pytest.mark.parametrize(
+    ("others", "given", "expected"),
+    [
+        pytest.param([], [], Create, id="alone"),
+        pytest.param(expecting("bc"), [blank("b", ABC)], Create, id="the-others-expect-three"),
+        pytest.param([RIVAL], [blank("b", ABC)], Conflict, id="another-has-the-flag"),
+        pytest.param([RIVAL], [blank("b", ABC, peers=PEER)], Join, id="it-has-a-cluster-too"),
+        pytest.param(expecting("b", **OF_A_CLUSTER), [], Wait, id="its-server-port-is-closed"),
+        pytest.param(
+            [server_member("b", FAILED, tags=OF_A_CLUSTER)], [], Create, id="it-has-failed"
+        ),
+        pytest.param(
+            [server_member("old", address="10.0.0.97", bootstrap="1", tags=OF_A_CLUSTER)],
+            [],
+            Create,
+            id="its-own-former-name",
+        ),
+    ],
+)
+def test_the_decision_of_a_server_with_bootstrap(
+    others: list[Member], given: list[PeersAnswer], expected: type[BootstrapDecision]
+) -> None:
+    known = server_id("a"), 1, seen([OWN, *others]), answers(*given)
+    decision = decide(*known)
+    assert decision == ALONE if expected is Create else isinstance(decision, expected)
+    assert isinstance(decide(*known, has_tried_joins=False), Join if expected is Join else Wait)
 
 
 def test_founders_must_agree_on_the_log_engine() -> None:
@@ -257,11 +291,14 @@ class Race:
                 engine=self.engine,
             )
 
+        has_tried_joins = asyncio.Event()
+        has_tried_joins.set()
         machine = Machine(
             driver,
             pool,
             Bootstrap(
                 expect=expect,
+                has_tried_joins=has_tried_joins,
                 find_engine=AsyncMock(return_value=self.engine),
                 consensus=driver,
                 servers=lambda: servers_of(pool.members(), "dc1"),
@@ -380,7 +417,7 @@ class TestRaces:
         async with race.running():
             await until(lambda: race.questions > 20)
             assert all(machine.driver.is_blank for machine in race.machines.values())
-        assert caplog.text.count("c expects 2 servers, and this server 3") == 2  # once per server
+        assert caplog.text.count("c has -bootstrap-expect=2, and this") == 2  # once per server
 
     async def test_a_late_server_with_an_empty_disk_joins(self) -> None:
         """Scenario 31: it expects three servers and sees three, but a cluster exists."""
@@ -501,6 +538,7 @@ async def test_a_member_change_ends_a_pause() -> None:
     machine.bootstrap = Bootstrap(
         find_engine=AsyncMock(return_value=""),
         expect=3,
+        has_tried_joins=asyncio.Event(),
         consensus=machine.driver,
         servers=lambda: servers_of(machine.pool.members(), "dc1"),
         ask=machine.bootstrap.ask,

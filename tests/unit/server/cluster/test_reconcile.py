@@ -452,16 +452,9 @@ async def test_servers_that_swapped_addresses_keep_their_votes(cluster: Cluster)
     assert cluster.configuration.servers == (server("a", 2), server("b", 3), server("c", 1))
 
 
-async def test_two_servers_that_bootstrap_alone_are_refused(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    rival = server_member("b", address="10.0.0.2", bootstrap="1")
-    pool = FakePool(server_member("a", bootstrap="1"), rival)
-    await cluster.reconciler(pool).handle(rival)
-    assert cluster.changes == []
-    assert "only one may be started with -bootstrap" in caplog.text
-    pool.put(server_member("a"))
-    await cluster.reconciler(pool).handle(rival)
+async def test_a_second_server_with_bootstrap_is_added(cluster: Cluster) -> None:
+    second = server_member("b", address="10.0.0.2", bootstrap="1")
+    await cluster.reconciler(FakePool(server_member("a", bootstrap="1"), second)).handle(second)
     assert isinstance(cluster.changes[0], AddLearner)
 
 

@@ -1,0 +1,59 @@
+"""The self-check `cluster`: servers of one datacenter that have not become one cluster."""
+
+from __future__ import annotations
+
+import asyncio
+
+from registry.agent.caller import Caller
+from registry.agent.gossip.pools import Pools
+from registry.calls.cluster import PeersCall
+from registry.errors import RegistryError
+from registry.rpc.pool import is_from_other_cluster
+from registry.server.peers.members import server_of
+from registry.server.server import Server
+from registry.values.findings import Finding
+from registry.values.members import Member
+
+#: Time limit for reaching a server of another cluster. It is below the limit of the whole check.
+ANSWER_S = 1.0
+
+
+async def separate_servers(server: Server, pools: Pools, caller: Caller) -> list[Finding]:
+    """Report why this server has no cluster, or which running servers have another cluster."""
+    node = caller.agent.node_name
+    if reason := server.bootstrap.waits_because:
+        text = f"{node} is not part of a cluster yet: {reason}."
+        remedy = "Start the other servers, and compare their flags and join addresses."
+        return [Finding(severity="note", text=text, remedy=remedy)]
+    if not pools.has_started:
+        return []
+    refused = pools.lan.refused_servers()
+    asked = dict(refused)
+    results = await asyncio.gather(*(_refuses_us(server, each) for each in asked.values()))
+    apart = []
+    for (address, member), refuses in zip(asked.items(), results, strict=True):
+        if refuses:
+            apart.append(f"{member.name} ({member.address})")
+        else:
+            refused.pop(address, None)
+    finding = Finding(
+        severity="note",
+        text=f"{node} shares no data with these running servers, which have the same datacenter "
+        f"name but another cluster id: {', '.join(sorted(apart))}.",
+        remedy="If they should be one cluster, choose the side whose data you keep. On the other "
+        "side, run `registry snapshot save`, stop the servers, move their data directories away, "
+        "and start them with -retry-join to the side that you keep. Otherwise correct the join "
+        "addresses.",
+    )
+    return [finding] if apart else []
+
+
+async def _refuses_us(server: Server, member: Member) -> bool:
+    """Whether a server runs at the member's address now, and is part of another cluster."""
+    if (other := server_of(member)) is not None:
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                await server.peers.probe(other.rpc_address, PeersCall())
+        except (RegistryError, TimeoutError) as error:
+            return is_from_other_cluster(error)
+    return False
