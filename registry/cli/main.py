@@ -149,7 +149,8 @@ def _wants_help(words: Sequence[str]) -> bool:
 
 def _run_from_plugin(words: list[str]) -> int:
     """Run a plugin's command. This is tried last, because plugins load slowly."""
-    from registry.cli.commands.plugins import cli_commands, run_command
+    from registry.cli.commands.plugins import cli_commands
+    from registry.cli.plugin_commands import run_command
 
     commands = cli_commands()
     if name := longest_name(words, commands):

@@ -219,6 +219,10 @@ class CliCommand(msgspec.Struct, frozen=True, kw_only=True):
 
     `configure` adds arguments to a parser. `run` receives the parsed arguments and returns the exit
     status, or raises `registry.errors.CommandError` with a message. `help` is one line.
+
+    The command also has the usual connection flags, such as `-http-addr` and `-token`. In `run`,
+    a plain `registry.client.Client()` uses them. The first word of NAME must not be that of a
+    built-in command, such as `kv`.
     """
 
     name: str

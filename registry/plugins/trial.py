@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import tempfile
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,15 +22,19 @@ _COMMANDS = "registry_cli_commands"
 _CONFIGURE_LIMIT_S = 5.0
 
 
-def try_out(plugins: Plugins) -> None:
+def try_out(plugins: Plugins, name_error: Callable[[str], str | None] = lambda name: None) -> None:
     """Exercise the plugins without an agent, and record their errors.
 
     This collects all contributions, validates the default settings, tries each storage engine, and
-    builds each command's parser.
+    builds each command's parser. `name_error` returns why a command's name is unusable, or None.
     """
     plugins.collect_all()
     defaults = plugins.validated_settings({})
-    for hook, try_one in ((_ENGINES, _open), (_COMMANDS, _configure)):
+    trials: dict[str, Callable[[Any, PluginRecord], None]] = {
+        _ENGINES: _open,
+        _COMMANDS: partial(_configure, name_error),
+    }
+    for hook, try_one in trials.items():
         for record in plugins.records(hook):
             if record.source == BUILTIN:
                 continue
@@ -52,6 +58,8 @@ def _open(engine: Any, record: PluginRecord) -> None:
             raise record.failed(_ENGINES, f"the storage engine {engine.name} {error}")
 
 
-def _configure(command: Any, record: PluginRecord) -> None:
+def _configure(name_error: Callable[[str], str | None], command: Any, record: PluginRecord) -> None:
+    if error := name_error(command.name):
+        raise record.failed(_COMMANDS, error)
     parser = argparse.ArgumentParser(prog=command.name)
     record.call_now(_COMMANDS, command.configure, parser, limit_s=_CONFIGURE_LIMIT_S)

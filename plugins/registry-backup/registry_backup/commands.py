@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from registry.client import ApiError, Client, Response, Settings
+from registry.client import ApiError, Client, Response
 from registry.hooks import CliCommand
 
 from .status import Report, Verdict
@@ -18,19 +18,13 @@ PATH = "/v1/backup"
 VERIFY_PATH = f"{PATH}/verify"
 
 
-def _configure(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-http-addr", "--http-addr", default="", help="address of a server's agent")
-    parser.add_argument("-token", "--token", default="", help="token for the request")
-
-
 def _configure_status(parser: argparse.ArgumentParser) -> None:
-    _configure(parser)
     parser.add_argument("-format", "--format", choices=("pretty", "json"), default="pretty")
 
 
-def _send(method: str, arguments: argparse.Namespace, path: str = PATH) -> Response | None:
+def _send(method: str, path: str = PATH) -> Response | None:
     """Return the response, or print the error and return None."""
-    client = Client(Settings(address=arguments.http_addr, token=arguments.token))
+    client = Client()
     try:
         return client.request(method, path)
     except ApiError as error:
@@ -42,7 +36,7 @@ def _send(method: str, arguments: argparse.Namespace, path: str = PATH) -> Respo
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    if (response := _send("GET", arguments)) is None:
+    if (response := _send("GET")) is None:
         return 1
     report = msgspec.json.decode(response.body, type=Report)
     if arguments.format == "json":
@@ -68,14 +62,14 @@ def rows(report: Report) -> Iterator[tuple[str, str]]:
 
 
 def _now(arguments: argparse.Namespace) -> int:
-    if _send("POST", arguments) is None:
+    if _send("POST") is None:
         return 1
     print("The leader is starting a backup; see `registry backup status`")
     return 0
 
 
 def _verify(arguments: argparse.Namespace) -> int:
-    if (response := _send("POST", arguments, VERIFY_PATH)) is None:
+    if (response := _send("POST", VERIFY_PATH)) is None:
         return 1
     found = msgspec.json.decode(response.body, type=Verdict)
     if found.error:
@@ -99,13 +93,13 @@ COMMANDS = [
     CliCommand(
         name="backup now",
         help="Make the leader save a snapshot into its backup directory",
-        configure=_configure,
+        configure=lambda parser: None,
         run=_now,
     ),
     CliCommand(
         name="backup verify",
         help="Test that the last backup can be restored and its secrets decrypted",
-        configure=_configure,
+        configure=lambda parser: None,
         run=_verify,
     ),
 ]

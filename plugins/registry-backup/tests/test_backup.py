@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 import re
@@ -26,6 +25,7 @@ from registry_backup.directory import Directory
 from registry_backup.settings import Settings
 from registry_backup.status import Backup, Failure, Status
 
+from registry.cli.plugin_commands import run_command
 from registry.errors import DiskFull
 from registry.plugin_api import SnapshotInfo
 from registry.testing.in_process import InProcessAgent, agent_in_process
@@ -99,10 +99,8 @@ async def test_the_panel_shows_the_status(tmp_path: Path) -> None:
 
 async def run(command: str, agent: InProcessAgent, *flags: str) -> int:
     (found,) = [each for each in commands.COMMANDS if each.name == f"backup {command}"]
-    parser = argparse.ArgumentParser()
-    found.configure(parser)
-    arguments = parser.parse_args([f"-http-addr={agent.http.base_url}", *flags])
-    return await asyncio.to_thread(found.run, arguments)
+    words = [f"-http-addr={agent.http.base_url}", *flags]
+    return await asyncio.to_thread(run_command, found, words)
 
 
 async def test_backups_are_private_can_be_restored_and_old_ones_go(

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 import logging
 import shutil
 import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from itertools import takewhile
-from typing import NoReturn
 
 from registry.api_objects.agent import PluginObject, PluginTaskObject
 from registry.cli.command import (
@@ -20,17 +17,15 @@ from registry.cli.command import (
     Invocation,
     command,
     fails_as,
-    usage_line,
 )
 from registry.cli.output import print_json, table
+from registry.cli.plugin_commands import command_name_error
 from registry.cli.responses import decode
-from registry.errors import closest_name
 from registry.hooks import CliCommand
 from registry.plugins import Plugins
 from registry.plugins.discovery import INSTALLED
 from registry.plugins.record import BUILTIN
 from registry.plugins.trial import try_out
-from registry.values.text.goflags import UnknownFlag
 
 #: The prefix of all hook names.
 _PREFIX = "registry_"
@@ -129,7 +124,7 @@ def check(call: Invocation) -> int:
     from registry.app.routes import try_routes
 
     plugins = load_all(call.arguments)
-    try_out(plugins)
+    try_out(plugins, command_name_error)
     try_routes(plugins)
     loaded = decode(plugins.report(), list[PluginObject])
     if call.wants_json:
@@ -149,7 +144,8 @@ def check(call: Invocation) -> int:
 def cli_commands() -> dict[str, CliCommand]:
     """The commands of the installed plugins, by name."""
     with brief_plugin_errors():
-        return {each.name: each for each in Plugins.load(builtins={}).cli_commands()}
+        found = Plugins.load(builtins={}).cli_commands()
+    return {each.name: each for each in found if not command_name_error(each.name)}
 
 
 @contextmanager
@@ -166,36 +162,3 @@ def brief_plugin_errors() -> Iterator[None]:
 def _without_traceback(record: logging.LogRecord) -> bool:
     record.exc_info = None
     return True
-
-
-class _Parser(argparse.ArgumentParser):
-    """Reports a wrong command line in one line, like the built-in commands."""
-
-    def error(self, message: str) -> NoReturn:
-        raise CommandError(usage_line(message, self.prog))
-
-    def parse_all(self, words: list[str]) -> argparse.Namespace:
-        """Like `parse_args`, with a suggestion for a misspelled flag."""
-        try:
-            return self.parse_args(words)
-        except CommandError:
-            # Look for a misspelled flag first. argparse would only report that a required flag is
-            # missing.
-            known = self._option_string_actions
-            for word in takewhile(lambda word: word != "--", words):
-                flag = word.partition("=")[0]
-                is_unknown = flag.startswith("-") and flag not in known
-                if is_unknown and (close := closest_name(flag, reversed(known))):
-                    raise CommandError(str(UnknownFlag(flag, close))) from None
-            raise
-
-
-def run_command(found: CliCommand, words: list[str]) -> int:
-    """Run the command of a plugin with these arguments."""
-    parser = _Parser(prog=f"{PROGRAM} {found.name}", description=found.help)
-    found.configure(parser)
-    try:
-        parsed = parser.parse_all(words)
-    except SystemExit as end:
-        return 1 if end.code else 0  # argparse has printed the help
-    return found.run(parsed)
