@@ -676,6 +676,15 @@ class LocalServices(Protocol):
         """
         ...
 
+    async def rerun_transforms(self, service_id: str) -> bool:
+        """Run the transforms of a file's service again, on the definition as it was last read.
+
+        The file stays the service's owner, and its checks keep their state. It needs "write" on the
+        service. Returns False if no file owns the service. Raises `Rejected` if a transform fails
+        or changes the id; the service then stays as it was.
+        """
+        ...
+
     async def deregister(self, service_id: str) -> bool:
         """Remove a service and its checks. Returns False if there is none.
 

@@ -290,7 +290,7 @@ class AgentParts:
                 log_tap=tap,
                 failing_tasks=current_supervisor().failing,
             ),
-            reloads=Reloads(self._reload, self._validate_files),
+            reloads=Reloads(self._reload, self._validate_files, self._rerun_transforms),
             acl=AccessControl(tokens, resolver, used_permissions, role.server_token),
             metrics=metrics,
             events=self._events,
@@ -380,6 +380,9 @@ class AgentParts:
 
     async def _reload(self) -> ReloadReport:
         return await self.reloader.reload()
+
+    async def _rerun_transforms(self, service_id: str) -> bool:
+        return await self.reloader.rerun_transforms(service_id)
 
     def _validate_files(self) -> None:
         self.reloader.validate_files()

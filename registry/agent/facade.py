@@ -100,6 +100,10 @@ class ProcessControl:
     failing_tasks: Callable[[], list[str]] = list
 
 
+async def _no_service_from_file(service_id: str) -> bool:
+    return False
+
+
 @dataclass(slots=True)
 class Reloads:
     """Reloads of the configuration. The `Reloader` records the outcome of each reload here."""
@@ -108,6 +112,8 @@ class Reloads:
     reload: Callable[[], Awaitable[ReloadReport]]
     #: Checks the configuration files without applying them. It blocks.
     validate_files: Callable[[], None] = lambda: None
+    #: See `registry.plugin_api.LocalServices.rerun_transforms`.
+    rerun_transforms: Callable[[str], Awaitable[bool]] = _no_service_from_file
     has_failed: bool = False
     #: The changed settings that take effect only after a restart. A plugin is `plugin NAME`.
     pending_restart: tuple[str, ...] = ()

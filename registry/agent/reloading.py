@@ -26,6 +26,7 @@ from registry.agent.files.protections import store_protections
 from registry.agent.files.reports import blocked_files, broken_plugins, failing_watches
 from registry.agent.files.selection import FileSelection
 from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.local.preparing import service_checks
 from registry.agent.process.host import host_errors
 from registry.agent.process.logs import set_level
 from registry.agent.process.startup import AgentStartup
@@ -33,6 +34,8 @@ from registry.agent.process.systemd import Systemd
 from registry.agent.records import FROM_FILE
 from registry.agent.storage_engine import validate_storage_engine
 from registry.agent.watches.runner import Watches
+from registry.config.definition_bodies import transformed
+from registry.config.definition_rules import with_minimums
 from registry.config.edits import edits
 from registry.config.error_collector import ErrorCollector
 from registry.config.files import FileFault
@@ -52,12 +55,14 @@ from registry.config.reload_plan import (
 )
 from registry.config.skipped_files import PLUGIN_SUFFIXES
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError, RegistryError
+from registry.errors import ConfigError, RegistryError, Rejected
 from registry.plugins.collection import FORMATS_HOOK
 from registry.plugins.lifecycle import Lifecycle
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.values.catalog import fold
+from registry.values.definitions import ServiceDefinition
 from registry.values.text.durations import SECOND
+from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.agent")
 
@@ -225,6 +230,38 @@ class Reloader:
         if pending:
             logger.warning("reload: a restart is pending for: %s", ", ".join(pending))
         return replace(report, pending_restart=pending)
+
+    async def rerun_transforms(self, service_id: str) -> bool:
+        """See `registry.plugin_api.LocalServices.rerun_transforms`."""
+        local = self._facade.local
+        async with self._reloading:
+            loaded = self.loaded
+            given = loaded.untransformed.get(key := fold(service_id))
+            if given is None or not local.is_from_file(service_id):
+                return False
+            new = await self._transformed(given, service_id)
+            services = tuple(new if fold(it.id or it.name) == key else it for it in loaded.services)
+            try:
+                await local.apply_definitions(
+                    services, loaded.checks, loaded.files.stand_ins, only=service_id
+                )
+            except ConfigError as error:
+                raise Rejected(f"the transformed service is not valid: {error}") from error
+            self.loaded = replace(loaded, services=services)
+            return True
+
+    async def _transformed(self, given: ServiceDefinition, service_id: str) -> ServiceDefinition:
+        """Raises `Rejected` if a transform fails, or if its result would touch another service."""
+        transforms, types = self._plugins.service_transforms(), self._plugins.check_types()
+        new = await transformed(transforms, given, "file", types, skips_failed=False)
+        if fold(new.id or new.name) != fold(service_id):
+            raise Rejected(f"a transform has changed the id of the service {quote(service_id)}")
+        for check in service_checks(new):
+            other = self._facade.local.check(check.id)
+            if other and fold(other.service_id) != fold(service_id):
+                raise Rejected(f"the id of its check {quote(check.id)} is in use")
+        checks = (with_minimums(each, self._facade.config)[0] for each in new.checks)
+        return replace(new, checks=tuple(checks))
 
     async def _note_files(self, loaded: LoadedConfig) -> None:
         self._report(loaded.files.faults)

@@ -14,7 +14,7 @@ from msgspec.structs import asdict, replace
 from registry.config.check_types import syntax_of
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import validate_service
-from registry.errors import ConfigError
+from registry.errors import ConfigError, Rejected
 from registry.hooks import CheckType
 from registry.plugins.isolation import IsolatedTransform
 from registry.values.definitions import CheckDefinition, ServiceDefinition
@@ -64,10 +64,13 @@ def transformed_now(
     source: str,
     check_types: Sequence[CheckType],
 ) -> ServiceDefinition:
-    """Return the service after all transforms. Blocks; for use outside the event loop."""
+    """Return the service after all transforms; one that fails is skipped.
+
+    Blocks; for use outside the event loop.
+    """
     for each in transforms:
         changed = each.now(service_body(service, check_types), source)
-        service = _read(each, service, changed, check_types)
+        service = _read(each, service, changed, check_types) or service
     return service
 
 
@@ -76,20 +79,31 @@ async def transformed(
     service: ServiceDefinition,
     source: str,
     check_types: Sequence[CheckType],
+    *,
+    skips_failed: bool = True,
 ) -> ServiceDefinition:
-    """Like `transformed_now`, for use on the event loop."""
+    """Like `transformed_now`, for use on the event loop.
+
+    Without `skips_failed`, it raises `Rejected` if a transform fails.
+    """
     for each in transforms:
         changed = await each.soon(service_body(service, check_types), source)
-        service = _read(each, service, changed, check_types)
+        result = _read(each, service, changed, check_types)
+        if result is None and not skips_failed:
+            raise Rejected(f"the transform {each.name} has failed; the agent's log says why")
+        service = result or service
     return service
 
 
 def _read(
     transform: IsolatedTransform,
     before: ServiceDefinition,
-    changed: dict[str, Any],
+    changed: dict[str, Any] | None,
     check_types: Sequence[CheckType],
-) -> ServiceDefinition:
+) -> ServiceDefinition | None:
+    """Return the service that a transform has returned, or None if the transform has failed."""
+    if changed is None:
+        return None
     if changed == service_body(before, check_types):
         return before  # unchanged: keep the original, which has fields that a body lacks
     try:
@@ -97,5 +111,5 @@ def _read(
         validate_service(service)
     except ConfigError as error:
         transform.refuse(error)
-        return before
+        return None
     return replace(service, token=before.token)

@@ -77,6 +77,8 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     config: AgentConfig
     services: tuple[ServiceDefinition, ...] = ()
+    #: Each service as its file has it, before the transforms of plugins, by its id in lower case.
+    untransformed: dict[str, ServiceDefinition] = msgspec.field(default_factory=dict)
     checks: tuple[CheckDefinition, ...] = ()
     watches: tuple[WatchDefinition, ...] = ()
     key_findings: tuple[Finding, ...] = ()  # only for keys that need a remark
@@ -404,6 +406,7 @@ class _Definitions:
         self._has_broken_plugin = bool(plugins and plugins.load_errors())
         self._places: dict[tuple[str, ...], str] = {}
         self._services: dict[str, ServiceDefinition] = {}
+        self._untransformed: dict[str, ServiceDefinition] = {}
         self._checks: dict[tuple[str, str], CheckDefinition] = {}  # by id and service id
         self._watches: list[WatchDefinition] = []
         self._findings: list[Finding] = []
@@ -417,6 +420,7 @@ class _Definitions:
         return replace(
             self._loaded,
             services=tuple(self._services.values()),
+            untransformed=self._untransformed,
             checks=tuple(self._checks.values()),
             watches=tuple(self._watches),
             places=self._places,
@@ -444,10 +448,9 @@ class _Definitions:
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         types = self._types_for(mapping)
-        service = read_service(mapping, source="file", where=where, check_types=types)
-        validate_service(service)
-        if self._transforms:
-            service = transformed_now(self._transforms, service, "file", types)
+        given = read_service(mapping, source="file", where=where, check_types=types)
+        validate_service(given)
+        service = transformed_now(self._transforms, given, "file", types)
         service_id = service.id or service.name
         place = source.locate(where)
         subject = f"service {service_id}"
@@ -456,6 +459,7 @@ class _Definitions:
         self._warn(service_warnings(service), subject, place)
         self._note("service", service_id, place)
         self._services[fold(service_id)] = replace(service, checks=checks)
+        self._untransformed[fold(service_id)] = given
 
     def _check(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         check = read_check(

@@ -54,6 +54,9 @@ class ServiceTransform(msgspec.Struct, frozen=True, kw_only=True):
 
     The function may block for 2 seconds at most. If it fails or returns an invalid definition, the
     original is registered. Several transforms are applied in the order of loading.
+
+    If the result depends on something that changes, call `api.agent.rerun_transforms` after each
+    change.
     """
 
     name: str

@@ -340,40 +340,40 @@ def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -
 
 
 class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
-    """A plugin's transform. If it fails, the definition stays unchanged."""
+    """A plugin's transform. If it fails, the failure is recorded, and the result is None."""
 
     record: PluginRecord
     hook: str
 
-    def now(self, definition: dict[str, Any], source: str) -> dict[str, Any]:
+    def now(self, definition: dict[str, Any], source: str) -> dict[str, Any] | None:
         """Transform a definition and block until it is done: for threads without an event loop."""
         try:
             changed = self.record.call_now(
                 self.hook, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
             )
         except RegistryError:
-            return definition
-        return self._checked(changed, definition)
+            return None
+        return self._checked(changed)
 
-    async def soon(self, definition: dict[str, Any], source: str) -> dict[str, Any]:
+    async def soon(self, definition: dict[str, Any], source: str) -> dict[str, Any] | None:
         """Transform a definition from the agent's event loop."""
         try:
             changed = await self.record.call_isolated(
                 self.hook, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
             )
         except RegistryError:
-            return definition
-        return self._checked(changed, definition)
+            return None
+        return self._checked(changed)
 
     def refuse(self, error: Exception) -> None:
         """Record that the transform returned an invalid definition."""
         self.record.failed(self.hook, error)
 
-    def _checked(self, changed: object, definition: dict[str, Any]) -> dict[str, Any]:
+    def _checked(self, changed: object) -> dict[str, Any] | None:
         if isinstance(changed, Mapping):
             return dict(changed)
         self.record.failed(self.hook, f"returned {type(changed).__name__}, expected a mapping")
-        return definition
+        return None
 
 
 def isolate_transform(

@@ -91,6 +91,22 @@ class AgentServices(msgspec.Struct, frozen=True):
         except ConfigError as error:
             raise CommandRefused(f"invalid service definition: {error}", "bad-request") from error
 
+    async def rerun_transforms(self, service_id: str) -> bool:
+        actor = self._actor
+        agent = self._actor.agent
+        actor.reaches("path", "/v1/agent/service/register")
+        permissions = await self._permissions()
+
+        async def rerun() -> bool:
+            if agent.local.service(service_id) is None:
+                return False
+            permissions.validate_service(service_id, "write")
+            if is_from_file := await agent.reloads.rerun_transforms(service_id):
+                await agent.sync.flush()
+            return is_from_file
+
+        return await actor.run(rerun)
+
     async def deregister(self, service_id: str) -> bool:
         actor = self._actor
         agent = self._actor.agent

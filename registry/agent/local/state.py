@@ -199,6 +199,10 @@ class LocalState:
     def service(self, service_id: str) -> LocalService | None:
         return self.services.get(self.service_ids.of(service_id))
 
+    def is_from_file(self, service_id: str) -> bool:
+        service = self.service(service_id)
+        return service is not None and service.source == FROM_FILE
+
     def check(self, check_id: str) -> LocalCheck | None:
         return self.checks.get(self.check_ids.of(check_id))
 
@@ -555,8 +559,13 @@ class LocalState:
         services: Sequence[ServiceDefinition],
         checks: Iterable[CheckDefinition],
         stand_ins: Sequence[CheckDefinition] = (),
+        *,
+        only: str = "",
     ) -> None:
         """Make the records from files equal to these definitions.
+
+        With `only`, it changes just the service with this id and its checks, and only if a file
+        owns that service now.
 
         Unchanged definitions are not touched: their checks keep running and keep their state. A
         changed check keeps its state until its next run. Records that no file defines any more are
@@ -576,6 +585,13 @@ class LocalState:
             all_services = {service.id: service for service in filed_services}
             new_services, gone_services = _differences(self.services, all_services)
             new_checks, gone_checks = _differences(self.checks, all_checks)
+            if only:
+                if not self.is_from_file(only):
+                    return
+                only = self.service_ids.of(only)
+                new_services, gone_services = [it for it in new_services if it == only], []
+                new_checks = [it for it in new_checks if all_checks[it].service_id == only]
+                gone_checks = [it for it in gone_checks if self.checks[it].service_id == only]
             prepared = [
                 LocalCheck(all_checks[each], UNUSABLE, FROM_FILE)
                 if fold(each) in unusable

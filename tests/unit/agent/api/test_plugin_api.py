@@ -260,6 +260,7 @@ UNDECLARED: dict[str, Callable[[Api], Awaitable[object]]] = {
     "local services": lambda api: api.agent.services(),
     "local register": lambda api: api.agent.register({"Name": "web"}),
     "local deregister": lambda api: api.agent.deregister("theirs"),
+    "rerun_transforms": lambda api: api.agent.rerun_transforms("theirs"),
     "update_ttl": lambda api: api.agent.update_ttl("service:theirs", "passing"),
     "create": lambda api: api.sessions.create(),
     "renew": lambda api: api.sessions.renew(str(uuid.uuid4())),
