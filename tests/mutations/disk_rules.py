@@ -92,7 +92,7 @@ DISK_RULES = {
     "wiped-id": Rule(
         "a server with a wiped store votes under its old id",
         [(identity.server_id, "str(uuid.uuid4())", "node_id(data_dir)")],
-        Seed(0, "--seconds 30 --servers 3 --engine raft --faults wiped_disk"),
+        Seed(3, "--seconds 30 --servers 3 --engine raft --faults wiped_disk"),
     ),
     "copied-disk": Rule(
         "a server that returns from a backup votes at once",
