@@ -58,6 +58,9 @@ class _Socket(io.RawIOBase):
         self._has_file = False
         self._reader, self._writer = wait_for(asyncio.open_connection(*address), limit_s)
 
+    def getsockopt(self, *option: int) -> int:
+        return 0
+
     def setsockopt(self, *option: int) -> None:
         """Options have no effect."""
 
