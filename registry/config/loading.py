@@ -47,7 +47,7 @@ from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
-from registry.config.protections import Protections, protection_keys
+from registry.config.protections import Protections, overruled_warnings, protection_keys
 from registry.config.rules import validate_host
 from registry.config.skipped_files import files_without_plugin
 from registry.config.tls import certificate_paths
@@ -164,7 +164,7 @@ def examine_sources(
     """Like `examine_flags`, for the result of `read_sources`. Adds to `errors`."""
     sources = [each for each in sources if each.content not in (Content.EMPTY, Content.UNREADABLE)]
     values = _merged_values(sources)
-    of_flags = _merged_values([each for each in sources if each.name == _HCL])
+    of_flags = _merged_values([each for each in sources if each.name in (_HCL, COMMAND_LINE)])
     config = overlaid(AgentConfig(), values)
     warnings = list[str | Finding]()
     is_finalized = False
@@ -197,6 +197,9 @@ def examine_sources(
         warnings += discovery_warnings(
             config, plugins, lambda error: errors.add(located(sources, error))
         )
+    warnings += overruled_warnings(
+        {it.name: protection_keys(_merged_values([it])) for it in sources}
+    )
     loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
         key_findings=tuple(_key_findings(sources, config, warnings)),

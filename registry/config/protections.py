@@ -7,7 +7,7 @@ Source: operations.md, "Turn off a protection".
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +17,7 @@ from registry.errors import ConfigError
 
 _ACL: Final = "acl.enabled"
 _DENY: Final = "acl.default_policy"
+_WRITERS: Final = "http_config.allow_write_http_from"
 _OUTGOING: Final = "tls.internal_rpc.verify_outgoing"
 _HOSTNAME: Final = "tls.internal_rpc.verify_server_hostname"
 
@@ -24,11 +25,16 @@ _HOSTNAME: Final = "tls.internal_rpc.verify_server_hostname"
 _GENERAL: Final = {
     _ACL: _ACL,
     _DENY: _ACL,
+    _WRITERS: _WRITERS,
     "tls.internal_rpc.verify_incoming": "tls.defaults.verify_incoming",
     _OUTGOING: "tls.defaults.verify_outgoing",
     _HOSTNAME: "tls.defaults.verify_server_hostname",
     "tls.https.verify_incoming": "tls.defaults.verify_incoming",
 }
+#: The protections that a reload does not change.
+_UNTIL_RESTART: Final = (_ACL, _DENY, _WRITERS)
+#: How HCL writes "off", where that is not `false`.
+_OFF: Final = {_DENY: '"allow"', _WRITERS: "[]"}
 
 
 class Protections(msgspec.Struct, frozen=True):
@@ -36,7 +42,7 @@ class Protections(msgspec.Struct, frozen=True):
 
     #: Whether each key means "on". A key that no source sets is missing.
     written: dict[str, bool] = {}
-    #: The part of `written` that comes from `-hcl` flags, which `registry validate` cannot see.
+    #: The part of `written` that comes from flags, which `registry validate` cannot see.
     of_flags: dict[str, bool] = {}
 
     def turned_on(self) -> list[str]:
@@ -50,17 +56,29 @@ class Protections(msgspec.Struct, frozen=True):
         return self.written.get(key, general)
 
     def after_reload(self, new: Protections) -> Protections:
-        """Return what is in force after a reload: the keys of `acl` wait for a restart."""
-        of_acl = {key: is_on for key, is_on in self.written.items() if key in (_ACL, _DENY)}
-        of_tls = {key: is_on for key, is_on in new.written.items() if key not in (_ACL, _DENY)}
-        return Protections(of_acl | of_tls, self.of_flags)
+        """Return what is in force after a reload, which changes only the keys of TLS."""
+        kept = {key: is_on for key, is_on in self.written.items() if key in _UNTIL_RESTART}
+        of_tls = {key: is_on for key, is_on in new.written.items() if key not in _UNTIL_RESTART}
+        return Protections(kept | of_tls, self.of_flags)
 
 
 def protection_keys(values: Mapping[str, Any]) -> dict[str, bool]:
     """Return `Protections.written` for merged keys that have their current names."""
     leaves = flattened(values)
     keys = (key for key in (*_GENERAL, *_GENERAL.values()) if key in leaves)
-    return {key: leaves[key] in (True, "deny") for key in keys}
+    return {key: bool(leaves[key]) and leaves[key] != "allow" for key in keys}
+
+
+def overruled_warnings(written_by: Mapping[str, Mapping[str, bool]]) -> Iterator[str]:
+    """Warn of each protection that one source turns on, and a later source turns off again.
+
+    `written_by` has the `protection_keys` of each source by its name, in the order of merging.
+    """
+    for key in dict.fromkeys(key for keys in written_by.values() for key in keys):
+        *earlier, last = (name for name, keys in written_by.items() if key in keys)
+        on = [name for name in earlier if written_by[name][key]]
+        if on and not written_by[last][key] and key != _WRITERS:  # lists are joined
+            yield f"{key} is off, although {on[-1]} turns it on: {last} comes later, and wins"
 
 
 def lost_protections(old: Protections, new: Protections) -> list[str]:
@@ -84,10 +102,11 @@ def protections_error(lost: Sequence[str]) -> ConfigError:
     """Return one error for all `lost` keys, because a file may have each block only once."""
     off: dict[str, Any] = {}
     for key in lost:
-        off = merged(off, nested(key, '"allow"' if key == _DENY else "false"))
+        off = merged(off, nested(key, _OFF.get(key, "false")))
     return ConfigError(
         "this agent has run with this protection, but no file or flag sets it now. Restore it. "
-        f"To turn it off instead, write this line into a new .hcl file: {_hcl(off)}",
+        "To turn it off instead, start once with this line in a new .hcl file, and then delete "
+        f"that file: {_hcl(off)}",
         field=", ".join(lost),
     )
 

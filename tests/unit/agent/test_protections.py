@@ -21,6 +21,7 @@ RELOAD = "PUT agent/reload"
 SERVER = ("-server", "-bootstrap")
 ACL = "acl { enabled = true }\n"
 DENY = 'acl_default_policy = "deny"\n'
+WRITERS = 'http_config { allow_write_http_from = ["10.0.0.0/8"] }'
 RPC_INCOMING = "tls.internal_rpc.verify_incoming"
 HTTPS_INCOMING = "tls.https.verify_incoming"
 
@@ -76,6 +77,8 @@ def host(tmp_path: Path) -> Host:
         (ACL + DENY, 'acl { enabled = true, default_policy = "allow" }', []),
         (ACL + DENY, 'acl_datacenter = "dc1"\nacl_default_policy = "deny"', []),
         ('acl_datacenter = "dc1"', "", ["acl.enabled"]),
+        (WRITERS, "", ["http_config.allow_write_http_from"]),
+        (WRITERS, WRITERS.replace("10.", "11."), []),
         (DENY, "", []),  # without access control, it was never in force
         ("verify_incoming = true", "", [RPC_INCOMING, HTTPS_INCOMING]),
         ("verify_incoming = true", "verify_incoming_rpc = true", [HTTPS_INCOMING]),
@@ -110,6 +113,16 @@ async def test_a_start_needs_each_protection_or_the_line_of_the_error(
         assert not await host.refusals()
         line.unlink()  # the line is needed only once
         assert not validate_paths([host.files]).errors.found
+
+
+@pytest.mark.parametrize(("name", "is_overruled"), [("z-off.hcl", True), ("a-off.hcl", False)])
+def test_a_forgotten_file_that_turns_a_protection_off_is_named(
+    host: Host, name: str, is_overruled: bool
+) -> None:
+    host.write(ACL)
+    (host.files / name).write_text("acl { enabled = false }")
+    found = str(validate_paths([host.files]).findings)
+    assert (f"protections.hcl turns it on: {host.files / name} comes" in found) == is_overruled
 
 
 async def test_a_reload_is_refused_and_status_says_so(host: Host) -> None:
