@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import MutableMapping
+from itertools import compress
 
 from registry.agent.caller import Caller
 from registry.agent.gossip.pools import Pools
@@ -27,15 +29,12 @@ async def separate_servers(server: Server, pools: Pools, caller: Caller) -> list
         return [Finding(severity="note", text=text, remedy=remedy)]
     if not pools.has_started:
         return []
-    refused = pools.lan.refused_servers()
-    asked = dict(refused)
-    results = await asyncio.gather(*(_refuses_us(server, each) for each in asked.values()))
-    apart = []
-    for (address, member), refuses in zip(asked.items(), results, strict=True):
-        if refuses:
-            apart.append(f"{member.name} ({member.address})")
-        else:
-            refused.pop(address, None)
+    # A server without join addresses often meets the other side in the WAN pool first.
+    found = await asyncio.gather(
+        *(_running_apart(server, pool.refused_servers()) for pool in (pools.lan, pools.wan) if pool)
+    )
+    suffix = f".{caller.agent.config.datacenter}"
+    apart = {f"{it.name.removesuffix(suffix)} ({it.address})" for each in found for it in each}
     finding = Finding(
         severity="note",
         text=f"{node} shares no data with these running servers, which have the same datacenter "
@@ -46,6 +45,16 @@ async def separate_servers(server: Server, pools: Pools, caller: Caller) -> list
         "addresses.",
     )
     return [finding] if apart else []
+
+
+async def _running_apart(server: Server, refused: MutableMapping[str, Member]) -> list[Member]:
+    """Return the refused servers that still run in another cluster, and forget the others."""
+    asked = dict(refused)
+    results = await asyncio.gather(*(_refuses_us(server, each) for each in asked.values()))
+    for address, refuses in zip(asked, results, strict=True):
+        if not refuses:
+            refused.pop(address, None)
+    return list(compress(asked.values(), results))
 
 
 async def _refuses_us(server: Server, member: Member) -> bool:

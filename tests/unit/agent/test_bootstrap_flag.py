@@ -197,3 +197,21 @@ async def test_status_names_a_server_of_another_cluster_while_it_runs(
             assert await ours.run_command(ROOT, "status") == 0
             assert "move their data directories away" in capsys.readouterr().out
         await ours.until(FINDINGS, lambda it: it == [])
+
+
+async def test_a_wiped_server_without_join_addresses_names_the_other_side(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent.self_checks.runner.KEPT_S", 0)
+    monkeypatch.setattr("registry.agent.self_checks.cluster.ANSWER_S", 20)
+    ports, _ = new_ports()
+    async with server(tmp_path, "b") as second:
+        await write(second)
+        joining = {"bootstrap": False, "retry_join": [gossip(second)]}
+        stays = {"leave_on_terminate": False, "skip_leave_on_interrupt": True}
+        async with server(tmp_path, "a", ports=ports, **joining, **stays) as first:
+            assert await has_the_key(first)
+        # With another port for the LAN pool, it meets the other server in the WAN pool only.
+        moved = ports | {"serf_lan": free_ports(1)[0]}
+        async with server(tmp_path / "wiped", "a", ports=moved) as wiped:
+            await Guarded(wiped).until(FINDINGS, lambda it: "another cluster id: b (" in str(it))
