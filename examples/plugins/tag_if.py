@@ -10,9 +10,8 @@ second check for its health. The service must come from a file, which stays its 
 """
 
 import asyncio
-from contextlib import suppress
+import subprocess
 from dataclasses import dataclass
-from subprocess import DEVNULL
 from typing import Annotated, Any
 
 import msgspec
@@ -27,59 +26,47 @@ from registry.hooks import (
 )
 from registry.plugin_api import Api, Rule
 
+api: Api
+started = asyncio.Event()
+
 
 class Settings(msgspec.Struct):
     tag: str
     args: Annotated[list[str], msgspec.Meta(min_length=1)]
 
-
-@dataclass(eq=False)
-class TagCheck:
-    settings: Settings
-    service_id: str
-
-    async def run(self) -> CheckResult:
-        await started.wait()
-        if has_tag := await succeeds(self.settings.args):
-            tagging.add(self)
-        else:
-            tagging.discard(self)
-        service = await api.agent.service(self.service_id)
-        if service and has_tag != (self.settings.tag in (service.tags or ())):
-            await api.agent.rerun_transforms(self.service_id)
-        return CheckResult("passing", f"{self.settings.tag}: {'yes' if has_tag else 'no'}")
-
-    def close(self) -> None:
-        tagging.discard(self)
-
-
-api: Api
-started = asyncio.Event()
-tagging: set[TagCheck] = set()  # the checks whose command succeeded last time
-
-
-async def succeeds(args: list[str]) -> bool:
-    process = await asyncio.create_subprocess_exec(*args, stdin=DEVNULL, stdout=DEVNULL)
-    try:
-        return await process.wait() == 0
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()  # it still runs if the check has timed out
-
-
-def create(settings: Settings, definition: CheckDefinition) -> TagCheck:
-    return TagCheck(settings, definition.service_id)
+    def applies(self) -> bool:
+        try:  # a transform has 2 seconds
+            return subprocess.run(self.args, capture_output=True, timeout=1.5).returncode == 0
+        except subprocess.TimeoutExpired:
+            return False
 
 
 def add_tags(definition: dict[str, Any], source: str) -> dict[str, Any]:
-    service_id = definition.get("ID") or definition["Name"]
-    tags = sorted(each.settings.tag for each in list(tagging) if each.service_id == service_id)
+    """Run the commands here too, so that the tag is right as soon as the agent starts."""
+    if source != "file":  # a caller of the HTTP API must not run commands
+        return definition
+    rules = (Settings(**it["tag_if"]) for it in definition.get("Checks", []) if "tag_if" in it)
+    tags = [each.tag for each in rules if each.applies()]
     return definition | {"Tags": [*definition.get("Tags", []), *tags]} if tags else definition
+
+
+@dataclass
+class TagCheck:
+    settings: Settings
+    definition: CheckDefinition
+
+    async def run(self) -> CheckResult:
+        await started.wait()
+        applies = await asyncio.to_thread(self.settings.applies)
+        service = await api.agent.service(self.definition.service_id)
+        if service and applies != (self.settings.tag in (service.tags or ())):
+            await api.agent.rerun_transforms(service.id)
+        return CheckResult("passing", f"{self.settings.tag}: {'yes' if applies else 'no'}")
 
 
 @hookimpl
 def registry_check_types() -> list[CheckType[Settings]]:
-    return [CheckType(key="tag_if", type_name="tag_if", settings=Settings, create=create)]
+    return [CheckType(key="tag_if", type_name="tag_if", settings=Settings, create=TagCheck)]
 
 
 @hookimpl

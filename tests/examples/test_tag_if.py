@@ -14,6 +14,7 @@ import dns.message
 import dns.query
 import pytest
 
+from registry.client import ApiError
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 
@@ -67,6 +68,15 @@ def test_the_name_of_the_primary_follows_a_failover(tmp_path: Path) -> None:
         wait_until(lambda: ports_of(agent, "primary.db") == {second}, "the second primary")
         print(f"the name moved after {time.monotonic() - began_s:.2f} s")
         assert "Check is now critical" not in agent.log_path.read_text()
+
+        check = {"Interval": "1s", "tag_if": {"tag": "a", "args": ["touch", str(tmp_path / "ran")]}}
+        with pytest.raises(ApiError, match="counts as a script"):
+            agent.client.put("/v1/agent/service/register", json_body={"Name": "a", "Check": check})
+        assert not (tmp_path / "ran").exists()
+
+        agent.kill()
+        services = agent.start().client.get("/v1/agent/services").json()
+        assert services[f"db-{second}"]["Tags"] == ["primary"]
 
         files[1].unlink()
         wait_until(lambda: ports_of(agent, "db") == {first}, "the removal")
