@@ -65,7 +65,7 @@ InitialStatus = Words[Literal["", "passing", "warning", "critical"]]
 #: The type of a watch. `registry.values.watch_types` has the parameters of each.
 WatchKind = Words[Literal[
     "key", "keyprefix", "services", "nodes", "service", "checks", "event", "connect_roots",
-    "connect_leaf", "agent_service",
+    "connect_leaf", "agent_service", "appconfig",
 ]]  # fmt: skip
 
 #: What an entry of the timeline is about.

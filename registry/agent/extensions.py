@@ -16,11 +16,13 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.local.anti_entropy import SyncStep
     from registry.agent.lookups import InstanceLookup
     from registry.agent.telemetry.server_gauges import MeasureState
+    from registry.agent.watches.status import Results
     from registry.config.values import AgentConfig
     from registry.plugin_api import Configurations, Drains, Leases, Releases, Timeline
     from registry.server.reading.query_cache import QueryCache
     from registry.state.machine import StateMachine
     from registry.values.catalog import Check
+    from registry.values.definitions import WatchDefinition
     from registry.values.reporting.metric_specs import MetricSpec
 
 
@@ -44,6 +46,8 @@ class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     drains: Callable[[Actor], Drains] | None = None
     timeline: Callable[[Actor], Timeline] | None = None
     leases: Callable[[Actor], Leases] | None = None
+    #: Yields the results of a watch that `reads_configuration`.
+    watch_configuration: Callable[[Caller, WatchDefinition], Results] | None = None
     #: Functions that inspect the checks that an API client has written, and return warnings for it.
     check_warnings: Sequence[Callable[[Caller, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: All metrics that the feature can record, for the reference in the manual.

@@ -23,7 +23,12 @@ from registry.agent.facade import AgentFacade
 from registry.agent.files.kept import store_versions
 from registry.agent.files.problems import DefinitionValidator
 from registry.agent.files.protections import store_protections
-from registry.agent.files.reports import blocked_files, broken_plugins, failing_watches
+from registry.agent.files.reports import (
+    blocked_files,
+    broken_plugins,
+    failing_watches,
+    watch_places,
+)
 from registry.agent.files.selection import FileSelection
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.preparing import service_checks
@@ -291,6 +296,7 @@ class Reloader:
         plugins = broken_plugins(self._plugins.load_errors())
         watches = failing_watches(self._watches.failing, self.loaded)
         self._sync.report_files((*plugins, *blocked_files(self._faults), *watches))
+        self._sync.report_failed_watches(watch_places(self._watches.failed, self.loaded))
 
     def validate_files(self) -> None:
         """Raise `ConfigError` if the files or the host would fail a start. It changes nothing."""

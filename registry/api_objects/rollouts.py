@@ -123,6 +123,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
 
     `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
     release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
+    `Warning` names its profiles that select nothing.
     """
 
     node: str
@@ -138,6 +139,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
     error: str = ""
     rejected: int = 0
     time: str = ""
+    warning: str = ""
 
 
 class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):

@@ -124,7 +124,8 @@ class Linter:
 
     def _watch(self, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         watch = read_watch(given, handlers=self._handlers)
-        yield from _placeholders(given, "key", "prefix", "service", "name", "token", "datacenter")
+        names = ("key", "prefix", "service", "name", "app", "token", "datacenter")
+        yield from _placeholders(given, *names)
         if not WATCH_TYPES[watch.type].path:
             yield _Mistake("type", "there is no service mesh to watch", Verdict.NO_EFFECT)
         if watch.state not in ("", "any", *STATUSES):
@@ -132,7 +133,7 @@ class Linter:
         if watch.key.endswith(("/", "*")):
             text = 'names one key; for the keys below it, write "type": "keyprefix" and "prefix"'
             yield _Mistake("key", text)
-        for name in ("prefix", "service", "name"):
+        for name in ("prefix", "service", "name", "app"):
             if "*" in getattr(watch, name):
                 yield _Mistake(name, "takes no wildcard; write the exact text, without *")
         if watch.http_path:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -12,6 +12,7 @@ from registry.api_objects.keys import TokensInUse
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
 from registry.values.catalog import Adjustment
+from registry.values.fields.levels import Advisory
 
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
 OWN_CHECKS_WAIT_S = 2.0
@@ -87,6 +88,9 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     former_index: int = 0
     #: Why the agent refuses its clients' requests, or "".
     refusal: str = ""
+    #: `FILE:LINE` of each watch whose last run has failed. They are not in `blocked`, because an
+    #: older leader would report them as warnings.
+    failed_watches: Annotated[tuple[str, ...], Advisory] = ()
 
 
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):

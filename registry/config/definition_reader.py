@@ -238,6 +238,9 @@ def _mesh(source: DefinitionOrigin, name: str) -> Kind:
 #: The fields of a watch by their name in files; those of `http_handler_config` begin with `http_`.
 WATCH_FIELDS = {each.name.removesuffix("_ns"): each for each in fields(WatchDefinition)}
 WATCH_FIELDS |= {"tag": WATCH_FIELDS["tags"], "passingonly": WATCH_FIELDS["passing_only"]}
+WATCH_FIELDS |= {"profile": WATCH_FIELDS["profiles"]}
+#: The keys of a watch that take a list of strings, or one string.
+WATCH_LISTS = ("tag", "profile")
 _BUILT_IN_HANDLERS = ("args", "handler", "http_handler_config")
 
 
@@ -260,12 +263,12 @@ def read_watch(
     own = watch_parameters(kind)
     _reject_unknown(where, given, (*own, "handler_type", *_BUILT_IN_HANDLERS, *handlers))
     values = _watch_handler(where, given, handlers)
-    if isinstance(given.get("tag"), str):
-        given["tag"] = [given["tag"]]
+    given |= {name: [given[name]] for name in WATCH_LISTS if isinstance(given.get(name), str)}
     for name in own:
         values |= _watch_field(name, f"{where}.{name}", given.pop(name, None))
     if required and not values.get(required):
-        raise InvalidKey(where, f"{where}: a watch of type {kind} needs a {required}")
+        article = "an" if required == "app" else "a"
+        raise InvalidKey(where, f"{where}: a watch of type {kind} needs {article} {required}")
     if values.get("service") and values.get("state"):
         raise InvalidKey(where, f"{where}: a watch of checks takes a service or a state, not both")
     return WatchDefinition(type=kind, **values)

@@ -15,6 +15,7 @@ from registry.config.check_types import BUILTIN, CheckSyntax, syntax_of
 from registry.config.decoding import SCHEMA_KEY
 from registry.config.definition_reader import (
     WATCH_FIELDS,
+    WATCH_LISTS,
     check_kind,
     service_kind,
     watch_parameters,
@@ -108,7 +109,8 @@ def _watch(plugin_handlers: Collection[str]) -> Schema:
     common = {"type": {"enum": list(WATCH_TYPES)}, "handler_type": {"enum": ["script", "http"]}}
     common |= handlers
     fields = {name: _watch_field(name) for kind in WATCH_TYPES for name in watch_parameters(kind)}
-    fields["tag"]["type"] = ["array", "string"]
+    for name in WATCH_LISTS:
+        fields[name]["type"] = ["array", "string"]
     fields["state"]["enum"] = ["any", *STATUSES]
     return _object(common | fields) | {
         "required": ["type"],

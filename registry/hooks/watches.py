@@ -16,7 +16,7 @@ import msgspec
 from registry.hooks.generics import SettingsT, TypeForm
 from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
-from registry.plugin_api import Check, Entry, InstanceHealth, Node, Service
+from registry.plugin_api import Check, Configuration, Entry, InstanceHealth, Node, Service
 from registry.values.definitions import WatchDefinition
 from registry.words import Verb
 
@@ -43,6 +43,7 @@ class WatchData(bytes):
     | "checks" | `checks`: each `Check` |
     | "event" | `events`: each new `UserEvent` |
     | "agent_service" | `service`: the `Service` |
+    | "appconfig" | `values`: the merged values; `configuration`: their `Configuration` |
     """
 
     entries: Sequence[Entry] = ()
@@ -52,6 +53,8 @@ class WatchData(bytes):
     checks: Sequence[Check] = ()
     events: Sequence[UserEvent] = ()
     service: Service | None = None
+    values: Mapping[str, Any] = {}
+    configuration: Configuration | None = None
 
 
 class WatchHandler(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):

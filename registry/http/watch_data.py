@@ -5,6 +5,7 @@ It starts from the HTTP API's objects, which `registry.values.watch_types` then 
 
 from __future__ import annotations
 
+import json
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -28,6 +29,7 @@ from registry.http.schemas.catalog_objects import (
     instance_object,
     node_object,
 )
+from registry.plugin_api import Configuration
 from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
 from registry.values.definitions import WatchDefinition
@@ -68,8 +70,18 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
     elif kind == "agent_service":
         rendered = agent_service_object(*value)
         shown = msgspec.structs.replace(rendered, content_hash=content_hash(rendered))
+    elif kind == "appconfig":
+        return await in_background(lambda _: _configuration_data(value))
     encoded = encode(for_handler(kind, msgspec.to_builtins(shown))).encode()
     return _with_types(encoded, kind, value) if watch.plugin_handler else encoded
+
+
+def _configuration_data(configuration: Configuration) -> WatchData:
+    values = json.loads(configuration.body)
+    data = WatchData(encode(values).encode())
+    data.values = values
+    data.configuration = configuration
+    return data
 
 
 def _with_types(encoded: bytes, kind: WatchKind, value: Any) -> WatchData:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -265,8 +266,10 @@ class FollowingRunner(IsolatedRunner):
 class IsolatedHandler:
     """Runs a plugin's watch handler in the plugin's threads. A call may raise `StillHangs`."""
 
-    def __init__(self, instance: Instance) -> None:
+    def __init__(self, instance: Instance, *, sees_secrets: bool = False) -> None:
         self._instance = instance
+        #: The errors whose text is neither logged nor recorded, because it may quote the data.
+        self._withheld = (Exception, SystemExit) if sees_secrets else ()
         self._is_calling = False
         self._is_closed = False
 
@@ -274,11 +277,21 @@ class IsolatedHandler:
         self._is_calling = True
         try:
             function = await self._instance.get()
-            await self._instance.call(function, index, data, limit_s=HANDLER_LIMIT_S)
+            await self._call(function, index, data)
         finally:
             self._is_calling = False
             if self._is_closed:
                 self.close()
+
+    async def _call(self, *call: Any) -> None:
+        instance = self._instance
+        try:
+            await instance.call(*call, limit_s=HANDLER_LIMIT_S, allowed_errors=self._withheld)
+        except self._withheld as error:
+            *_, (frame, line) = traceback.walk_tb(error.__traceback__)
+            place = f"{type(error).__name__} at {frame.f_code.co_filename}:{line}"
+            reason = f"{place} (its text is not logged, because it may quote a secret)"
+            raise instance.record.failed(instance.hook, reason) from None
 
     def continue_from(self, earlier: IsolatedHandler) -> None:
         """Use the threads of the same watch's earlier handler, and so wait for its hanging call."""
@@ -298,7 +311,7 @@ def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> W
     def create(given: object, definition: WatchDefinition) -> IsolatedHandler:
         instance = Instance(factory, given, definition)
         instance.validate_now()
-        return IsolatedHandler(instance)
+        return IsolatedHandler(instance, sees_secrets=definition.reads_configuration)
 
     return replace(handler, create=create)
 

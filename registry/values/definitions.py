@@ -83,6 +83,10 @@ class ServiceDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     connect: dict[str, object] | None = None
 
 
+#: The prefix of the keys that the config server computes from releases.
+CONFIGURATION_KEYS = "_appconfig/"
+
+
 class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What to watch, and the handler to call (compatibility.md, section 4.8).
 
@@ -101,6 +105,8 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     state: str = ""
     name: str = ""
     service_id: str = ""
+    app: str = ""
+    profiles: tuple[str, ...] = ()
     stale: bool = False
     filter: str = ""
     handler: str = ""  # old form, run by a shell
@@ -118,14 +124,20 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
     @property
     def subject(self) -> str:
-        """The watched key, prefix, service or event; "" if the watch covers all names."""
+        """The watched key, prefix, service, event or application; "" for all names."""
         key = (self.key or self.prefix).removeprefix("/")  # as in Consul
-        return key or self.service or self.name or self.service_id
+        return key or self.service or self.name or self.service_id or self.app
+
+    @property
+    def reads_configuration(self) -> bool:
+        """Whether the data is an application's configuration, which may contain secrets."""
+        is_computed = bool(self.key or self.prefix) and self.subject.startswith(CONFIGURATION_KEYS)
+        return is_computed or self.type == "appconfig"
 
     @property
     def label(self) -> str:
         """The watch's name in messages, such as "keyprefix flags/"."""
-        return f"{self.type} {self.subject or self.state}".rstrip()
+        return f"{self.type} {self.subject or self.state} {','.join(self.profiles)}".rstrip()
 
 
 def pack_settings(key: str, value: object) -> dict[str, object]:

@@ -41,6 +41,7 @@ WATCH_TYPES: Final[dict[WatchKind, WatchType]] = {
     ),
     "checks": WatchType("/v1/health/", optional=("stale", "service", "state", "filter")),
     "event": WatchType("/v1/event/list", optional=("name",)),
+    "appconfig": WatchType("/v1/appconfig/", "app", ("stale", "profile")),
     "connect_roots": WatchType(""),
     "connect_leaf": WatchType("", "service"),
     "agent_service": WatchType("/v1/agent/service/", "service_id"),
@@ -57,6 +58,7 @@ RESOURCES: Final[dict[WatchKind, Resource]] = {
     "checks": "service",
     "event": "event",
     "agent_service": "service",
+    "appconfig": "key",
 }
 
 #: The fields of a check definition in the Go client, with their values if a check has none.
@@ -110,6 +112,7 @@ def endpoint(kind: WatchKind, given: Mapping[str, Any]) -> tuple[str, dict[str, 
         "tag": list(given.get("tag", ())),
         "passing": given.get("passingonly"),
         "name": given.get("name"),
+        "profile": list(given.get("profile", ())),
         "filter": given.get("filter"),
     }
 

@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType, defstruct
 
 from registry.state.base import ReadOptions
 from registry.values.fields.bounds import Unsigned
-from registry.values.fields.levels import Since
+from registry.values.fields.levels import Advisory, Since
 from support.upgrades.shapes import RECORD, Shapes, differences, present
 
 GUIDE = 'See "How to extend it" in registry/state/DESIGN.md.'
@@ -26,6 +26,7 @@ def test_what_differs_from_the_last_release_has_a_level() -> None:
 NAME = ("name", str)
 PORT = ("port", int, 0)
 NEW = ("owner", Annotated[str, Since(4)], "")
+HINT = ("hint", Annotated[str, Advisory], "")
 
 
 def struct(*fields: Any, name: str = "Item", **options: Any) -> Any:
@@ -49,6 +50,9 @@ CASES: dict[str, tuple[str, Any, Any, str]] = {
     "no default": ("table", OLD, struct(NAME, NEW[:2], PORT), "one of these defaults"),
     "a level and a default": ("table", OLD, struct(NAME, NEW, PORT), ""),
     "no level": ("table", OLD, struct(NAME, PORT, ("owner", str, "")), "Since(4)"),
+    "advice in a query": ("query", OLD, struct(NAME, PORT, HINT), ""),
+    "advice in a command": ("command", OLD, struct(NAME, PORT, HINT), "Since(4)"),
+    "stored advice": ("table", OLD, struct(NAME, PORT, HINT), "Since(4)"),
     "nested": ("command", nested(OLD), nested(struct(NAME, PORT, ("a", str, ""))), "Since(4)"),
     "a released level": (
         "query", OLD, struct(NAME, PORT, ("a", Annotated[str, Since(3)], "")), "Since(4)"

@@ -123,6 +123,7 @@ class Source(Generic[T]):
         self._into = into
         self._last_good = last_good
         self._follows = follows
+        self._warnings: set[str] = set()
 
     def parameters(self, instance: str) -> Parameters:
         parameters = {"profile": ",".join(self.wanted.profiles) or None}
@@ -132,6 +133,13 @@ class Source(Generic[T]):
     def watch(self, instance: str) -> Watch:
         parameters = self.parameters(instance)
         return Watch(self.connection, self.path, parameters, [_BROKEN], self.freshness)
+
+    def read(self, response: httpx.Response) -> Document:
+        """Return the document in a response, and log each warning of the agent once."""
+        if (text := response.headers.get("x-registry-warning")) and text not in self._warnings:
+            self._warnings.add(text)
+            logger.warning("the configuration of %s: %s", self.wanted.app, text)
+        return _document_of(response)
 
     def accept(self, document: Document) -> T:
         """Convert a document to the application's type, and save it if that succeeds.
@@ -214,7 +222,7 @@ async def start_following(
     stored = await asyncio.to_thread(source.stored)
     problem: RegistryError | None = None
     try:
-        document = _document_of(await watch.first(retries=not stored))
+        document = source.read(await watch.first(retries=not stored))
         value = await asyncio.to_thread(source.accept, document)
     except (Unavailable, ConfigRejected) as error:
         if not stored:
@@ -344,7 +352,7 @@ class Follower(Generic[T]):
             response = None
             try:
                 offered = _release_of(response := await watch.next())
-                await self._take(_document_of(response))
+                await self._take(self._source.read(response))
             except RegistryError as error:
                 problem = error
             status = Status(self._document.release, digest=self._document.digest)

@@ -392,3 +392,15 @@ async def test_a_crash_rejects_a_canary(
     else:
         assert not any(each["Error"] for each in agent.get(path).json()["Instances"])
         apply(agent, Remove=name)
+
+
+async def test_a_profile_that_selects_nothing_is_logged_once(
+    registry: Registry, agent: Client, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    set_port(agent, name, "1", prod="2")
+    await registry.config(name, profile="prod", into=Settings)
+    assert "selects no file" not in caplog.text
+    settings = await registry.config(name, profile="prd", into=Settings)
+    set_port(agent, name, "3", prod="2")
+    await until(lambda: settings.value == Settings(3))
+    assert caplog.text.count('"prd" selects no file and no value; did you mean prod?') == 1

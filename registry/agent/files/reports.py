@@ -27,12 +27,16 @@ def broken_plugins(names: Iterable[str]) -> Iterator[BlockedRecord]:
 def failing_watches(
     failing: Sequence[WatchDefinition], loaded: LoadedConfig
 ) -> Iterator[BlockedRecord]:
+    for place in watch_places(failing, loaded):
+        yield BlockedRecord("", WATCH_KIND, place, "", "rejected", "keeps failing")
+
+
+def watch_places(watches: Sequence[WatchDefinition], loaded: LoadedConfig) -> tuple[str, ...]:
     """Name each watch by its place, because the reader may have no right to see what it watches."""
-    reported = failing[:BLOCKED_MAX]
-    for number, watch in enumerate(loaded.watches):
-        if watch in reported:
-            place = loaded.places["watch", str(number)][-TEXT_MAX:]
-            yield BlockedRecord("", WATCH_KIND, place, "", "rejected", "keeps failing")
+    reported = watches[:BLOCKED_MAX]
+    numbers = (number for number, watch in enumerate(loaded.watches) if watch in reported)
+    places = (loaded.places["watch", str(number)][-TEXT_MAX:] for number in numbers)
+    return tuple(islice(places, BLOCKED_MAX))
 
 
 def _records(fault: FileFault) -> Iterator[BlockedRecord]:

@@ -178,6 +178,7 @@ class AntiEntropy:
         self._faulty_files: tuple[BlockedRecord, ...] = ()
         #: The denied records and faulty files that are reported to the leader.
         self.blocked: tuple[BlockedRecord, ...] = ()
+        self.failed_watches: tuple[str, ...] = ()
         self.blocked_changed = asyncio.Event()
         self._own_records = own_records
         #: One event for each caller of `next_full`. It is set when that caller's full sync has
@@ -449,6 +450,11 @@ class AntiEntropy:
         blocked = (*denied, *faulty)[:BLOCKED_MAX]
         if blocked != self.blocked:
             self.blocked = blocked
+            self.blocked_changed.set()
+
+    def report_failed_watches(self, places: tuple[str, ...]) -> None:
+        if places != self.failed_watches:
+            self.failed_watches = places
             self.blocked_changed.set()
 
     def _mark_leftovers(self, remote: OwnRecords) -> None:

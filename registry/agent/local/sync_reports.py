@@ -121,6 +121,7 @@ class SyncReports:
             proof=self.proof,
             synced=synced,
             blocked=self.sync.blocked,
+            failed_watches=self.sync.failed_watches,
             tokens=self.tokens(),
             former_index=self.former_index(),
             refusal=self.refusal()[:TEXT_MAX],

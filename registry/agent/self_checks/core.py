@@ -175,7 +175,7 @@ _REMEDIES = {
 
 async def faulty_files(server: Server, caller: Caller) -> list[Finding]:
     """Report the faulty files, plugins and watches of all agents."""
-    return [
+    faults = [
         Finding(
             severity="warning",
             text=f"On {each.node}, {_SUBJECTS[each.kind]}{each.id} {each.error}.",
@@ -186,6 +186,16 @@ async def faulty_files(server: Server, caller: Caller) -> list[Finding]:
         )
         for each in server.syncs.faulty_files()
     ]
+    notes = [
+        Finding(
+            severity="note",
+            text=f"On {node}, the last run of the watch in {place} has failed.",
+            remedy=_REMEDIES[WATCH_KIND],
+            node=node,
+        )
+        for node, place in server.syncs.failed_watches()
+    ]
+    return faults + notes
 
 
 async def failing_tasks(server: Server, caller: Caller) -> list[Finding]:

@@ -43,5 +43,13 @@ class HandlerCalls:
 
 def _purpose(watch: WatchDefinition) -> object:
     """Return what identifies a watch across edits: the watched data, and the handler."""
-    data = (watch.type, watch.key, watch.prefix, watch.service, watch.name)
+    data = (
+        watch.type,
+        watch.key,
+        watch.prefix,
+        watch.service,
+        watch.name,
+        watch.app,
+        watch.profiles,
+    )
     return data, watch.args, watch.handler, watch.http_path, watch.plugin_handler

@@ -14,7 +14,7 @@ FAILING_S_MIN = 300.0
 
 
 class FailureStreak:
-    """Counts failures in a row. Calls `on_change` when `report_at_s` has changed."""
+    """Counts failures in a row. Calls `on_change` when one of its two times has changed."""
 
     def __init__(self, clock: Clock, on_change: Callable[[], None]) -> None:
         self._clock = clock
@@ -27,14 +27,19 @@ class FailureStreak:
         """The monotonic time from which the failures are reported; infinite if they are too few."""
         return self._began_s + FAILING_S_MIN if self._count >= FAILURES_MIN else math.inf
 
+    @property
+    def note_at_s(self) -> float:
+        """The monotonic time from which even one failure is a note; infinite without a failure."""
+        return self._began_s + FAILING_S_MIN if self._count else math.inf
+
     def failed(self) -> None:
         if not self._count:
             self._began_s = self._clock.monotonic()
         self._count += 1
-        if self._count == FAILURES_MIN:
+        if self._count in (1, FAILURES_MIN):
             self._on_change()
 
     def succeeded(self) -> None:
         count, self._count = self._count, 0
-        if count >= FAILURES_MIN:
+        if count:
             self._on_change()

@@ -40,13 +40,15 @@ OUTPUT_BYTES_MAX = 4096
 #: With these statuses, an endpoint says that it has not handled the request, but may do so later.
 BUSY_STATUSES = (429, 503)
 SHELL = "/bin/sh"
+OUTPUT_WITHHELD = "(its output is not logged, because a configuration may contain secrets)"
 
 
 class ExecHandler:
     """Runs a program with the data and a newline on its standard input."""
 
-    def __init__(self, args: tuple[str, ...]) -> None:
+    def __init__(self, args: tuple[str, ...], *, logs_output: bool = True) -> None:
         self._args = args
+        self._logs_output = logs_output
         self.scripts: Scripts | None = None  # inside an agent, the agent's shared helper
 
     async def __call__(self, index: int, data: bytes) -> None:
@@ -61,9 +63,13 @@ class ExecHandler:
         except (CannotStart, Overloaded) as error:
             details = f"handler={self._args} cause={error}"
             raise HandlerFailed("cannot run the program", details) from error
-        logger.debug("watch handler output: handler=%s output=%s", self._args, output.marked_text())
+        if self._logs_output:
+            text = output.marked_text()
+            logger.debug("watch handler output: handler=%s output=%s", self._args, text)
         if status != 0:
             text = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+            if not self._logs_output:
+                raise HandlerFailed(text, f"handler={self._args} {OUTPUT_WITHHELD}")
             details = f"handler={self._args} stderr={errors.text().strip()!r}"
             if output.text() != errors.text():  # not quoted: handlers often print watched values
                 details += " (its standard output is logged only with log_level debug)"
@@ -96,7 +102,9 @@ class HttpHandler:
             if not response.code:
                 is_transient = isinstance(error, ConnectionFailed | Overloaded)
                 raise HandlerFailed(str(error), details, is_transient=is_transient) from error
-        logger.debug("watch handler output: path=%s output=%s", path, response.body.marked_text())
+        if not self._definition.reads_configuration:
+            text = response.body.marked_text()
+            logger.debug("watch handler output: path=%s output=%s", path, text)
         if not 200 <= response.code <= 299:
             is_busy = response.code in BUSY_STATUSES
             raise HandlerFailed(f"HTTP status {response.code}", details, is_transient=is_busy)
@@ -170,14 +178,20 @@ def _handler_label(definition: WatchDefinition) -> str:
     return re.split(r"[\s=]", definition.args[0])[0] if definition.args else SHELL
 
 
+def _program(watch: WatchDefinition, *args: str) -> ExecHandler:
+    return ExecHandler(args, logs_output=not watch.reads_configuration)
+
+
 def builtin_watch_handlers() -> list[WatchHandler]:
     """Return the built-in handlers."""
     return [
-        WatchHandler(key="args", settings=object, create=lambda _, watch: ExecHandler(watch.args)),
+        WatchHandler(
+            key="args", settings=object, create=lambda _, watch: _program(watch, *watch.args)
+        ),
         WatchHandler(
             key="handler",
             settings=object,
-            create=lambda _, watch: ExecHandler((SHELL, "-c", watch.handler)),
+            create=lambda _, watch: _program(watch, SHELL, "-c", watch.handler),
         ),
         WatchHandler(
             key="http_handler_config", settings=object, create=lambda _, watch: HttpHandler(watch)

@@ -28,7 +28,7 @@ from registry.agent.watches.handled_events import HandledEvents
 from registry.agent.watches.handlers import ExecHandler, HttpHandler, make_handler
 from registry.agent.watches.permissions import read_error
 from registry.agent.watches.sources import results
-from registry.agent.watches.status import WatchList
+from registry.agent.watches.status import NO_DATA, WatchList
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.keyed_tasks import KeyedTasks
@@ -56,6 +56,10 @@ class Watch:
     def report_at_s(self) -> float:
         return min(self.delivery.streak.report_at_s, self.read_streak.report_at_s)
 
+    @property
+    def note_at_s(self) -> float:
+        return self.delivery.streak.note_at_s
+
 
 class Watches:
     """All watches of an agent. `render` comes from the HTTP layer.
@@ -72,8 +76,11 @@ class Watches:
         self._watches: dict[str, Watch] = {}
         self._has_begun = False
         self._streak_changed = Wakeup(facade.local.clock)
-        #: The watches that keep failing, and a publisher for each change of that list.
+        #: The watches that keep failing.
         self.failing: list[WatchDefinition] = []
+        #: The other watches whose last run has failed, and which have not recovered in time.
+        self.failed: list[WatchDefinition] = []
+        #: Publishes each change of these two lists.
         self.failing_changed = Publisher[None]()
         self._handled = HandledEvents(data_dir)
         self._default_token = facade.acl.tokens.default
@@ -165,15 +172,17 @@ class Watches:
                     watch.delivery.close_handler()
 
     async def _list_failing(self) -> None:
-        """Keep `failing` up to date, until cancelled."""
+        """Keep `failing` and `failed` up to date, until cancelled."""
         while True:
             now_s = self._facade.local.clock.monotonic()
             watches = self._watches.values()
             failing = [each.definition for each in watches if each.report_at_s <= now_s]
-            if failing != self.failing:
+            failed = [it.definition for it in watches if it.note_at_s <= now_s < it.report_at_s]
+            if (failing, failed) != (self.failing, self.failed):
                 self.failing = failing
+                self.failed = failed
                 self.failing_changed.publish(None)
-            waits_s = (each.report_at_s - now_s for each in watches)
+            waits_s = (at_s - now_s for it in watches for at_s in (it.report_at_s, it.note_at_s))
             next_s = min((each for each in waits_s if 0 < each < math.inf), default=None)
             await self._streak_changed.wait(next_s)
 
@@ -196,8 +205,8 @@ class Watches:
                     _note_read_error(watch, hidden, logging.WARNING)
                     if definition.type == "event":
                         await self._handle_events(watch, index, value)
-                    elif (data := await self._render(definition, value)) != watch.delivery.data:
-                        await watch.delivery.offer(index, data)
+                    elif value is not NO_DATA:
+                        await self._handle_state(watch, index, value)
                     failures = 0
                     watch.read_streak.succeeded()
             except RegistryError as error:
@@ -207,6 +216,10 @@ class Watches:
                 if not is_outage:  # `status` reports an outage itself
                     watch.read_streak.failed()
                 await pause(local.clock, retry_pause_s(failures, local.rng, is_outage=is_outage))
+
+    async def _handle_state(self, watch: Watch, index: int, value: Any) -> None:
+        if (data := await self._render(watch.definition, value)) != watch.delivery.data:
+            await watch.delivery.offer(index, data)
 
     async def _handle_events(self, watch: Watch, index: int, listed: list[dict[str, Any]]) -> None:
         new = watch.seen_events.take_new(listed)

@@ -7,9 +7,9 @@ equality), or from a counter for a service of this agent.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import Callable, Mapping
 from itertools import count
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -18,9 +18,11 @@ from registry.agent import reading
 from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.caller import Caller
 from registry.agent.clock import pause
+from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.watches.permissions import hidden_data_error
-from registry.errors import NoPath, RegistryError
+from registry.agent.watches.status import Results
+from registry.errors import NoPath, NotFound, RegistryError
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
@@ -36,9 +38,6 @@ T = TypeVar("T")
 WAIT_S = 300.0
 #: Pause before a watch reads again with new permissions. They may change often during an outage.
 NEW_PERMISSIONS_PAUSE_S = 0.25
-
-#: The index, the value, and a text that names the permissions for hidden data, or "".
-Results = AsyncIterator[tuple[int, Any, str]]
 
 _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
     "key": lambda watch: KvGet(key=watch.subject.encode("utf-8", "surrogateescape")),
@@ -66,6 +65,12 @@ def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
         raise NoPath
     if watch.type == "event":
         return _events(caller, watch)
+    if watch.reads_configuration:
+        for extension in facade.plugins.from_features(agent_hook, facade.config):
+            if extension.watch_configuration:
+                return extension.watch_configuration(caller, watch)
+    if watch.type == "appconfig":
+        raise NotFound("this agent serves no configurations: see its setting plugins.disable")
     return _blocking_reads(caller, watch)
 
 

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Any, Final, Literal
 
 from registry.values.definitions import WatchDefinition
+
+#: The index, the value, and a text that says why data is hidden or missing, or "".
+Results = AsyncIterator[tuple[int, Any, str]]
+#: The value of a result that has nothing for the handler, as before an application's first release.
+NO_DATA: Final = object()
 
 
 class HandlerFailed(Exception):

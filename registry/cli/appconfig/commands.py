@@ -141,7 +141,7 @@ def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
         # change.
         identity = [call["datacenter"], instance.app, instance.profiles, target.parts]
         last_good = LastGood(call["cache-dir"], identity, call["cache"] == "secrets", _say)
-    source = Source(call.client, instance.app, parts)
+    source = Source(call.client, instance.app, parts, _say)
     return Sidecar(source, target, last_good, Reporter(instance.report, _say), _say)
 
 

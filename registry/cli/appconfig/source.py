@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct
@@ -50,7 +50,11 @@ def is_outage(error: RegistryError) -> bool:
 class Source:
     """Repeatedly requests the parts of an application's configuration."""
 
-    def __init__(self, client: Client, app: str, parts: Sequence[Part]) -> None:
+    def __init__(
+        self, client: Client, app: str, parts: Sequence[Part], say: Callable[[str], None]
+    ) -> None:
+        self._say = say
+        self._warnings: set[str] = set()
         self._client = client
         self._path = key_path("/v1/appconfig", app)
         self._parts = parts
@@ -104,6 +108,10 @@ class Source:
             raise Unusable(response.text)
         if response.status == 200:
             self._known[at] = response.headers.get("etag", ""), response.body
+        warning = response.headers.get("x-registry-warning", "")
+        if warning and warning not in self._warnings:
+            self._warnings.add(warning)
+            self._say(warning)
         return response
 
     def _result(self, responses: list[Response]) -> Result:

@@ -27,7 +27,7 @@ from registry.cli.denials import explain_error
 from registry.cli.output import print_json, say_now, table, warn
 from registry.cli.processes import ended_by_signals, exit_text
 from registry.cli.responses import decode
-from registry.client import AgentUnreachable, ApiError, Response
+from registry.client import AgentUnreachable, ApiError, Response, Settings, token_of
 from registry.errors import RegistryError
 from registry.programs.program import Program, user_shell
 from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
@@ -50,7 +50,10 @@ _AGENTS_OWN = ("connect_", "agent_")
 _TYPES = [kind for kind in WATCH_TYPES if not kind.startswith(_AGENTS_OWN)]
 
 #: The flags that select what is watched.
-_FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "filter", "stale")
+_FIELDS = (
+    *("key", "prefix", "service", "state", "name", "app", "profile"),
+    *("passingonly", "tag", "filter", "stale"),
+)
 
 
 @command(
@@ -63,6 +66,10 @@ _FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "f
     Flag("passingonly", "true: only passing instances, for type service.", default=""),
     Flag("state", "State, for type checks; default any.", default=""),
     Flag("name", "Event name, for type event.", default=""),
+    Flag("app", "Application, for type appconfig.", default=""),
+    Flag(
+        "profile", "Profile, or several with commas, for type appconfig; repeatable.", repeat=True
+    ),
     Flag("filter", "Filter expression, for types services, nodes, service and checks.", default=""),
     switch("stream", "Follow the topics that -topic names."),
     Flag(
@@ -81,6 +88,7 @@ def watch(call: Invocation) -> None:
 
     $ registry watch -type=key -key=app/port
     $ registry watch -type=service -service=web ./reload-proxy
+    $ registry watch -type=appconfig -app=web -profile=prod ./write-settings
 
     With -stream it follows any number of topics on one connection and prints a line of
     JSON for each change, starting with the whole current state. A line without Key starts a
@@ -136,7 +144,7 @@ def _watch_view(call: Invocation) -> None:
     if error := watch_error(kind, given):
         raise CommandError(error)
     path, parameters = endpoint(kind, given)
-    call.agent_facts()
+    _validate_connection(call)
     with suppress(KeyboardInterrupt):
         if call.arguments:
             with ended_by_signals():
@@ -144,9 +152,27 @@ def _watch_view(call: Invocation) -> None:
         else:
             with fails_as(QUERY_FAILED):
                 answer = _ask(call, path, parameters, 0)
+            if problem := _problem(answer, kind):
+                raise CommandError(f"{QUERY_FAILED}: {problem}")
+            if warning := answer.headers.get("x-registry-warning"):
+                warn(warning)
             if answer.incomplete:
                 _warn_of_permissions(call)
             print(encode(_data(kind, answer), indent=4))
+
+
+def _validate_connection(call: Invocation) -> None:
+    """Fail at once for an unreachable agent or an unknown token. A token needs no `agent:read`.
+
+    Without a token, a denial fails as in Consul, or the handler would get empty lists.
+    """
+    has_token = token_of(Settings(token=call["token"], token_file=call["token-file"]))
+    with fails_as(QUERY_FAILED):
+        try:
+            call.client.get("/v1/agent/self")
+        except ApiError as error:
+            if not (has_token and error.text.startswith("Permission denied")):
+                raise
 
 
 def _stream(call: Invocation) -> None:
@@ -155,7 +181,7 @@ def _stream(call: Invocation) -> None:
         raise UsageError(f"Invalid parameters with -stream: {foreign[0]}")
     if not (call["stream"] and call["topic"]):
         raise UsageError("-stream needs at least one -topic, and -topic needs -stream")
-    call.agent_facts()
+    _validate_connection(call)
     with suppress(KeyboardInterrupt), fails_as(QUERY_FAILED), ended_by_signals():
         _follow_changes(call)
 
@@ -186,7 +212,13 @@ def _follow_changes(call: Invocation) -> None:
 
 
 def _ask(call: Invocation, path: str, parameters: dict[str, Any], index: int) -> Response:
-    return call.client.get(path, {**parameters, "index": index or None}, accept=(200, 404))
+    return call.client.get(path, {**parameters, "index": index or None}, accept=(200, 404, 422))
+
+
+def _problem(answer: Response, kind: WatchKind) -> str:
+    """Return why there is no data until the next release, or "". A missing key is data: null."""
+    is_missing = answer.status == 404 and kind == "appconfig"
+    return (answer.text or "not found") if is_missing or answer.status == 422 else ""
 
 
 def _warn_of_permissions(call: Invocation) -> None:
@@ -223,7 +255,13 @@ def _run_on_change(
             index = 0  # the agent may have restarted with other indexes
             continue
         failures = 0
-        warned = ""
+        problem = _problem(answer, kind)
+        warning = (
+            f"Watch waits: {problem}" if problem else answer.headers.get("x-registry-warning", "")
+        )
+        if warning not in ("", warned):
+            warn(warning)
+        warned = warning
         if answer.incomplete and not was_incomplete:
             _warn_of_permissions(call)
         was_incomplete = bool(answer.incomplete)
@@ -235,6 +273,8 @@ def _run_on_change(
         # If the index went back, the whole state was replaced: start from the beginning.
         went_back = answer.index < index and kind != "event"
         index = 0 if went_back else max(1, answer.index)  # with index 0, a read does not block
+        if problem:
+            continue
         text = encode(data)
         changed = bool(data) or last is None if kind == "event" else text != last
         if changed:

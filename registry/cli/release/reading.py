@@ -313,7 +313,8 @@ def _status_row(
     time = screen.clock(datetime.fromisoformat(instance.time)) if instance.time else "never"
     served = status.rollout.release if instance.canary and status.rollout else status.release
     is_current = instance.release in (0, served)
-    style = screen.RED if instance.error else "" if is_current else screen.YELLOW
+    is_fine = is_current and not instance.warning
+    style = screen.RED if instance.error else "" if is_fine else screen.YELLOW
     return style, [
         instance.instance + " (canary)" * instance.canary,
         instance.node,
@@ -321,5 +322,5 @@ def _status_row(
         str(instance.release or "-"),
         ",".join(instance.profiles) or "-",
         f"{instance.state} {time}".strip(),
-        screen.excerpt(instance.error),
+        f"{screen.excerpt(instance.error)} {screen.plain(instance.warning)}".strip(),
     ]

@@ -14,10 +14,13 @@ from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
     from registry.agent.api.actor import Actor
+    from registry.agent.caller import Caller
     from registry.agent.facade import AgentFacade
     from registry.agent.telemetry.server_gauges import StateGauge
+    from registry.agent.watches.status import Results
     from registry.plugin_api import Configurations, Releases
     from registry.storage.store import Reader
+    from registry.values.definitions import WatchDefinition
 
 
 @state_hook
@@ -77,6 +80,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
         tasks=[_confirm_checks, _send_reports],
         configurations=_configurations,
         releases=_releases,
+        watch_configuration=_watch,
     )
 
 
@@ -96,6 +100,12 @@ def _releases(actor: Actor) -> Releases:
     from registry.features.appconfig.releases.for_plugins import AgentReleases
 
     return AgentReleases(actor)
+
+
+def _watch(caller: Caller, watch: WatchDefinition) -> Results:
+    from registry.features.appconfig.serving.watches import results
+
+    return results(caller, watch)
 
 
 async def _confirm_checks(agent: AgentFacade) -> None:

@@ -404,6 +404,8 @@ def _may_see_watch(
 ) -> bool:
     service = local.service(watch.service_id)
     name = service.definition.name if service else watch.subject
+    if watch.app:
+        name = f"config/{watch.app}/default/"
     return not name or permissions.allows(RESOURCES[watch.type], name, "read")
 
 

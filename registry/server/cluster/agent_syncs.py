@@ -113,6 +113,7 @@ class AgentSyncs:
         self._connected: dict[str, object] = {}
         self._tokens: dict[str, dict[TokenKind, str]] = {}
         self._refusals: dict[str, str] = {}
+        self._failed_watches: dict[str, list[str]] = {}
         self._term = -1
         self._term_began_s = 0.0
         #: By node, the id of the last epoch in which its agent has synced.
@@ -132,6 +133,7 @@ class AgentSyncs:
             self._connected.pop(member.name, None)
             self._tokens.pop(member.name, None)
             self._refusals.pop(member.name, None)
+            self._failed_watches.pop(member.name, None)
             self._synced_in.pop(member.name, None)
         self._members[member.name] = member
         self.changed.set()
@@ -149,6 +151,7 @@ class AgentSyncs:
         self._note_blocked(name, call.blocked)
         self._tokens[name] = {kind: it for kind, it in call.tokens.items() if len(it) <= TEXT_MAX}
         self._refusals[name] = call.refusal[:TEXT_MAX]
+        self._failed_watches[name] = [it[:TEXT_MAX] for it in call.failed_watches[:BLOCKED_MAX]]
         await self._former_indexes.note(call.former_index)
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced) and self._synced_in.get(name) != epoch.id:
@@ -197,6 +200,15 @@ class AgentSyncs:
         """Return one record for each faulty file, plugin or watch that an agent has reported."""
         files = (each for each in self._reported_records() if each.kind in HOST_FAULTS)
         return list({(it.node, it.kind, it.id): it for it in islice(files, LISTED_MAX)}.values())
+
+    def failed_watches(self) -> list[tuple[str, str]]:
+        """Return the node and the place of each watch whose last run has failed."""
+        self._note_term()
+        reported = (
+            (name, it) for name, it in self._failed_watches.items() if name in self._connected
+        )
+        found = ((name, place) for name, places in reported for place in dict.fromkeys(places))
+        return list(islice(found, LISTED_MAX))
 
     def _reported_records(self) -> Iterator[BlockedRecord]:
         oldest_s = time.monotonic() - 2 * REPORT_WAIT_S

@@ -28,6 +28,13 @@ class Since:
     level: int
 
 
+class Advisory:
+    """Marks a field of a call or a result that only informs people, and so needs no level.
+
+    Older agents ignore it or leave it empty. It must not be stored, or decide anything.
+    """
+
+
 class Need(msgspec.Struct, frozen=True, array_like=True, order=True):
     """A feature level, and the name of the type or field that needs it."""
 

@@ -40,7 +40,7 @@ from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import SCHEMA
 from registry.state.tables import PlainRows, Table
 from registry.storage.keys import STATE
-from registry.values.fields.levels import level_of_field
+from registry.values.fields.levels import Advisory, level_of_field
 from support.plugins.packages import REPOSITORY
 
 RECORD = REPOSITORY / "tests/upgrades/testdata/shapes.txt"
@@ -118,6 +118,8 @@ class Shapes:
     shapes: dict[str, Shape] = field(default_factory=dict)
     #: The level of each shape ("") and of its fields. A record does not need them.
     levels: dict[tuple[str, str], int] = field(default_factory=dict)
+    #: The fields that are marked as `Advisory`.
+    advisory: set[tuple[str, str]] = field(default_factory=set)
     _labels: dict[Any, str] = field(default_factory=dict)
 
     @classmethod
@@ -198,6 +200,8 @@ class Shapes:
         for each in msgspec.structs.fields(kind):
             self.shapes[label].fields[each.encode_name] = self._describe(each.type) + _default(each)
             self.levels[label, each.encode_name] = level_of_field(each)
+            if Advisory in getattr(each.type, "__metadata__", ()):
+                self.advisory.add((label, each.encode_name))
         return label
 
 
@@ -335,6 +339,8 @@ class _Comparison:
         if kind in _STORED and not is_omitted:
             remedy = "use the default UNSET" if form.startswith("map") else "use a new table"
             return f"is new, and changes the stored bytes even if it is not set: {remedy}"
+        if kind in ("query", "call") and (label, name) in self.new.advisory:
+            return None
         return self._level_error(level, "`Annotated[…, Since({})]`")
 
     def _level_error(self, level: int, declaration: str) -> str | None:

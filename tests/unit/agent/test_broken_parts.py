@@ -91,7 +91,7 @@ async def test_a_broken_plugin_fails_the_checks_before_a_restart(tmp_path: Path)
 async def test_a_failing_watch_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
-    monkeypatch.setattr(failures, "FAILING_S_MIN", 1.0)
+    monkeypatch.setattr(failures, "FAILING_S_MIN", 0.1)
     host = Host(tmp_path)
     repaired = tmp_path / "repaired"
     watch = {"type": "key", "key": "private", "args": ["test", "-e", str(repaired)]}
@@ -102,7 +102,9 @@ async def test_a_failing_watch_is_reported(
                 "agent/watches",
                 lambda found, runs=runs: (found[0]["Runs"], found[0]["Result"]) == (runs, "failed"),
             )
-            assert not await agent.ok("GET operator/findings")
+            found = await agent.until("operator/findings")
+            assert [each["Severity"] for each in found] == ["note"]
+            assert "watch.json:1 has failed" in found[0]["Text"]
             await agent.ok(RELOAD)
         await agent.until("operator/findings", lambda found: "watch.json:1 keeps" in str(found))
         if end == "success":

@@ -242,7 +242,7 @@ def following(server: Any) -> Iterator[tuple[Events, Mock]]:
     events = Events()
     reporter = Mock(reporting.Reporter)
     target = options.target_of(call, VariableRules(["A"], "", {}), print, starts_program=True)
-    source = Source(call.client, "web", target.parts)
+    source = Source(call.client, "web", target.parts, print)
     follower = sidecar.Sidecar(source, target, None, reporter, print)
     assert follower.start(0, survives_rejection=False).variables == {"A": "1"}
     thread = threading.Thread(target=follower.follow, args=(0.001, events.put), daemon=True)

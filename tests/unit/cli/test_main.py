@@ -242,7 +242,8 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
                         "node server", set()),
     "validate": ("config-format format plugin-dir quiet schema strict", set()),
     "version": ("format", set()),
-    "watch": ("filter key name passingonly prefix service shell state stream tag topic type",
+    "watch": ("app filter key name passingonly prefix profile service shell state stream tag "
+              "topic type",
               SERVER_FLAGS),
     "watches": ("format", CLIENT_FLAGS),
     "why": ("format tag", SERVER_FLAGS),

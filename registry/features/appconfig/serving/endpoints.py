@@ -14,7 +14,12 @@ from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
-from registry.features.appconfig.serving.reading import Form, Reading, read_configuration
+from registry.features.appconfig.serving.reading import (
+    WARNING_HEADER,
+    Form,
+    Reading,
+    read_configuration,
+)
 from registry.features.appconfig.serving.recording import (
     APPLICATIONS_MAX,
     DIGEST_CHARACTERS_MAX,
@@ -125,7 +130,7 @@ _FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
 _HEADERS: Final = (
     *INDEX_HEADERS,
-    *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER),
+    *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
 )
 _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values()), _FILE_MEDIA)
 
@@ -146,7 +151,7 @@ async def configuration(request: ApiRequest) -> ApiResponse:
 
     It is merged from the released files and the application's overrides. The status is 422 if the
     requested format cannot express the configuration, or if a needed file is broken and has no
-    earlier valid version.
+    earlier valid version. The header `X-Registry-Warning` names profiles that select nothing.
     """
     selection = Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
@@ -212,6 +217,7 @@ def _headers(reading: Reading) -> list[tuple[str, str]]:
         headers.append((RELEASE_HEADER, str(served.release)))
     if rendering.status == 200:
         headers += ("ETag", rendering.etag), (DIGEST_HEADER, rendering.digest)
+        headers += reading.warning_headers
         if served.is_canary:
             headers.append((CANARY_HEADER, "true"))
         if rendering.has_secrets:
@@ -313,14 +319,20 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
 
 
 def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
-    def show(report: Report, health: str, served: int) -> ReleaseReportObject:
+    def show(report: Report, health: str, served: int, warning: str) -> ReleaseReportObject:
         is_canary = served != status.release
         time = time_text(report.since_ms, digits_min=3) if report.state else ""
         return ReleaseReportObject.of(
-            report, profiles=list(report.profiles), time=time, health=health, canary=is_canary
+            report,
+            profiles=list(report.profiles),
+            time=time,
+            health=health,
+            canary=is_canary,
+            warning=warning,
         )
 
-    rows = list(map(show, throttle.through(status.reports), status.health, status.served))
+    warnings = (status.warnings.get(at, "") for at in range(len(status.reports)))
+    rows = list(map(show, throttle.through(status.reports), status.health, status.served, warnings))
     return ReleaseStatusObject(
         status.release, status.repository, status.is_behind, rows, status.rollout
     )

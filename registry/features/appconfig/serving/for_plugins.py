@@ -126,13 +126,7 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
             raise _ERRORS[made.status](made.body.decode())
         if made.has_secrets:
             self._require("secret", app)
-        found = Configuration(
-            body=made.body,
-            release=result.value.release,
-            repository=result.value.repository,
-            digest=made.digest,
-            has_secrets=made.has_secrets,
-        )
+        found = public_configuration(reading)
         return Result(found, result.index or 1, result.known_leader, result.last_contact_ms)
 
     def _require(self, resource: Resource, app: str) -> None:
@@ -140,15 +134,28 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
             raise _undeclared(f"{resource}:read on all of {folder.decode()}")
 
 
+def public_configuration(reading: Reading) -> Configuration:
+    served = reading.result.value
+    made = reading.rendering
+    return Configuration(
+        body=made.body,
+        release=served.release,
+        repository=served.repository,
+        digest=made.digest,
+        has_secrets=made.has_secrets,
+    )
+
+
 def _undeclared(right: str) -> PermissionDenied:
     text = f"Permission denied: the plugin does not declare {right} in registry_permissions"
     return PermissionDenied(text)
 
 
-def _request(actor: Actor, options: ReadOptions) -> ApiRequest:
-    async def no_body(limit: int | None) -> bytes:
-        return b""
+async def no_body(limit: int | None) -> bytes:
+    return b""
 
+
+def _request(actor: Actor, options: ReadOptions) -> ApiRequest:
     origin = actor.origin or WriteOrigin()
     return ApiRequest(
         *(actor.target(), "GET", "", "", NO_PARAMETERS),

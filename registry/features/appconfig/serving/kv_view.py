@@ -185,7 +185,7 @@ async def _computed(request: ApiRequest, selection: Selection, keys: _Keys) -> A
     lines = key_lines.select(_lines(reading, keys), keys.wanted, is_prefix=is_listing)
     if not lines:
         return empty_response(404, meta)
-    headers = index_headers(meta)
+    headers = index_headers(meta) + reading.warning_headers
     if reading.rendering.has_secrets:
         headers.append(("Cache-Control", "no-store"))
     if kv.RAW.of(request) and not is_listing:

@@ -25,6 +25,7 @@ from registry.features.appconfig.serving.instances import (
     is_on_other_host,
     with_ids,
 )
+from registry.features.appconfig.serving.unused_profiles import UnusedProfiles
 from registry.features.appconfig.store.current import (
     Current,
     current_of,
@@ -43,6 +44,7 @@ from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Bound
+from registry.values.fields.levels import Advisory
 
 #: The most profiles in one request.
 PROFILES_MAX: Final = 32
@@ -106,6 +108,8 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_canary: bool = False
     #: The release number has not changed since this index.
     release_index: int = 0
+    #: Names the requested profiles that select nothing.
+    warning: Annotated[str, Advisory] = ""
 
 
 class Choice(NamedTuple):
@@ -166,8 +170,11 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         number, canary, pins = choose_release(current, activity, floor, pin)
         is_canary = canary is not None
         revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
+        found = self._find(permissions, reader, revision)
+        unused = UnusedProfiles(permissions, self.app, revision)
         served = replace(
-            self._find(permissions, reader, revision),
+            found,
+            warning="" if found.problem else unused.warning(self.profiles),
             pinned={} if self.instance else {each.number: each.hashes for each in pins},
             release=number,
             repository=current.repository,

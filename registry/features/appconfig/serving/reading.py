@@ -37,6 +37,8 @@ from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import ReadOptions, ReadResult
 
+WARNING_HEADER: Final = "X-Registry-Warning"
+
 #: The memory limit for the renderings that an agent caches.
 CACHE_BYTES_MAX: Final = 32 << 20
 _ENTRY_BYTES: Final = 1024
@@ -73,6 +75,12 @@ class Reading(msgspec.Struct, frozen=True):
     @property
     def index(self) -> int:
         return self.result.index
+
+    @property
+    def warning_headers(self) -> list[tuple[str, str]]:
+        """The header that names the profiles that select nothing, if there are any."""
+        text = self.result.value.warning
+        return [(WARNING_HEADER, text.encode("ascii", "backslashreplace").decode())] if text else []
 
     def matches(self, etags: Collection[str]) -> bool:
         """Whether the rendering's ETag is in `etags`, given without `W/` (RFC 9110, 13.1.2)."""

@@ -9,12 +9,13 @@ from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.base import Refused
 from registry.state.kv import KeyCommand, KeyWrite, get_entry, list_entries
 from registry.storage.store import Reader
+from registry.values.definitions import CONFIGURATION_KEYS
 from registry.values.text.quote import quote
 
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.host import ReplicatedState
 
-PREFIX: Final = "_appconfig/"
+PREFIX: Final = CONFIGURATION_KEYS
 
 
 def guard(state: ReplicatedState) -> WriteStep:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import cache
+from typing import Annotated
+
 import msgspec
 from msgspec.structs import replace
 
@@ -18,13 +21,16 @@ from registry.features.appconfig.rollouts.storage import (
     trials_of,
     unfinished_rollout,
 )
-from registry.features.appconfig.serving.query import choose_release
+from registry.features.appconfig.serving.query import Choice, choose_release
+from registry.features.appconfig.serving.unused_profiles import UnusedProfiles
 from registry.features.appconfig.store.current import (
     Current,
     current_of,
     member_services,
+    revision_of,
     served_topics,
 )
+from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.reports import REPORTS, Report, reports_topic
 from registry.features.appconfig.store.repositories import head_topic
 from registry.features.appconfig.store.rights import folder_of, prefix_of
@@ -35,6 +41,7 @@ from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
+from registry.values.fields.levels import Advisory
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -45,6 +52,8 @@ class Status(msgspec.Struct, frozen=True):
     served: list[int]  # the release that the instance of each report gets
     repository: str
     is_behind: bool
+    #: By position in `reports`: the text that names the instance's profiles that select nothing.
+    warnings: Annotated[dict[int, str], Advisory] = {}
 
 
 class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=True):
@@ -81,10 +90,19 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
         health = [known.get(place, GONE) for place in sorted(found)]
         rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)
-        numbers = _releases_at(reader, served, sorted(found))
+        choices = _releases_at(reader, served, sorted(found))
+        numbers = [each.number for each in choices]
+        warnings = _warnings(permissions, reader, served, reports, choices)
         is_behind = stays_behind(reader, served)
         return 0, Status(
-            served.number, reports, health, progress, numbers, served.repository, is_behind
+            served.number,
+            reports,
+            health,
+            progress,
+            numbers,
+            served.repository,
+            is_behind,
+            warnings,
         )
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -94,10 +112,32 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
         return (reports_topic(self.app), rollout_topic(self.app), *health, *served)
 
 
-def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[int]:
+def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[Choice]:
     """Return the release that is served to each of these instances."""
     activity = activity_of(reader, current.app)
     floor = last_indexes(reader).restore_index
     trials = trials_of(reader, current.app)
     pins = {each.instance.place: each.number for each in trials if each.instance.follows}
-    return [choose_release(current, activity, floor, pins.get(at, 0)).number for at in places]
+    return [choose_release(current, activity, floor, pins.get(at, 0)) for at in places]
+
+
+def _warnings(
+    permissions: Permissions,
+    reader: Reader,
+    current: Current,
+    reports: list[Report],
+    choices: list[Choice],
+) -> dict[int, str]:
+    """Compare the profiles of each instance with the release that is served to it."""
+
+    @cache
+    def unused_in(canary: str | None) -> UnusedProfiles:
+        revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
+        return UnusedProfiles(permissions, current.app, revision)
+
+    return {
+        at: text
+        for at, (report, choice) in enumerate(zip(reports, choices, strict=True))
+        if choice.number and report.profiles
+        if (text := unused_in(choice.canary_revision).warning(report.profiles))
+    }

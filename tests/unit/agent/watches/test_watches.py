@@ -596,7 +596,7 @@ async def test_the_latest_state_replaces_a_state_that_is_retried(
     assert recorder.most_at_once == 1
 
 
-@pytest.mark.parametrize(("runs", "is_reported"), [(2, False), (3, True)])
+@pytest.mark.parametrize(("runs", "is_reported"), [(1, False), (2, False), (3, True)])
 async def test_three_failures_are_reported_after_five_minutes(
     watches: Watches, recorder: Recorder, clock: ManualClock, runs: int, is_reported: bool
 ) -> None:
@@ -607,12 +607,12 @@ async def test_three_failures_are_reported_after_five_minutes(
             watches.rerun_failed()
             await clock.settle()
         await clock.advance(299)
-        assert not watches.failing
+        assert not watches.failing + watches.failed
         await clock.advance(2)
-        assert bool(watches.failing) == is_reported
+        assert (bool(watches.failing), bool(watches.failed)) == (is_reported, not is_reported)
         watches.replace([])
         await clock.settle()
-        assert not watches.failing
+        assert not watches.failing + watches.failed
 
 
 async def test_retries_outlast_an_outage_and_a_new_default_token(

@@ -1,0 +1,67 @@
+"""Describes the profiles of a reader that select nothing. They are lawful, but often mistyped."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from itertools import islice
+from typing import Final
+
+from registry.acl.permissions import Permissions
+from registry.errors import closest_name, did_you_mean
+from registry.features.appconfig.files.content import DEFAULT
+from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.rights import prefix_of
+
+#: Servers compare names on the event loop. These bound the profiles in one warning, the searches
+#: for a similar name, the names that a search compares, and the length of a name.
+_NAMED_MAX: Final = 3
+_SEARCHES_MAX: Final = 3
+_CANDIDATES_MAX: Final = 100
+_CHARACTERS_MAX: Final = 64
+
+
+class UnusedProfiles:
+    """Makes the warnings for one token about one revision of an application."""
+
+    def __init__(self, permissions: Permissions, app: str, revision: Revision) -> None:
+        self._permissions = permissions
+        self._app = app
+        self._revision = revision
+        self._suggestions: dict[str, str] = {}
+
+    def warning(self, profiles: Sequence[str]) -> str:
+        """Return a sentence for each profile that selects nothing and that the token may read."""
+        unused = (each for each in profiles if each not in self._used and self._may_see(each))
+        return " ".join(map(self._sentence, islice(unused, _NAMED_MAX)))
+
+    @cached_property
+    def _used(self) -> set[str]:
+        names = (each.name for each in self._revision.content.files if each.name)
+        variants = (profile for name in names for profile in _profiles_in(name))
+        return {DEFAULT, *self._revision.profiles, *variants}
+
+    def _may_see(self, profile: str) -> bool:
+        # Unlike `may_read`, this does not count as a use or a denial of the permission.
+        prefix = prefix_of(self._app, profile)
+        permissions = self._permissions
+        is_allowed = permissions.would_allow("key", prefix, "read")
+        return is_allowed and not permissions.hides_some("key", prefix)
+
+    def _sentence(self, profile: str) -> str:
+        name = profile[:_CHARACTERS_MAX]
+        if name not in self._suggestions and len(self._suggestions) < _SEARCHES_MAX:
+            known = islice(filter(self._may_see, self._revision.profiles), _CANDIDATES_MAX)
+            self._suggestions[name] = closest_name(name, known)
+        ending = did_you_mean(self._suggestions.get(name, "")) or "."
+        return f'The profile "{name}" selects no file and no value{ending}'
+
+
+def _profiles_in(name: str) -> Iterator[str]:
+    """Yield the profiles with which `Content.find_file` may prefer a file of this name."""
+    if "/" in name:
+        yield name.partition("/")[0]
+    stem = posixpath.splitext(posixpath.basename(name))[0]
+    while stem := stem.partition("-")[2]:
+        yield stem

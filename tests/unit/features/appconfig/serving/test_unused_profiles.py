@@ -1,0 +1,72 @@
+"""A profile that selects nothing is served, and reported."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from support.access.guarded import ROOT, Guarded
+
+FILES = {
+    "web/default.yaml": "pool: 5",
+    "web/prod.yaml": "pool: 50",
+    "web/logback-eu-west.xml": "<configuration/>\n",
+}
+UNUSED = 'The profile "prd" selects no file and no value'
+SUGGESTION = f"{UNUSED}; did you mean prod?"
+
+
+async def release_files(agent: Guarded) -> None:
+    await agent.ok("PUT release/apply", body={"Files": FILES})
+
+
+pytestmark = pytest.mark.agent(prepare=release_files)
+
+
+async def warning(agent: Guarded, path: str, token: str = ROOT) -> str:
+    answer = await agent.send(f"GET {path}", token)
+    assert answer.status_code == 200
+    return answer.headers.get("X-Registry-Warning", "")
+
+
+async def test_a_header_names_it_until_it_selects_something(agent: Guarded) -> None:
+    for profiles in ("", "default", "prod", "prod,eu-west"):
+        assert not await warning(agent, f"appconfig/web?profile={profiles}")
+    assert await warning(agent, "appconfig/web?profile=prod,prd") == SUGGESTION
+    assert await warning(agent, "kv/_appconfig/web/prd/-/config.json") == SUGGESTION
+    assert "\\u20ac" in await warning(agent, "appconfig/web?profile=€")
+    many = ",".join(f"{at}{'€' * 8}" for at in range(32))
+    assert len(await warning(agent, f"appconfig/web?profile={many}")) < 500
+    assert await agent.run_command(ROOT, "release set", "-profile=prd", "web", "pool=1") == 0
+    assert not await warning(agent, "appconfig/web?profile=prd")
+
+
+async def test_only_readable_profiles_are_named(
+    agent: Guarded, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await agent.register("n1", "web")
+    await agent.ok("PUT appconfig/web/running", body={"Instance": "web", "Profiles": ["prd"]})
+    default = "config/web/default/:read"
+    some = await agent.token(
+        key=f"{default} config/web/profile/prd/:read", service=":read", node=":read"
+    )
+    none = await agent.token(key=default, service=":read", node=":read")
+    for token, wanted in ((ROOT, SUGGESTION), (some, f"{UNUSED}.")):
+        assert await warning(agent, "appconfig/web?profile=prd", token) == wanted
+    for token, wanted in ((ROOT, SUGGESTION), (some, f"{UNUSED}."), (none, None)):
+        (instance,) = (await agent.ok("GET release/status/web", token))["Instances"]
+        assert instance.get("Warning") == wanted
+    assert await agent.run_command(ROOT, "release status", "web") == 0
+    (row,) = (line for line in capsys.readouterr().out.splitlines() if " n1 " in line)
+    assert row.endswith(SUGGESTION)
+
+
+@pytest.mark.parametrize(("profile", "count"), [("prd", 1), ("prod", 0)])
+async def test_render_logs_it_once(
+    agent: Guarded, tmp_path: Path, capsys: pytest.CaptureFixture[str], profile: str, count: int
+) -> None:
+    outputs = (f"-file=logback-eu-west.xml={tmp_path / 'a.xml'}", f"-out={tmp_path / 'a.json'}")
+    words = ("-cache=off", f"-profile={profile}", *outputs, "web")
+    assert await agent.run_command(ROOT, "appconfig render", *words) == 0
+    assert capsys.readouterr().err.count(SUGGESTION) == count
