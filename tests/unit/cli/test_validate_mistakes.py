@@ -220,7 +220,8 @@ def documented_definitions() -> Iterator[tuple[Path, Any]]:
 
 def test_the_schema_accepts_the_manual_and_the_examples(cli: RunCommand, tmp_path: Path) -> None:
     (tmp_path / "recipes.py").write_text(PLUGIN)
-    (tmp_path / "dns_check.py").write_text((ROOT / "examples/plugins/dns_check.py").read_text())
+    for name in ("dns_check.py", "tag_if.py"):
+        (tmp_path / name).write_text((ROOT / "examples/plugins" / name).read_text())
     schema = json.loads(cli("validate", "-schema", f"-plugin-dir={tmp_path}").out)
     validator = jsonschema_rs.validator_for(schema)
     found = list(documented_definitions())
