@@ -292,6 +292,7 @@ def test_cached_answers_outlast_all_servers(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("query", ["raw", "raw&index=1"])
+@pytest.mark.alone  # a blocking read has only a quarter of a second
 def test_a_client_that_half_closes_gets_its_answer(cluster: AgentCluster, query: str) -> None:
     agent = cluster.clients[0]
     agent.client.kv_put("half-closed", b"yes")

@@ -103,6 +103,8 @@ class Admission:
         self._ticket: Ticket | None = None  # the request's place in a queue; kept until `leave`
         self._verdict: asyncio.Future[bool] | None = None  # whether the queued request may run
         self._half_closes_until_s = 0.0
+        #: Whether the last request was a blocking read.
+        self.is_blocking = False
 
     def pace(self, step: Step, packet: bytes = b"") -> None:
         """Call `step` now, or later if many connections are busy. `packet` is its input, if any."""
@@ -151,6 +153,7 @@ class Admission:
         self._entered = lane, flow
         self._ticket = lane.enter(flow, self._decide, self._refuse)
         self.allow_half_close()
+        self.is_blocking = urgency is Urgency.BLOCKING
         if self._bursts.has_ended:
             self.start_now()
         elif self._ticket is None:

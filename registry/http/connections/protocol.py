@@ -50,6 +50,8 @@ LINGER_S = 1.0
 
 #: After a client's half-close, the response is still sent if it is ready within this time.
 HALF_CLOSED_S_MAX = 2.0
+#: The same for a blocking read. Its client has usually left, and its connection counts meanwhile.
+HALF_CLOSED_BLOCKING_S_MAX = 0.25
 
 
 class LimitedProtocol(HttpToolsProtocol):
@@ -141,6 +143,8 @@ class LimitedProtocol(HttpToolsProtocol):
             awaits_response = not (self._is_parsing or first.response_started)
             self.deadline_s = self.loop.time() + HALF_CLOSED_S_MAX
             if awaits_response and self.admission.is_half_close():
+                if self.admission.is_blocking:
+                    self.loop.call_later(HALF_CLOSED_BLOCKING_S_MAX, self.transport.close)
                 return
             if self.admission.give_up():
                 first.keep_alive = False  # close after the refusal

@@ -382,13 +382,14 @@ def _blocking(asleep: dict[str, int]) -> Routes:
 
 @pytest.mark.parametrize("pipelined", [b"", GET, b"GET /v1/awake HTTP/1.1\r\nHost: x\r\n\r\n"])
 async def test_a_blocking_query_ends_when_its_client_disconnects(
-    serve: Any, pipelined: bytes
+    serve: Any, pipelined: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("registry.http.connections.protocol.HALF_CLOSED_S_MAX", 600)
     asleep = {"now": 0}
     request_pipeline = RequestPipeline(make_facade(), Router([_blocking(asleep)]))
     server: HttpServer = await serve(server={"request_pipeline": request_pipeline})
     async with connect(server.port) as wire:
-        await wire.send(GET + pipelined)
+        await wire.send(GET.replace(b" HTTP", b"&index=1 HTTP") + pipelined)
         await until(lambda: asleep["now"] == 1, seconds=5)
     await until(lambda: asleep["now"] == 0, seconds=5)
     await until(lambda: not server.state.tasks, seconds=5)

@@ -360,7 +360,10 @@ async def test_a_body_has_a_limit(serve: Serve, plugins: Plugins, is_chunked: bo
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
-async def test_a_disconnect_cancels_the_route(serve: Serve, has_begun: bool) -> None:
+async def test_a_disconnect_cancels_the_route(
+    serve: Serve, has_begun: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.http.connections.admission.HALF_CLOSE_S", 0)
     waits = threading.Event()
     ended = threading.Event()
 
