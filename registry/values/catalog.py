@@ -27,11 +27,21 @@ SERVERS_SERVICE_ID = "consul"
 #: The ids of the checks that stand for maintenance.
 NODE_MAINTENANCE_ID = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
+#: The check that keeps an instance out of discovery while `appconfig exec` restarts it: its id is
+#: this prefix and the instance's id. It is no maintenance, because the instance has not left.
+RESTART_PREFIX = "_restart:"
+RESTART_NAME = "Restart check"
+RESTART_REASON = "restarting with a new configuration"
 
 
 def is_maintenance_id(check_id: str) -> bool:
     """Whether a check stands for maintenance mode or a drain."""
     return check_id == NODE_MAINTENANCE_ID or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)
+
+
+def is_restart_id(check_id: str) -> bool:
+    """Whether a check stands for a restart. If the restart fails, another check is critical."""
+    return check_id.startswith(RESTART_PREFIX)
 
 
 class Locality(msgspec.Struct, frozen=True, gc=False):

@@ -362,7 +362,7 @@ while True:
 
 
 def under_exec(count: int, start_s: int) -> list[list[str]]:
-    flags = "shop -profile=prod,eu -env=DB_POOL -settle=0 -register -health-interval=1s"
+    flags = "shop -profile=prod,eu -env=DB_POOL -settle=0 -register -health-interval=1s -drain=0"
     sidecar = [sys.executable, "-m", "registry", "appconfig", "exec", *flags.split()]
     program = [sys.executable, "-S", "-c", SLOW_STARTER]
     ports = free_ports(count)

@@ -169,3 +169,104 @@ def test_a_failed_reload_restores_the_files_and_is_repeated(agent: Client) -> No
         Path("broken").unlink()
         wait_for_report(agent, Release=2, State="applied")
         assert Path("out").read_text() == "a: 2\n"
+
+
+#: Listens once the file that `$GATE` names exists. Notes whether it was listed when it was stopped.
+GATED = """
+import os, pathlib, signal, socket, sys, time, urllib.request as http
+def stop(*_):
+    url = f"http://{os.environ['AGENT']}/v1/health/service/web?passing"
+    pathlib.Path("listed").write_bytes(http.build_opener(http.ProxyHandler({})).open(url).read())
+    sys.exit()
+signal.signal(signal.SIGUSR1, stop)
+pathlib.Path("started").write_text(os.environ["GATE"])
+while not os.path.exists(os.environ["GATE"]):
+    time.sleep(0.02)
+listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+while True:
+    listener.accept()[0].close()
+"""
+
+
+def gated(agent: Client, port: int) -> list[str]:
+    program = "env", f"AGENT={agent.settings.address}", sys.executable, "-S", "-c", GATED, str(port)
+    return [*sidecar("exec", port), "-env=GATE", "-stop-signal=USR1", "--", *program]
+
+
+def wait_for_checks(agent: Client, *statuses: str) -> None:
+    """Wait for the statuses of the restart check, if there is one, and of the usual check."""
+
+    def found() -> tuple[str, ...]:
+        return tuple(each["Status"] for each in agent.get("/v1/health/checks/web").json())
+
+    wait_until(lambda: found() == statuses, lambda: f"{statuses}, not {found()}", seconds=90)
+
+
+def restart(agent: Client, gate: str, grace: str) -> None:
+    files = {"web/default.yaml": f"gate: {gate}"}
+    terms = {"Bake": "1h", "Grace": grace}
+    agent.put("/v1/release/apply", json_body={"Files": files, "Rollout": terms})
+    wait_until(lambda: Path("started").read_text() == gate, "the restart", seconds=90)
+
+
+def test_a_restart_leaves_discovery_and_is_no_failure_within_the_grace_time(
+    agent: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    def status() -> str:
+        services = agent.get("/v1/internal/ui/health/services").json()
+        (service,) = (each for each in services if each["Name"] == "web")
+        return service["Status"]
+
+    def failures() -> list[str]:
+        checks = agent.get("/v1/agent/checks").json()
+        return [each["Output"] for each in checks.values() if "refused" in each["Output"]]
+
+    def rollout() -> dict[str, str]:
+        return agent.get("/v1/release/rollout/web").json()
+
+    release(agent, {"default.yaml": "gate: ."})
+    with running(*gated(agent, free_ports(1)[0])) as process:
+        wait_for_report(agent, Release=1, Health="passing")
+        (check_id,) = agent.get("/v1/agent/checks").json()
+        session = agent.put("/v1/session/create", json_body={"Checks": [check_id]}).json()["ID"]
+        last = agent.get("/v1/timeline").json()["Entries"][-1]["ID"]
+
+        caplog.clear()
+        restart(agent, "slow", grace="1h")
+        assert Path("listed").read_text().strip() == "[]"
+        tolerated = f"threshold: check={check_id} status=critical"
+        wait_until(lambda: tolerated in caplog.text, "a failure of the usual check", seconds=90)
+        wait_for_checks(agent, "critical", "passing")
+        assert status() == "maintenance"
+        Path("slow").touch()
+        wait_for_checks(agent, "passing")
+        assert rollout()["State"] == "running"
+        assert agent.get(f"/v1/session/info/{session}").json()
+        entries = agent.get("/v1/timeline", {"after": last, "service": "web"}).json()["Entries"]
+        expected = [("maintenance", "enabled"), ("maintenance", "disabled")]
+        assert [(each["Kind"], each["Action"]) for each in entries] == expected
+
+        # A restart that does not end turns critical, also if the sidecar has died.
+        restart(agent, "never", grace="8s")
+        wait_until(failures, "a probe of the new program", seconds=90)
+        process.kill()
+        wait_for_checks(agent, "critical", "critical")
+        assert status() == "critical"
+        assert not agent.get(f"/v1/session/info/{session}").json()
+        wait_until(lambda: rollout()["State"] == "failed", "the verdict", seconds=90)
+        assert "since its restart" in str(rollout()["Instances"])
+
+
+def test_a_new_sidecar_ends_the_restart_of_one_that_was_killed(agent: Client) -> None:
+    command = gated(agent, free_ports(1)[0])
+    release(agent, {"default.yaml": "gate: ."})
+    with running(*command) as process:
+        wait_for_report(agent, Release=1, Health="passing")
+        restart(agent, "later", grace="1h")
+        process.kill()
+    Path("started").write_text("")
+    with running(*command):
+        wait_until(Path("started").read_text, "the new program", seconds=90)
+        assert [each[:8] for each in agent.get("/v1/agent/checks").json()] == ["service:"]
+        Path("listed").unlink()
+    assert Path("listed").read_text().strip() == "[]"  # SIGTERM stops it in the same way

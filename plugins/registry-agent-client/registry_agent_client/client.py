@@ -73,7 +73,6 @@ class Registry:
         self._expected: set[str] = set()  # ids of instances that are not registered yet
         self._followers: dict[tuple[Wanted, type[Any], bool], Follower[Any]] = {}
         self._checked: set[Registration] = set()  # registrations with a `check` function
-        self._follows = True  # False for a client that closes right after one read
         self._from_file: dict[type[Any], Config[Any]] = {}
         self.kv = Keys(self._connection)
         if path := self._connection.values_file:
@@ -208,7 +207,7 @@ class Registry:
 
     async def _follow(self, wanted: Wanted, into: type[T], on_disk: bool) -> Follower[T]:
         file = last_good_of(self._cache_dir, wanted, into) if on_disk else None
-        source = Source(self._connection, wanted, into, file, follows=self._follows)
+        source = Source(self._connection, wanted, into, file)
         reports = wanted.instance not in self._expected
         follower = await start_following(source, self._tasks, self._check_services, reports=reports)
         # The service may have been registered during the first read.

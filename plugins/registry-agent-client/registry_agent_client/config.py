@@ -112,8 +112,6 @@ class Source(Generic[T]):
         wanted: Wanted,
         into: type[T],
         last_good: LastGood | None,
-        *,
-        follows: bool,
     ) -> None:
         validate_type(into)
         self.connection = connection
@@ -122,7 +120,6 @@ class Source(Generic[T]):
         self.path = path_of("/v1/appconfig", wanted.app)
         self._into = into
         self._last_good = last_good
-        self._follows = follows
         self._warnings: set[str] = set()
 
     def parameters(self, instance: str) -> Parameters:
@@ -182,7 +179,6 @@ class Source(Generic[T]):
             body |= {"Profiles": profiles, "Digest": status.digest}
             body |= {"Setting": status.setting} if status.setting else {}
             body |= {"Rejected": status.rejected} if status.rejected else {}
-            body |= {} if self._follows else {"Follows": False}
             await self.connection.send("PUT", f"{self.path}/running", body=body)
 
 

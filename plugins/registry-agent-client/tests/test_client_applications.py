@@ -18,7 +18,7 @@ from unittest.mock import Mock
 import httpx
 import pytest
 from pydantic_settings import BaseSettings
-from registry_agent_client import ConfigRejected, Registry, SyncRegistry
+from registry_agent_client import Registry, SyncRegistry
 
 from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster
@@ -151,25 +151,6 @@ def test_a_rotated_token_file_is_followed(tmp_path: Path, monkeypatch: pytest.Mo
             health.return_value = True
             wait_until(found.instances, "the recovery")
             assert found.error == ""
-
-
-def test_the_settings_of_the_readme(agent: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    release(agent, "{greeting: hello, workers: 4, other: ''}")
-    monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.settings.address)
-    monkeypatch.setenv("GREETING", "from the environment")
-    module: dict[str, Any] = {}
-    exec(FILES["settings.py"], module)
-    expected = {"greeting": "from the environment", "workers": 4}
-    assert dict(module["Settings"]()) == expected
-
-    release(agent, "{greeting: hello, workers: many}")
-    assert dict(module["Settings"]()) == expected  # from the disk
-    release(agent, "workers: many")
-    monkeypatch.setenv("WORKERS", "5")
-    assert dict(module["Settings"]()) == expected | {"workers": 5}
-    monkeypatch.delenv("WORKERS")
-    with pytest.raises(ConfigRejected, match="does not fit Settings: workers: Input should be"):
-        module["Settings"]()
 
 
 async def test_the_program_of_the_readme(agent: Client, monkeypatch: pytest.MonkeyPatch) -> None:

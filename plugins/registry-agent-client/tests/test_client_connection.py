@@ -33,12 +33,7 @@ def test_the_package_imports_nothing_of_the_server() -> None:
                 imported.add((path.stem, node.module))
     known = {*sys.stdlib_module_names, "httpx", "msgspec"}
     others = {(file, name) for file, name in imported if name.partition(".")[0] not in known}
-    assert others == {
-        ("pydantic", "pydantic"),
-        ("pydantic", "pydantic_settings"),
-        ("pydantic", "pydantic_settings.sources"),
-        ("testing", "pytest"),
-    }
+    assert others == {("testing", "pytest")}
 
 
 @pytest.mark.parametrize(

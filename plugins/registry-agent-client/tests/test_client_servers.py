@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -31,6 +33,7 @@ PAGE = (DOCS / "python.md").read_text()
 FILES = dict(re.findall(r"(?ms)^```\w+\n# (\S+)\n(.*?)^```", PAGE))
 (EARLY_PATCH,) = re.findall(r"(?ms)^(from gevent .*?)^```", PAGE)
 (UVICORN,) = re.findall(r"`(uvicorn .*?)`", PAGE)
+UNDER_EXEC = re.findall(r"(?ms)^```sh\n(registry appconfig exec .*?)\n```", PAGE)
 (WITHOUT_AGENT,) = re.findall(r"(?ms)^```sh\n(echo .*?)^```", PAGE)
 
 #: The agent's advertised address. The servers listen on it in place of all interfaces.
@@ -88,7 +91,10 @@ def _project(
     monkeypatch.setenv("CELERY_CONFIG_MODULE", "celeryconfig")
     monkeypatch.chdir(tmp_path)
     run("django-admin startproject mysite .")
-    for folder in ("config/web", "seen", "queue"):
+    Path("shop").mkdir()
+    for each in Path("mysite").glob("*.py"):
+        Path("shop", each.name).write_text(each.read_text().replace("mysite", "shop"))
+    for folder in ("config/shop", "config/web", "seen", "queue"):
         Path(folder).mkdir(parents=True)
     for name, text in (FILES | {"celeryconfig.py": CELERY_CONFIG}).items():
         text = text.replace(":8000", f"{HOST}:8000").replace("8000", str(port))
@@ -241,8 +247,87 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
         assert agent.get("/v1/agent/services").json() == {}
 
 
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("server", ["uvicorn", "gunicorn"] if IS_CAMPAIGN else ["uvicorn"])
+def test_programs_that_read_their_settings_at_import(agent: Client, server: str) -> None:
+    def listed() -> list[str]:
+        rows = agent.get("/v1/health/service/shop", {"passing": True}).json()
+        return [f"http://{HOST}:{row['Service']['Port']}" for row in rows]
+
+    def call() -> None:
+        with httpx.Client(headers={"Host": "localhost"}, timeout=60, trust_env=False) as http:
+            while not ended.wait(0.05):
+                calls.append(urls := listed())
+                assert urls, "no instance is listed"
+                for url in urls:
+                    answers[url] = http.get(url).raise_for_status().json()["currency"]
+
+    def wait_for(condition: Callable[[], object], what: str) -> None:
+        wait_until(lambda: (caller.done() and caller.result()) or condition(), what, seconds=120)
+
+    def wait_for_both(currency: str) -> None:
+        wait_for(lambda: list(answers.values()) == [currency] * 2 and len(listed()) == 2, currency)
+
+    def apply(text: str, grace: str = "90s") -> dict[str, str]:
+        def has_ended() -> bool:
+            rollout.update(agent.get("/v1/release/rollout/shop").json())
+            return rollout["State"] != "running"
+
+        rollout: dict[str, str] = {}
+        terms = {"Bake": "1s", "Grace": grace} | ({} if IS_CAMPAIGN else {"Steps": ["all"]})
+        body = {"Repository": "shop", "Files": {"shop/default.yaml": text}}
+        agent.put("/v1/release/apply", json_body=body | {"Rollout": terms})
+        wait_until(has_ended, "the end of the rollout", seconds=200)
+        return rollout
+
+    def start(port: int) -> None:
+        (command,) = (each for each in UNDER_EXEC if server in each)
+        command = command.replace("\\\n", "").replace("8000", str(port)).replace("0.0.0.0", HOST)
+        if not IS_CAMPAIGN:
+            command = command.replace("-register", "-register -settle=0 -health-interval=1s")
+        # The servers listen only on HOST here, which Django must therefore allow.
+        process = subprocess.Popen(
+            shlex.split(command.replace("localhost", HOST)), stdin=subprocess.DEVNULL
+        )
+        stack.enter_context(process)
+        stack.callback(process.terminate)
+
+    with Path("shop/settings.py").open("a") as file:
+        file.write(f"ALLOWED_HOSTS.append({HOST!r})")
+    Path("gunicorn.conf.py").unlink()  # it registers with the client
+    first = FILES["config/shop/default.yaml"]
+    good = [f"C{number}" for number in range(10 if IS_CAMPAIGN else 1)]
+    answers: dict[str, str] = {}
+    calls: list[list[str]] = []
+    ended = threading.Event()
+    apply(first)
+    with ExitStack() as stack:
+        for port in free_ports(2):
+            start(port)
+        wait_until(lambda: len(listed()) == 2, "both instances", seconds=90)
+        caller = stack.enter_context(ThreadPoolExecutor()).submit(call)
+        stack.callback(ended.set)
+        for currency in good:
+            assert apply(first.replace("EUR", currency))["State"] == "promoted"
+            wait_for_both(currency)
+        if IS_CAMPAIGN:
+            agent.put("/v1/release/apply", json_body={"Rollback": {"Application": "shop"}})
+            wait_for_both(good[-2])
+            apply(first.replace("EUR", good[-2]))  # the revert ends the pause
+            wrong = apply(first.replace("shop.db", "missing/shop.db"), grace="15s")
+            assert wrong["State"] == "failed"
+            assert wrong["Reason"].startswith("in step 1, 1 instance failed a check")
+            wait_for_both(good[-2])
+            assert "EUR" not in answers.values()
+    caller.result()
+    assert {len(each) for each in calls} == {1, 2}
+    print(f"{sum(map(len, calls))} requests, and none failed")
+
+
 SLOW_AND_FRAGILE = """
 import time
+from registry_setup import config
+GREETING_AT_START = config.value.greeting
 Path("loading").touch()
 while not Path("may-load").exists():
     time.sleep(0.02)
@@ -306,7 +391,7 @@ def test_django_builds_and_tests_without_an_agent(
     Path("tests.py").write_text(DJANGO_TEST)
     Path("build.sh").write_text(WITHOUT_AGENT)
     output = run("sh -e build.sh")
-    assert "static files copied" in output
+    assert output.count("System check identified no issues") == 2
     assert "Ran 1 test" in output
     assert output.count("using no agent") == 2
     assert "cannot connect" not in output

@@ -23,7 +23,11 @@ def is_healthy(instance: InstanceHealth) -> bool:
 
 
 def _is_failure(check: Check) -> bool:
-    return check.status == CRITICAL and not check.is_maintenance
+    return check.status == CRITICAL and not (check.is_maintenance or _is_restart(check))
+
+
+def _is_restart(check: Check) -> bool:
+    return check.check_id.startswith("_restart:")
 
 
 async def find_outages(api: Api, starting: Collection[tuple[str, str]]) -> list[Outage]:
@@ -50,7 +54,8 @@ def _outage(
         for instance in instances
         if not any(check.is_maintenance for check in instance.checks)
     ]
-    if not in_service or any(map(is_healthy, in_service)):
+    # An instance that `appconfig exec` restarts has no failure until its grace time is over.
+    if not in_service or not all(any(map(_is_failure, each.checks)) for each in in_service):
         return None
     # Take each instance's first failing check. Node checks are listed before service checks.
     causes = [next(filter(_is_failure, instance.checks)) for instance in in_service]

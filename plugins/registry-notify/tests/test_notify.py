@@ -464,3 +464,17 @@ async def test_an_announced_restart_is_silent(chat: Chat, tmp_path: Path) -> Non
             assert await agent.ok("GET health/service/web?passing")
         finally:
             client.kill()
+
+
+async def test_a_restart_raises_an_alarm_only_if_another_check_fails(
+    agent: Guarded, chat: Chat
+) -> None:
+    for service, status in (("restarting", "passing"), ("broken", "critical")):
+        await put(agent, service, "n1", "passing")
+        check = {"CheckID": f"_restart:{service}", "ServiceID": service, "Status": "critical"}
+        await agent.register("n1", service, Check=check)
+        await put(agent, service, "n1", status)
+    await chat.texts(1)
+    (text,) = await chat.texts_until_now(agent)
+    assert "broken" in text
+    assert "restarting" not in text

@@ -8,14 +8,13 @@ import shutil
 import signal
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
 
 from registry.cli.appconfig import options
 from registry.cli.appconfig.last_good import LastGood
 from registry.cli.appconfig.reporting import Instance, Reporter
+from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.sidecar import Sidecar
 from registry.cli.appconfig.source import Missing, Source, Unusable
 from registry.cli.appconfig.supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed, Events, Supervisor
@@ -29,8 +28,6 @@ _FAILED = "Error reading the configuration"
 
 #: The default wait for the agent or a first release, if `render` writes files without -follow.
 _ONCE_WAIT_S = 60
-#: How long to wait for the agent to deregister the instance at shutdown.
-_LEAVE_S = 5
 
 
 @command("appconfig render [options] APP", *options.SHARED, *options.RENDER, flags_anywhere=True)
@@ -119,7 +116,7 @@ def _supervise(
         say=_say,
         on_running=sidecar.reporter.runs,
         on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
-        drain=partial(_drain, instance, call["drain"] / 1e9) if instance.service else None,
+        discovery=Restarts(instance, call["drain"] / 1e9, _say) if instance.service else None,
     )
     if not call["once"]:
         following = call["settle"] / 1e9, events.put
@@ -180,14 +177,6 @@ def _deregister(instance: Instance) -> None:
         instance.deregister()
     except RegistryError as error:
         _say(f"cannot deregister the instance: {error}")
-
-
-def _drain(instance: Instance, drain_s: float) -> None:
-    """Take the instance out of service discovery, and give its clients time to notice."""
-    leaving = threading.Thread(target=_deregister, args=[instance], daemon=True)
-    leaving.start()
-    leaving.join(_LEAVE_S)
-    time.sleep(max(0, drain_s))
 
 
 def _exit_on_sigterm(status: int) -> AbstractContextManager[None]:

@@ -97,7 +97,9 @@ EXEC = (
         patterns,
     ),
     Flag("env-prefix", "Set all other variables with this prefix, such as APP_.", namespace, ""),
-    duration_flag("drain", "With -register: time from deregistering to SIGTERM; default 2s.", 2),
+    duration_flag(
+        "drain", "With -register: time from leaving discovery to the stop signal; default 2s.", 2
+    ),
     duration_flag("grace", "Time for the program to exit before it is killed; default 10s.", 10),
     Flag(
         "stop-signal", "The signal that stops the program; default TERM.", _signal, signal.SIGTERM

@@ -14,6 +14,7 @@ from registry.cli.command import without_unset
 from registry.client import Client, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
+from registry.values.catalog import RESTART_PREFIX
 
 #: How often a report is repeated, since a restore or the removal of the node silently drops it.
 REPEAT_S = 60.0
@@ -45,6 +46,8 @@ class Instance:
     node: str
     service: dict[str, Any] | None
     follows: bool
+    #: During a restart, the checks that are registered in place of the service's usual check.
+    _restart_checks: list[dict[str, Any]] | None = None
     _is_wanted: bool = False
     _is_registered: bool = False
     _mutex: threading.Lock = field(default_factory=threading.Lock)
@@ -66,9 +69,31 @@ class Instance:
     def deregister(self) -> None:
         with self._mutex:
             was_wanted, self._is_wanted = self._is_wanted, False
-            if was_wanted and self._is_own():
+            if was_wanted and self._is_own(self.checks()):
                 path = key_path("/v1/agent/service/deregister", self.id)
                 self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
+
+    @property
+    def restart_id(self) -> str:
+        return RESTART_PREFIX + self.id
+
+    def checks(self) -> dict[str, Any]:
+        """Return the agent's checks by their ids."""
+        found: dict[str, Any] = self.client.get("/v1/agent/checks", timeout=RESPONSE_S).json()
+        return found
+
+    def set_restart_checks(self, checks: list[dict[str, Any]] | None) -> bool:
+        """Register the checks of a restart, or the usual check again.
+
+        Returns False, and changes nothing, if the instance is no longer ours.
+        """
+        with self._mutex:
+            self._restart_checks = checks
+            known = self.checks()
+            is_ours = self._is_wanted and self._is_own(known)
+            if is_ours:
+                self._put(known)
+            return is_ours
 
     def report(self, report: Report) -> None:
         if not self.id:
@@ -90,14 +115,23 @@ class Instance:
     def _keep_registered(self) -> None:
         with self._mutex:
             if self._is_wanted and not (self._is_registered and self._is_known()):
-                body = {"ID": self.id, "Name": self.app, **(self.service or {})}
-                self.client.put("/v1/agent/service/register", json_body=body, timeout=RESPONSE_S)
-                self._is_registered = True
+                self._put(self.checks())
 
-    def _is_own(self) -> bool:
+    def _put(self, known: dict[str, Any]) -> None:
+        body = {"ID": self.id, "Name": self.app, **(self.service or {})}
+        if self._restart_checks:
+            del body["Check"]
+            body["Checks"] = self._restart_checks
+        self.client.put("/v1/agent/service/register", json_body=body, timeout=RESPONSE_S)
+        # The check may also be left from a process that was killed during a restart.
+        if self.restart_id in known and not self._restart_checks:
+            path = key_path("/v1/agent/check/deregister", self.restart_id)
+            self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
+        self._is_registered = True
+
+    def _is_own(self, checks: dict[str, Any]) -> bool:
         """Whether the registration is still ours, and no other process has taken over the id."""
         assert self.service is not None
-        checks = self.client.get("/v1/agent/checks", timeout=RESPONSE_S).json()
         notes: str = checks.get(f"service:{self.id}", {}).get("Notes", "")
         return not notes.startswith(NOTES_PREFIX) or notes == self.service["Check"]["Notes"]
 

@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import signal
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from types import FrameType
+from typing import Protocol
 
 from registry.cli.processes import handled_by, signals_named
 from registry.programs.program import Program
@@ -50,7 +50,9 @@ class Signalled:
 
 @dataclass(frozen=True, slots=True)
 class Drained:
-    """The instance has left discovery, so the program may get its SIGTERM."""
+    """The instance has left discovery, so this program may be stopped."""
+
+    program: Program
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,13 +70,25 @@ Event = Ended | Signalled | Drained | Changed
 Events = SimpleQueue[Event]
 
 
+class Discovery(Protocol):
+    """Takes the program's instance out of service discovery and back in. No method blocks."""
+
+    def leave(self, then: Callable[[], None], *, is_final: bool) -> None:
+        """Leave, and call `then` once the callers have had time to notice."""
+
+    def rejoin(self) -> None:
+        """Return as soon as the program that has just been started passes its check."""
+
+
 class Supervisor:
     """Keeps one program running. `say` receives a line for each restart, with the reason.
 
     `on_running` receives a change once the program runs with it. With a `reload_signal`, only new
     variables restart the program. `on_failure` receives "exited" and the release if the program
-    fails during a rollout, and ("", 0) once it has another configuration. `drain` runs in a thread
-    before SIGTERM is forwarded.
+    fails during a rollout, and ("", 0) once it has another configuration.
+
+    SIGTERM and a restart stop the program in the same way: the instance leaves `discovery`, the
+    program gets `stop_signal`, and it is killed after `grace_s`.
     """
 
     def __init__(
@@ -89,7 +103,7 @@ class Supervisor:
         reload_signal: int = 0,
         on_running: Callable[[Changed], None] = lambda change: None,
         on_failure: Callable[[str, int], None] | None = None,
-        drain: Callable[[], None] | None = None,
+        discovery: Discovery | None = None,
     ) -> None:
         self._words = words
         self._events = events
@@ -102,9 +116,10 @@ class Supervisor:
         self._reload_signal = reload_signal
         self._on_running = on_running
         self._on_failure = on_failure
-        self._drain = drain
+        self._discovery = discovery
         self._is_ending = False
-        #: When to kill the program, while it is being stopped.
+        self._is_stopping = False
+        #: When to kill the program, once it has got the stop signal.
         self._kill_at: float | None = None
 
     def run(self, first: Changed) -> int:
@@ -129,8 +144,11 @@ class Supervisor:
                 self._say(f"the program did not end within {self._grace_s:g} s and is killed")
                 self._kill_at = time.monotonic() + self._grace_s  # kill again if it survives
                 program.kill()
-            elif isinstance(event, Signalled | Drained):
-                self._take_signal(event, program)
+            elif isinstance(event, Signalled):
+                self._take_signal(event.number, program)
+            elif isinstance(event, Drained):
+                if event.program is program and self._kill_at is None:
+                    self._send_stop_signal(program)
             elif isinstance(event, Changed):
                 self._take(event, program)
             else:
@@ -138,10 +156,13 @@ class Supervisor:
                 is_done = status == 0 and self._newest is first  # a job that simply finished
                 if self._is_ending or is_done:
                     return status
-                if self._kill_at is None and not self._is_rolled_back(status):
+                if not self._is_stopping and not self._is_rolled_back(status):
                     return status
+                self._is_stopping = False
                 self._kill_at = None
                 program = self._start(self._newest)
+                if self._discovery:
+                    self._discovery.rejoin()
 
     def _is_rolled_back(self, status: int) -> bool:
         """Report a release under trial as failed, and return whether another one arrives in time.
@@ -167,28 +188,29 @@ class Supervisor:
                     return True
         return False
 
-    def _take_signal(self, event: Signalled | Drained, program: Program) -> None:
-        if isinstance(event, Drained):
-            if self._kill_at is None:  # otherwise the program is already being stopped
-                self._forward(signal.SIGTERM, program)
-        elif event.number == signal.SIGTERM and self._drain and not self._is_ending:
-            self._is_ending = True
-            threading.Thread(target=self._run_drain, args=[self._drain], daemon=True).start()
+    def _take_signal(self, number: int, program: Program) -> None:
+        was_ending = self._is_ending
+        self._is_ending = was_ending or number in ENDING
+        if number != signal.SIGTERM:
+            if not (self._on_terminal and number in KEYBOARD):
+                program.send_signal(number)
+        elif was_ending:  # a second signal ends the wait for the callers
+            self._send_stop_signal(program)
+        elif not self._is_stopping:
+            self._stop(program)
+
+    def _stop(self, program: Program) -> None:
+        self._is_stopping = True
+        if self._discovery:
+            drained = Drained(program)
+            self._discovery.leave(lambda: self._events.put(drained), is_final=self._is_ending)
         else:
-            self._forward(event.number, program)
+            self._send_stop_signal(program)
 
-    def _run_drain(self, drain: Callable[[], None]) -> None:
-        try:
-            drain()
-        finally:
-            self._events.put(Drained())
-
-    def _forward(self, number: int, program: Program) -> None:
-        self._is_ending = self._is_ending or number in ENDING
-        if number == signal.SIGTERM and self._kill_at is None:
+    def _send_stop_signal(self, program: Program) -> None:
+        if self._kill_at is None:
             self._kill_at = time.monotonic() + self._grace_s
-        if not (self._on_terminal and number in KEYBOARD):
-            program.send_signal(number)
+        program.send_signal(self._stop_signal)
 
     def _next_event(self) -> Event | None:
         """Return the next event, or None if a program did not stop in time."""
@@ -202,7 +224,7 @@ class Supervisor:
     def _take(self, change: Changed, program: Program) -> None:
         is_same = change.variables == self._newest.variables
         self._newest = change
-        if self._is_ending or self._kill_at is not None:
+        if self._is_ending or self._is_stopping:
             return
         if is_same and not change.has_new_files:
             self._on_running(change)
@@ -212,8 +234,7 @@ class Supervisor:
             self._on_running(change)
         else:
             self._say("the configuration has changed, restarting the program")
-            self._kill_at = time.monotonic() + self._grace_s
-            program.send_signal(self._stop_signal)
+            self._stop(program)
 
     def _start(self, change: Changed) -> Program:
         self._newest = change

@@ -31,7 +31,7 @@ from registry.state.catalog.records import (
 )
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.catalog import Check
+from registry.values.catalog import CRITICAL, RESTART_REASON, Check, is_restart_id
 from registry.values.health.capacity import CheckPast
 from registry.values.leases import leased_service
 from registry.words import Resource
@@ -143,7 +143,8 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
                 if each.kind not in KEY_KINDS or permissions.would_allow("key", each.key, "read")
             )
         hosted_since = cache(partial(_hosted_since, permissions, reader, self.service))
-        return (entry for entry in merged if self._fits(entry, hosted_since))
+        entries = filter(None, map(_restart_as_maintenance, merged))
+        return (entry for entry in entries if self._fits(entry, hosted_since))
 
     def _fits(self, entry: Entry, hosted_since: Callable[[str], int]) -> bool:
         if not self._has_kind(entry.kind):
@@ -167,6 +168,20 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
         only_keys = self.prefix is not None and not (self.service or self.node)
         of_kinds = tuple(map(kind_topic, self.kinds or (KEY_KINDS if only_keys else ())))
         return of_kinds or (TOPIC,)
+
+
+def _restart_as_maintenance(entry: Entry) -> Entry | None:
+    """Show the check of a restart as maintenance that begins and ends, since it is no failure.
+
+    The stored entry stays that of a check, because servers of all versions must store the same.
+    """
+    if entry.kind != "check" or not is_restart_id(entry.check_id):
+        return entry
+    if CRITICAL not in (entry.action, entry.previous):
+        return None
+    action, reason = ("enabled", RESTART_REASON) if entry.action == CRITICAL else ("disabled", "")
+    plain = replace(entry, check_id="", name="", previous="", output="")
+    return replace(plain, kind="maintenance", action=action, reason=reason)
 
 
 def _clamped(position: Position) -> Position:

@@ -3,7 +3,8 @@
 The web UI and the command line share these rules. An instance is healthy if no check of it or of
 its node is critical, as in DNS by default. An instance in maintenance, which includes a drained
 one, is not healthy, but it is no failure, whatever its other checks say. A service without a
-healthy instance is critical, whatever the cause.
+healthy instance is critical, unless it only waits for a restart by `appconfig exec`. Such a restart
+counts as maintenance until another check of the instance is critical.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, is_maintenance_id
+from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, is_restart_id
 from registry.values.text.api_names import api_name
 
 MAINTENANCE: Final = "maintenance"
@@ -112,7 +113,7 @@ class Triage(Fact, frozen=True):
 def check_state(check: Check, past: CheckPast) -> CheckState:
     status = check.status
     output = check.output
-    if status == CRITICAL and is_maintenance_id(check.check_id):
+    if status == CRITICAL and (check.is_maintenance or is_restart_id(check.check_id)):
         status = MAINTENANCE
         output = check.notes
         past = CheckPast(past.since)
@@ -131,10 +132,12 @@ def check_state(check: Check, past: CheckPast) -> CheckState:
 
 def deciding_first(checks: Iterable[CheckState]) -> list[CheckState]:
     """Sort the checks of an instance or node: maintenance, then the worst, then the oldest."""
+    checks = list(checks)
+    has_failed = any(each.status == CRITICAL for each in checks)
     return sorted(
         checks,
         key=lambda each: (
-            each.status != MAINTENANCE,
+            each.status != MAINTENANCE or (has_failed and is_restart_id(each.check_id)),
             URGENCY[each.status],
             not each.is_notable,
             not each.recovered,
@@ -171,9 +174,10 @@ def service_state(
     worst = (each for each in instances if each.status == status)
     latest = max(worst, key=lambda each: seconds_of(each.since))
     healthy = counts[PASSING] + counts[WARNING]
+    is_restarting = any(is_restart_id(it.checks[0].check_id) for it in instances if it.checks)
     return ServiceState(
         name=instances[0].service,
-        status=status if healthy else CRITICAL,
+        status=status if healthy or is_restarting else CRITICAL,
         instances=len(instances),
         healthy=healthy,
         warning=counts[WARNING],

@@ -22,13 +22,15 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from registry.cli.appconfig import options, reporting, sidecar
+from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.source import Source
 from registry.cli.appconfig.supervisor import Changed, Event, Events, Signalled, Supervisor
 from registry.cli.appconfig.variables import VariableRules
 from registry.cli.command import Invocation
 from registry.cli.main import main
 from registry.cli.table import load
-from registry.client import ApiError
+from registry.client import ApiError, Client, Settings
+from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
 from registry.values.text.goflags import parse_flags
 
@@ -142,6 +144,18 @@ def test_a_signal_during_a_restart_ends_the_program(tmp_path: Path) -> None:
     run.send_together(Changed({"NAME": "two"}), Signalled(signal.SIGTERM))
     assert run.end() == 137
     assert run.lines(1) == ["one"]
+
+
+def test_an_unreachable_agent_delays_no_restart() -> None:
+    client = Client(Settings(address=f"127.0.0.1:{free_ports(1)[0]}"))
+    service = {"Check": {"Interval": "5s", "DeregisterCriticalServiceAfter": "10m"}}
+    instance = reporting.Instance(client, "web", [], "web-1", "", service, follows=True)
+    instance.register()
+    may_stop = threading.Event()
+    restarts = Restarts(instance, drain_s=3600, say=lambda _: None)
+    restarts.leave(may_stop.set, is_final=False)
+    assert may_stop.wait(60)
+    restarts.leave(may_stop.set, is_final=True)  # ends the retries
 
 
 def test_signals_reach_the_program(tmp_path: Path) -> None:

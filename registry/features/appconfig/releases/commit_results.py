@@ -321,7 +321,11 @@ class GetReleaseOrigin(
         release = get_release(reader, old_files if rollout.rollback_of else rollout.files_number)
         evidence = storage.RESULTS.get(reader, self.app, part_of(self.number))
         trials = evidence.trials if evidence else ()
-        failing = [each.instance for each in trials if not each.runs_release or each.failures]
+        failing = [
+            each.instance
+            for each in trials
+            if not each.runs_release or (each.failures and not each.has_only_restarted)
+        ]
         edits = () if rollout.rollback_of else rollout.edits
         overrides = {(each.number, name) for each in edits for _, name in each.targets}
         return 0, ReleaseOrigin(

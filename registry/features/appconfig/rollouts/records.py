@@ -19,7 +19,7 @@ from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.revisions import Profiles
-from registry.values.catalog import PASSING, WARNING, fold
+from registry.values.catalog import PASSING, RESTART_NAME, WARNING, fold
 from registry.values.fields.levels import Since
 from registry.values.health.capacity import MAINTENANCE
 from registry.words import Words
@@ -103,6 +103,11 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     @property
     def is_critical(self) -> bool:
         return not (self.is_serving or self.has_left)
+
+    @property
+    def has_only_restarted(self) -> bool:
+        """Whether the instance's last failure is just its restart by `appconfig exec`."""
+        return self.problem.startswith(RESTART_NAME)
 
     @property
     def runs_release(self) -> bool:

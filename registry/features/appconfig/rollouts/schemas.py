@@ -45,6 +45,9 @@ def gap_objects(gaps: Iterable[Gap]) -> list[RolloutGapObject]:
 def instance_object(trial: Trial) -> RolloutInstanceObject:
     instance = trial.instance
     state = "applied" if trial.has_applied else "fetched" if trial.has_release else ""
+    problem = trial.problem
+    if trial.has_only_restarted:
+        problem = "" if trial.is_serving else "it has not passed its check since its restart"
     return RolloutInstanceObject.of(
         trial,
         node=instance.node,
@@ -56,4 +59,5 @@ def instance_object(trial: Trial) -> RolloutInstanceObject:
         has_checks=instance.has_checks,
         state="rejected" if trial.error else state,
         ready=trial.is_ready,
+        problem=problem,
     )
