@@ -19,6 +19,8 @@ LONG = $(if $(FOR),run,skip)
 PYTEST_ARGS ?= $(if $(FOR),--for '$(FOR)',-n $(JOBS) --dist loadfile --no-loadscope-reorder)
 SCALE ?= 1
 DOCS_PORT ?= 8000
+# Further packages for `make archive`, as pip takes them: folders, wheels or names.
+WITH =
 # Starts a command that gets a core only while nothing else wants it.
 WHEN_IDLE = $(shell chrt --idle 0 true 2>/dev/null && echo chrt --idle 0 || echo nice -n 19)
 
@@ -33,7 +35,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.p
 .DEFAULT_GOAL := help
 .PHONY: help run test test-all test-slow test-alone test-simulated test-lowest campaign constraints \
 	check lint types layers format clean ui ui-types ui-fresh screenshots bench docs docs-serve dist \
-	coverage FORCE
+	archive coverage FORCE
 
 # Without compiled modules each command and each agent takes three times as long to start.
 unexport PYTHONDONTWRITEBYTECODE
@@ -97,9 +99,13 @@ run: $(VENV)/.run  ## start the demo: an agent with config.d, and the example sh
 
 dist: $(ENVIRONMENT)  ## build the wheels of the agent, the plugins and the client, in dist
 	$(INSTALL) pip setuptools
-	rm -rf dist && mkdir dist
+	mkdir -p dist && rm -f dist/*.whl
 	@PYTHONPATH=tests $(BIN)/python -m tools.releases.dist dist
 	cp constraints.txt examples/deploy/systemd/registry.service dist
+
+archive: $(ENVIRONMENT)  ## build the archive for hosts, with its own Python, in dist; WITH=./my-plugin adds a plugin
+	@$(INSTALL) pip setuptools
+	@PYTHONPATH=tests $(BIN)/python -m tools.releases.archive dist $(foreach each,$(WITH),'$(each:~/%=$(HOME)/%)')
 
 docs: $(VENV)/.docs  ## build the manual as a site, in build/docs/site
 	@echo "Building the manual..."

@@ -26,7 +26,7 @@ def analyze(directory: Path, drop_in: str, *words: str) -> subprocess.CompletedP
         pytest.skip("no `systemd-analyze` program (Debian package systemd)")
     unit = directory / "registry.service"
     # systemd requires that the program exists.
-    unit.write_text(UNIT.replace("/usr/local/bin/registry", sys.executable) + drop_in)
+    unit.write_text(UNIT.replace("/opt/registry-current/bin/registry", sys.executable) + drop_in)
     command = ["systemd-analyze", *words, str(unit)]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 

@@ -114,6 +114,10 @@ CAMPAIGNS = {
         "the manual's Python applications under gunicorn, uWSGI, uvicorn and Celery",
         _tests("plugins/registry-agent-client/tests/test_client_servers.py"),
     ),
+    "archive": Campaign(
+        "the archive runs a secured cluster in a Debian without Python or a network; needs root",
+        _tests("tests/cluster/test_archive.py -s --timeout=1800"),
+    ),
     "cache": Campaign(
         "a client agent's cached answers follow 400 failovers, restores and changes of tokens",
         _tests("tests/cluster/test_cached_reads.py -s --timeout=3600"),
