@@ -406,11 +406,8 @@ class ReleasedApplication(msgspec.Struct, frozen=True):
     release: int  # the release number; in the result of `plan`, 0 means the new release
     state: ReleaseState
     reason: str
-
-    @property
-    def is_held(self) -> bool:
-        """Whether these are files that wait for a harmed instance. Other changes pass them."""
-        return self.state == "running" and "`registry release resume " in self.reason
+    #: Whether these are files that wait for a harmed instance. Other changes pass them.
+    is_held: bool = False
 
 
 class StoppedApplication(msgspec.Struct, frozen=True):
@@ -460,6 +457,7 @@ class ReleaseDetails(msgspec.Struct, frozen=True, kw_only=True):
     #: The release and name of each override or secret that is set or dropped in the same rollout.
     overrides: Sequence[tuple[int, str]] = ()
     source: str = ""  # the plugin and its message, if a plugin made the release without a commit
+    is_resumed: bool = False  # whether `release resume` has made it, from files that were waiting
 
 
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -474,9 +472,9 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
       `application` is then empty.
 
     An entry of the kind "commit" says that the head of a followed branch is not served: it was
-    refused, stopped, held until `resume`, overridden in part, or overtaken by files that were
-    applied by hand. `name` has the commit and its author, and `application` may name the only
-    application that it concerns.
+    refused, stopped (also by a rollback's pause), held until `resume`, overridden in part, or
+    overtaken by files that were applied by hand. `name` has the commit and its author, and
+    `application` may name the only application that it concerns.
     """
 
     id: str
@@ -495,6 +493,7 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
     count: int = 1
     release: int = 0
     application: str = ""
+    is_held: bool = False  # for a release: whether its files wait, so that no instance has got them
 
 
 class TimelineEntries(msgspec.Struct, frozen=True):

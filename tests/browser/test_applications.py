@@ -200,6 +200,11 @@ def test_a_release_is_not_called_good_above_failing_instances(
     expect(main).to_contain_text("Its files are paused")
     press(main, "Try the newest files")
     expect(row(dialog, "db.pool")).to_contain_text("10 → 1")
+    expect(dialog).to_contain_text("still have a rolled-back value in db.pool")
+    release_button = dialog.get_by_role("button", name="Release", exact=True)
+    expect(release_button).to_be_disabled()
+    press(dialog, "Continue anyway")
+    expect(release_button).to_be_enabled()
 
 
 @pytest.mark.parametrize(

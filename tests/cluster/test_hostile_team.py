@@ -265,7 +265,7 @@ def roll_out_beside(loud: Caller) -> None:
     loud.ok("PUT /v1/release/pause/loud-web")
     assert (release(2, Now=True), release(3)) == ("applied", "running")
     loud.ok(APPLY, {"Rollback": {"Application": "loud-web"}})
-    loud.ok(APPLY, {"Resume": "loud-web", "Now": True})
+    loud.ok(APPLY, {"Resume": "loud-web", "Now": True, "Force": True})
     assert release(4, "rollout: {approval: true}") == "waiting"
 
 

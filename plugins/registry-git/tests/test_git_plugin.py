@@ -233,11 +233,20 @@ async def test_one_command_frees_a_commit_that_waits_after_a_rollback(
         for app in ("jobs", "web"):
             await agent.ok(release_api.APPLY, body=release_api.rollback(app))
         head = host.push({WEB: "pool: 2\nbanner: b", "jobs/default.yaml": "pool: 3"})
-        await news(agent, "is paused for web: its files are paused by the rollback of")
-        assert await waited(agent, head, "-timeout=0") == 6
-        (entry,) = (await agent.ok("GET timeline?kind=commit"))["Entries"]
-        for text in (capsys.readouterr().out, entry["Reason"]):
-            assert "`registry release resume jobs web`" in text
+        await news(agent, "is paused for web: web keeps its earlier files, because a rollback by")
+        assert await waited(agent, head) == 3
+        entries = (await agent.ok("GET timeline?kind=commit"))["Entries"]
+        for text in (capsys.readouterr().out, str(entries)):
+            assert "`registry release resume jobs`" in text
+            assert "`registry release resume web`" not in text
+            assert "still have a rolled-back value in pool" in text
+
+        head = host.push({WEB: "pool: 3\nbanner: b"})
+        await news(agent, "`registry release resume web`")
+        assert await waited(agent, head, "-app=jobs") == 3
+        assert "`registry release resume jobs`" in capsys.readouterr().out
+        *earlier, last = (await agent.ok("GET timeline?kind=commit"))["Entries"]
+        assert (earlier, last["Key"]) == (entries, "config/web/")  # it has not changed `jobs`
         assert "git-releases" not in str(await agent.ok("GET operator/findings"))
         await release_api.apply(
             agent, {WEB: "pool: 9", "jobs/default.yaml": "a: 9"}, Repository="shop"

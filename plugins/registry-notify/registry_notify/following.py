@@ -106,8 +106,8 @@ class Follower:
             if entry.kind == "commit":
                 self._state.add(messages.about_commit(self._context, entry))
             elif (entry.kind, entry.action) == ("release", "made"):
-                if self._context.settings.changes:
-                    self._state.add(await messages.about_change(self._context, entry))
+                if message := await messages.about_change(self._context, entry):
+                    self._state.add(message)
             elif message := await messages.about_release(self._context, entry):
                 self._state.add(message)
             self.note_start(entry)

@@ -16,6 +16,7 @@ from registry.hooks import PluginContext
 from registry.plugin_api import Entry, ReleaseDetails, TimelineEntry
 
 from .outages import Outage
+from .settings import Settings
 
 #: The keys in the plugin's store: `following` writes the `State`, and `sending` writes the number
 #: of the last delivered message.
@@ -91,15 +92,13 @@ def recovery(context: PluginContext, ended: Message, missing: Sequence[str]) -> 
 
 async def about_release(context: PluginContext, entry: TimelineEntry) -> Message | None:
     """Return the message for a timeline entry, or None unless a release needs attention."""
-    # The servers advise this command only for files that no instance has got.
-    is_held = entry.action in ("running", "aborted") and "`registry release resume" in entry.reason
-    if entry.kind != "release" or not (is_held or entry.action in RELEASE_EVENTS):
+    if entry.kind != "release" or not (entry.is_held or entry.action in RELEASE_EVENTS):
         return None
     details = await _details(context, entry)
     number = details.undoes if entry.action == "applied" else entry.release
     if not number:
         return None
-    event, words = HELD if is_held else RELEASE_EVENTS[entry.action]
+    event, words = HELD if entry.is_held else RELEASE_EVENTS[entry.action]
     text = f"release {number} of {entry.application}"
     if details.commit and (entry.action == "applied" or not details.undoes):
         text += _commit_text(details)
@@ -116,14 +115,23 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     return _of_release(_message(context, event, text), entry, number)
 
 
-async def about_change(context: PluginContext, entry: TimelineEntry) -> Message:
-    """Return the message for a new release. It names overrides and secrets, but no values."""
+async def about_change(context: PluginContext[Settings], entry: TimelineEntry) -> Message | None:
+    """Return the message for a new release. It names overrides and secrets, but no values.
+
+    Without the setting `changes`, only a `resume` gets a message.
+    """
+    if not (context.settings.changes or entry.application):
+        return None
     details = await _details(context, entry)
+    if not (context.settings.changes or details.is_resumed):
+        return None
     text = f"release {entry.release} of {entry.application}".removesuffix(" of ")
     names = [name for release, name in details.overrides if release == entry.release]
     if details.commit and not (details.undoes or names):
         text += _commit_text(details)
-    text += f" was made by {entry.author or 'an unknown author'}: {entry.reason}".removesuffix(": ")
+    verb = "resumed" if details.is_resumed else "made"
+    author = entry.author or "an unknown author"
+    text += f" was {verb} by {author}: {entry.reason}".removesuffix(": ")
     if names:
         text += f". {_names_are(names)} changed"
     return _of_release(_message(context, "changed", text), entry, entry.release)

@@ -290,6 +290,26 @@ async def test_the_author_reads_why_a_commit_is_not_served(chat: Chat, tmp_path:
         assert re.match(pattern, text)
 
 
+async def test_waiting_files_and_their_resume_are_told(chat: Chat, agent: Guarded) -> None:
+    async def apply(price: int) -> None:
+        await release_api.apply(agent, {"web/default.yaml": f"price: {price}"}, Only=["web"])
+
+    await chat.texts_until_now(agent)  # so the plugin follows the timeline by now
+    for price in (10, 1):
+        await apply(price)
+    await agent.ok(release_api.APPLY, body=release_api.rollback() | {"Message": "too cheap"})
+    await apply(10)  # a revert is no news
+    await apply(1)
+    await agent.ok(release_api.APPLY, body=release_api.rollback())
+    await apply(11)
+    await agent.ok(release_api.APPLY, body=release_api.resume())
+    _, first, second, held, resumed = await chat.texts(5)
+    assert first.startswith("release 2 of web was rolled back")
+    assert second.startswith("release 5 of web was rolled back")
+    assert re.match("release 7 of web was held: .* run `registry release resume web`", held)
+    assert resumed.startswith("release 8 of web was resumed by")
+
+
 async def test_a_message_names_the_overrides_that_went_back(chat: Chat, agent: Guarded) -> None:
     await release_api.apply(agent, {"web/default.yaml": "a: 1"})
     await release_api.follow(agent, "web")

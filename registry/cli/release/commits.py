@@ -14,7 +14,12 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from registry.api_objects.commits import COMMIT_PATTERN, CommitObject, CommitState
+from registry.api_objects.commits import (
+    COMMIT_PATTERN,
+    CommitObject,
+    CommitStandingObject,
+    CommitState,
+)
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
@@ -29,6 +34,7 @@ from registry.cli.release.outcomes import (
     read_through_outage,
     validate_states,
 )
+from registry.cli.release.pauses import pause_advice
 from registry.cli.release.plans import GROUPS_MAX, names_text, resume_text, warn
 from registry.cli.responses import decode
 from registry.client import ApiError
@@ -62,7 +68,7 @@ def wait_for_commit(call: Invocation) -> int:
     """Run `release wait -commit`, and return its exit status. Raises `CommandError`."""
     if not re.fullmatch(COMMIT_PATTERN, call["commit"]):
         raise CommandError("-commit takes at least 4 digits of an id, as from `git rev-parse HEAD`")
-    results = _wait(call)
+    results = [_with_advice(call, each) for each in _wait(call)]
     statuses = _statuses(results)
     status = min(statuses, key=_PRECEDENCE.index, default=0)
     if call.wants_json:
@@ -75,7 +81,7 @@ def wait_for_commit(call: Invocation) -> int:
             "it. Check that it is on the followed branch, and see `registry release status`.",
             file=sys.stderr,
         )
-    elif NO_RESULT in statuses:
+    elif NO_RESULT in statuses and not _meets_pause(results):
         print("The time is up. Nothing was cancelled, and you can wait again.", file=sys.stderr)
     return status
 
@@ -93,7 +99,7 @@ def _wait(call: Invocation) -> list[CommitObject]:
             found = decode(response.json(), list[CommitObject])
         results = _selected(call, found)
         left_s = began_s + _limit_s(call, results) - time.monotonic()
-        if NO_RESULT not in _statuses(results) or left_s <= 0:
+        if NO_RESULT not in _statuses(results) or _meets_pause(results) or left_s <= 0:
             return results
         lines = [text for each in results for status, text in _lines(each) if status]
         lines = lines or [f"Waiting until the servers fetch commit {call['commit'][:8]}"]
@@ -106,6 +112,26 @@ def _wait(call: Invocation) -> list[CommitObject]:
         wait_s = math.ceil(min(left_s, WAIT_S))
 
 
+def _has_paused_files(standing: CommitStandingObject) -> bool:
+    """Whether a rollback has paused the files. A paused rollout has a release instead."""
+    return standing.state is CommitState.PAUSED and not standing.release
+
+
+def _meets_pause(results: list[CommitObject]) -> bool:
+    return any(_has_paused_files(each) for result in results for each in result.applications)
+
+
+def _with_advice(call: Invocation, result: CommitObject) -> CommitObject:
+    """Ask what to do about paused files, since only a commit that changes them stores that."""
+    paused = [each.application for each in result.applications if _has_paused_files(each)]
+    advice = {app: pause_advice(call, app) for app in paused[:GROUPS_MAX]}
+    standings = [
+        replace(each, reason=advice.get(each.application) or each.reason)
+        for each in result.applications
+    ]
+    return replace(result, applications=standings)
+
+
 def _limit_s(call: Invocation, results: list[CommitObject]) -> float:
     if call["timeout"] is not None:
         return float(call["timeout"] / SECOND)
@@ -114,9 +140,9 @@ def _limit_s(call: Invocation, results: list[CommitObject]) -> float:
 
 
 def _statuses(results: list[CommitObject]) -> set[int]:
-    states = {each.state for result in results for each in result.applications}
-    validate_states(states, _STATES)
-    found = {_STATES[state][0] for state in states}
+    standings = [each for result in results for each in result.applications]
+    validate_states((each.state for each in standings), _STATES)
+    found = {TAKEN_BACK if _has_paused_files(it) else _STATES[it.state][0] for it in standings}
     return found if results else {NO_RESULT}
 
 
@@ -160,11 +186,9 @@ def _lines(result: CommitObject) -> Iterator[tuple[int, str]]:
                 by_reason[reason].append(each.application or "all applications")
         for reason, apps in list(by_reason.items())[:GROUPS_MAX]:
             yield status, f"{commit} {words.format(names_text(apps))}: {reason}".removesuffix(": ")
-    # Only files that wait for `resume` have these states without a release.
-    states = CommitState.PAUSED, CommitState.TAKEN_BACK
-    if waiting := [
-        it.application for it in result.applications if it.state in states and not it.release
-    ]:
+    # Only files that have failed before have this state without a release.
+    failed = (each for each in result.applications if each.state is CommitState.TAKEN_BACK)
+    if waiting := [each.application for each in failed if not each.release]:
         yield NO_RESULT, resume_text(waiting)
 
 
@@ -187,7 +211,12 @@ def print_heads(call: Invocation, app: str = "", repository: str = "") -> None:
     except ApiError:
         return  # during an upgrade, the servers may not have this endpoint yet
     for result in decode(response.json(), list[CommitObject]):
-        for status, text in _lines(_only(result, [app]) if app else result):
+        shown = result
+        if app:  # the status of one application has explained its pause already
+            own = _only(result, [app]).applications
+            own = [replace(it, reason="") if _has_paused_files(it) else it for it in own]
+            shown = replace(result, applications=own)
+        for status, text in _lines(shown):
             screen.say(text, screen.YELLOW if status else "")
         for warning in () if app else result.warnings:
             warn(warning)

@@ -28,6 +28,7 @@ from registry.cli.on_call import screen
 from registry.cli.output import print_json
 from registry.cli.release.directory import MANIFEST, Directory
 from registry.cli.release.outcomes import REFUSED, TAKEN_BACK, UNFINISHED, Follower, statuses_of
+from registry.cli.release.pauses import pause_advice
 from registry.cli.release.plans import names_text, print_forecast, print_plan, print_stopped, warn
 from registry.cli.release.rollouts import (
     REASON,
@@ -188,7 +189,7 @@ def rollback(call: Invocation) -> int:
     """Ends the rollout of an application, or else returns it to what it was served before.
 
     Its secrets stay as they are, and so do all other applications. If files go back, new files
-    wait until you revert the change or run `release resume`.
+    wait until you revert the change, or correct it and run `release resume`.
 
     $ registry release rollback web
     $ registry release rollback web -to=41
@@ -211,13 +212,19 @@ def rollback(call: Invocation) -> int:
     return _report(call, _apply(call, body), waits=False)
 
 
-@command("release resume [options] APP...", REASON, _DETACH, flags_anywhere=True)
+@command(
+    "release resume [options] APP...",
+    switch("force", "Release the files even if they still have a value that was rolled back."),
+    REASON,
+    _DETACH,
+    flags_anywhere=True,
+)
 def resume(call: Invocation) -> int:
     """Continues a paused rollout, or else releases the newest files of each application.
 
     Use it after a rollback has paused the files, or to try failed files again. It shows their
     commit and changes, and rolls them out with the steps and the approval of the manifest. The exit
-    status is that of `release apply`.
+    status is that of `release apply`. It refuses paused files that still have a rolled-back value.
 
     $ registry release resume web billing
     """
@@ -240,11 +247,15 @@ def _resume(call: Invocation, app: str) -> Decoded[ReleaseOutcomeObject] | None:
     if known and known.rollout and known.rollout.paused:
         steer(call, app, "resume", "The rollout of {app} continues.")
         if known.paused_by:
-            warn(f"the files of {app} are still paused: to release them too, repeat this command")
+            warn(pause_advice(call, app) or f"the files of {app} are still paused")
         return None
     body = {"Resume": app, "Message": call["m"] or screen.excerpt(f"Resume {app}")}
+    body["Force"] = call["force"]
     found = decode(_send(call, "plan", body), ReleasePlanObject)
     _review(call, found)
+    if found.stopped:
+        sys.stdout.flush()
+        raise CommandError(f"Error! {screen.plain(found.stopped[0].reason)}")
     return _apply(call, {**body, "Base": found.base})
 
 
@@ -429,11 +440,11 @@ def _print_without_rollouts(outcome: ReleaseOutcomeObject, *, is_success: bool) 
         names = names_text([each.application for each in ended])
         screen.say(f"{success}The unfinished release was {words} {names}")
     elif outcome.number and all(each.release != outcome.number for each in apps):
-        result = (
-            "is stored, but no known application gets it."
-            if outcome.stopped
-            else "is served. It changes no known application, so it has no rollout."
-        )
+        result = "is served. It changes no known application, so it has no rollout."
+        if paused := [each.application for each in outcome.stopped if each.paused]:
+            result = f"is stored, but not served to {names_text(paused)}."
+        elif outcome.stopped:
+            result = "is stored, but no known application gets it."
         screen.say(f"{success}Release {outcome.number} of {outcome.repository} {result}")
     if not (outcome.number or apps or outcome.stopped):
         print("The files are no longer paused." if outcome.changed else "No changes.")

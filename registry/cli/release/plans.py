@@ -124,7 +124,8 @@ def print_stopped(outcome: ReleaseOutcomeObject) -> None:
         own = (each for each in outcome.stopped if each.paused == is_paused)
         for line in _grouped((each.application, each.reason) for each in own):
             print(f"{label} for {screen.plain(line)}", file=sys.stderr)
-    if waiting := [each.application for each in outcome.stopped if each.kind == "withdrawn"]:
+    failed = (each for each in outcome.stopped if each.kind == "withdrawn" and not each.paused)
+    if waiting := [each.application for each in failed]:
         print(screen.plain(resume_text(waiting)), file=sys.stderr)
 
 

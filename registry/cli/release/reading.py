@@ -17,6 +17,7 @@ from registry.api_objects.releases import (
     RepositoryObject,
 )
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject, RolloutObject
+from registry.api_objects.waiting_files import pause_text, shown_cause
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_text
@@ -25,7 +26,8 @@ from registry.cli.output import print_json
 from registry.cli.release.commits import print_heads
 from registry.cli.release.directory import write_directory
 from registry.cli.release.outcomes import progress_text, summary_text
-from registry.cli.release.plans import names_text, print_difference, resume_text, value_text, warn
+from registry.cli.release.pauses import pause_advice
+from registry.cli.release.plans import names_text, print_difference, value_text, warn
 from registry.cli.release.rollouts import put, read_application, release_number
 from registry.cli.responses import Decoded, decode
 from registry.client import ApiError, key_path
@@ -254,7 +256,7 @@ def _remarks(app: ApplicationObject) -> list[str]:
     elif app.behind and not app.paused_by:
         remarks.append("behind its repository")
     if app.paused_by:
-        remarks.append(f"files paused by {app.paused_by}")
+        remarks.append(f"files paused by {shown_cause(app.paused_by)}")
     if app.unclaimed:
         remarks.append("no longer in its repository")
     if app.overrides:
@@ -284,9 +286,11 @@ def _print_application(call: Invocation, app: str) -> None:
         screen.say(text, screen.YELLOW)
         _print_findings(call)
     if (known := read_application(call, app)) and known.paused_by:
-        screen.say(
-            f"Its files are paused by {known.paused_by}. {resume_text([app])}", screen.YELLOW
+        advice = pause_advice(call, app) or (
+            f"{pause_text(app, known.paused_by)}. They may still have a rolled-back value: "
+            "`registry release plan` checks them"
         )
+        screen.say(f"{advice}.", screen.YELLOW)
     print_heads(call, app, found.repository)
     if found.instances:
         heading = (

@@ -88,11 +88,12 @@ _OF_COMMIT = (
     flags_anywhere=True,
 )
 def wait(call: Invocation) -> int:
-    """Waits for the result of a git commit or a release, also through an approval or a pause.
+    """Waits for the result of a git commit or a release, also through approval or a paused rollout.
 
     For a commit, the exit status is 0 only if every application serves its files. It is 1 if the
-    commit is refused or stopped, 3 if it is taken back, 4 if other files have overtaken it, 5 if it
-    is served untried, and 6 if the time is up. For a release, it is that of `release apply`.
+    commit is refused or stopped, 3 if it is rolled back or a rollback has paused its files, 4 if
+    other files have overtaken it, 5 if it is served untried, and 6 if the time is up. For a
+    release, it is that of `release apply`.
 
     $ registry release wait -commit=$(git rev-parse HEAD)
     $ registry release wait 42

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from registry.api_objects.base import AuthorObject
 from registry.api_objects.timeline import CheckHistoryObject, TimelineEntryObject, TimelineObject
+from registry.api_objects.waiting_files import shown_action, shown_reason
 from registry.errors import PermissionDenied
 from registry.features.timeline.queries import (
     KEY_KINDS,
@@ -133,6 +134,8 @@ def _entry_object(entry: Entry) -> TimelineEntryObject:
         entry,
         id=f"{entry.index}-{entry.sequence}",
         time=_time_text(entry.time_ms),
+        action=shown_action(entry.action, entry.reason),
+        reason=shown_reason(entry.reason),
         key=entry.key.decode("utf-8", "replace"),
         prefix=entry.is_prefix,
         author=AuthorObject.of(entry.author) if entry.author else None,

@@ -9,6 +9,7 @@ import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
+from registry.api_objects.waiting_files import files_wait, shown_action, shown_reason
 from registry.errors import InvalidInput
 from registry.features.timeline.endpoints import KINDS, LIMIT, parse_id
 from registry.features.timeline.queries import (
@@ -68,23 +69,25 @@ class AgentTimeline(msgspec.Struct, frozen=True):
             reaches("node", entry.node)
         is_release = entry.kind == "release"
         has_application = is_release or entry.kind == "commit"
+        app = key.removeprefix("config/").rstrip("/") if has_application else ""
         return TimelineEntry(
             id=_id(entry),
             time_ms=entry.time_ms,
             kind=entry.kind,
-            action=entry.action,
+            action=shown_action(entry.action, entry.reason),
             name=entry.name,
             key=key,
             node=entry.node,
             service=entry.service,
             service_id=entry.service_id,
-            reason=entry.reason,
+            reason=shown_reason(entry.reason, app),
             output=entry.output,
             previous=entry.previous,
             author=entry.author.description if entry.author else "",
             count=entry.count or 1,
             release=int(entry.name.removeprefix("release ")) if is_release else 0,
-            application=key.removeprefix("config/").rstrip("/") if has_application else "",
+            application=app,
+            is_held=is_release and files_wait(entry.action, entry.reason),
         )
 
 

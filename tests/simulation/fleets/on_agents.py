@@ -121,7 +121,7 @@ class AgentSite(Site):
         agent = self._cluster.victim()
         reply = await self._put(agent, "release/apply", Repository=APP, Files=files, **how)
         if not steps and reply.status == 200 and reply.json()["Stopped"]:  # they are paused
-            return await self._put(agent, "release/apply", Resume=APP, **how)
+            return await self._put(agent, "release/apply", Resume=APP, Force=True, **how)
         return reply
 
     async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:

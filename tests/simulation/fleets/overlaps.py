@@ -10,6 +10,7 @@ import asyncio
 import base64
 import itertools
 import json
+import re
 import tempfile
 from dataclasses import dataclass
 from typing import Any
@@ -18,6 +19,7 @@ from simulation.cluster.cluster import Cluster
 
 _APP = "shop"
 _DAYS = 5
+_INCIDENTS = 2
 _BAKE_S = 4
 _CHECK_S = 1
 _MANIFEST = f"layout: folders\nrollout: {{bake: {_BAKE_S}s, grace: 2s, timeout: 20s}}"
@@ -53,7 +55,7 @@ class _Week:
         self._cluster = cluster
         self._rng = cluster.scheduler.rng("overlaps")
         self._tags = itertools.count(1)
-        self._files = {"file": 0, "staging": 0, "banner": 0}
+        self._files = {"file": 0, "staging": 0, "banner": 0, "neighbour": 0}
         self._fatal: set[int] = set()
         self._changes: list[_Change] = []  # of this day
         self._lost: set[int] = set()  # the secrets from which a program has gone back today
@@ -84,6 +86,8 @@ class _Week:
             self._lost.clear()
             self._taken_back.clear()
             await self._revert()
+        for _ in range(_INCIDENTS):
+            await self._follow_advice_after_a_rollback()
         await self._push_without_approval()
         await self._push_on_a_fatal_value()
 
@@ -149,6 +153,7 @@ class _Week:
             "registry.yaml": _MANIFEST,
             f"{_APP}/prod.yaml": f"file: {self._files['file']}\nbanner: {self._files['banner']}",
             f"{_APP}/staging.yaml": f"file: {self._files['staging']}",
+            "team/prod.yaml": f"file: {self._files['neighbour']}",
         }
         return {"Files": files}
 
@@ -183,6 +188,40 @@ class _Week:
         await self._cluster.within(300, "endless rollout", self._unfinished)
         if self._got["p0"]["file"] != tag:
             self._fail("good release lost", f"wanted tag {tag}")
+
+    async def _follow_advice_after_a_rollback(self) -> None:
+        """A person runs each command that is advised. Only the correction or revert is served."""
+        good = self._files["file"]
+        await self._push("file", wrong := next(self._tags))
+        await self._expect_file(wrong)
+        answer = (await self._put("release/apply", **self._body("rollback", 0))).json()
+
+        async def holders() -> str:
+            return " ".join(name for name, each in self._got.items() if each["file"] != good)
+
+        await self._cluster.within(300, "not rolled back", holders)
+        self._taken_back.add(wrong)
+        await self._run_advised_commands(answer)
+        kinds = ("neighbour", "banner", "staging")
+        for kind in self._rng.choices(kinds, k=self._rng.randint(1, 3)):
+            await self._run_advised_commands(await self._push(kind, next(self._tags)))
+            if self._rng.random() < 0.5:  # a colleague does not read the advice
+                await self._put("release/apply", Resume=_APP)
+            await self._expect_file(good)
+        mended = self._rng.choice((good, next(self._tags)))
+        await self._run_advised_commands(await self._push("file", mended))
+        await self._expect_file(mended)
+        if self._got["p0"]["banner"] != self._files["banner"]:
+            self._fail("good release lost", "the banner still waits")
+        self._cluster.note("advice followed")
+
+    async def _run_advised_commands(self, answer: Any) -> None:
+        """The chat repeats the reasons of `Stopped`."""
+        text = " ".join([*answer["Warnings"], *(each["Reason"] for each in answer["Stopped"])])
+        for arguments in re.findall("`registry release resume([^`]*)`", text):
+            reply = await self._put("release/apply", Resume=_APP, Force="-force" in arguments)
+            if reply.status != 200:
+                self._fail("change refused", f"the advice was: {text}")
 
     async def _push_without_approval(self) -> None:
         """Files that wait for approval change neither a program nor the running rollout."""
@@ -251,7 +290,7 @@ class _Week:
                 self._fail("files returned", f"tag {tag} came with another value")
             if self._rng.random() < 0.5:
                 self._taken_back.remove(tag)
-                await self._put("release/apply", Resume=_APP)
+                await self._put("release/apply", Resume=_APP, Force=True)
                 await self._expect_file(tag)
                 self._cluster.note("files resumed")
 

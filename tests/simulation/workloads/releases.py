@@ -85,7 +85,7 @@ class Releases(Workload):
             self.cluster.note("releases acknowledged")
             self._name(release["Number"], tag, "the answer to a release")
             if release["Stopped"]:  # a rollback has paused the files
-                resume = json.dumps({"Resume": "shop"})
+                resume = json.dumps({"Resume": "shop", "Force": True})
                 await self.cluster.http(self.cluster.victim(), "PUT", "/v1/release/apply", resume)
             return int(release["Number"])
         return 0

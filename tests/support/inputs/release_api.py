@@ -23,8 +23,8 @@ def rollback(app: str = "web", to: int = 0) -> dict[str, Any]:
     return {"Rollback": {"Application": app, "To": to}}
 
 
-def resume(app: str = "web") -> dict[str, Any]:
-    return {"Resume": app}
+def resume(app: str = "web", *, force: bool = False) -> dict[str, Any]:
+    return {"Resume": app} | ({"Force": True} if force else {})
 
 
 async def read(agent: Guarded, app: str, profile: str = "", token: str = ROOT) -> Any:

@@ -215,7 +215,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release promote": ("m", SERVER_FLAGS),
     "release purge": ("m", SERVER_FLAGS),
     "release remove": ("format m", SERVER_FLAGS),
-    "release resume": ("detach m", SERVER_FLAGS),
+    "release resume": ("detach force m", SERVER_FLAGS),
     "release rollback": ("format m now to", SERVER_FLAGS),
     "release set": (f"format m profile secret json detach {TERMS}", SERVER_FLAGS),
     "release show": ("app format", SERVER_FLAGS),

@@ -387,7 +387,10 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert (idle.status, "Nothing was rolled back" in idle.err) == (1, True)
     assert registry("release", "rollback", "shop").status == 0
     repeated = registry("release", "apply", "config", "-m=again")
-    assert (repeated.status, "release resume shop`" in repeated.err) == (4, True)
+    refused = registry("release", "resume", "shop")
+    assert (repeated.status, refused.status, "resume" in repeated.err) == (4, 1, False)
+    for text in (repeated.err, refused.err, registry("release", "status", "shop").out):
+        assert "still have a rolled-back value in pool" in text
     assert json.loads(registry("appconfig", "render", "shop").out) == {"pool": 5}
     listed = registry("release", "list", "-app=shop").out.splitlines()
     assert listed[1].endswith("Roll back shop")

@@ -15,9 +15,10 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.api_objects.commits import CommitObject, CommitStandingObject, CommitState
 from registry.api_objects.rollouts import State
+from registry.api_objects.waiting_files import pause_text, shown_reason, status_advice
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.files.tree import ANY
-from registry.features.appconfig.releases.branches import BY_HAND, is_by_plugin
+from registry.features.appconfig.releases.branches import BY_HAND, RESUME, is_by_plugin
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.releases.newest import directory_of, newest_files
 from registry.features.appconfig.rollouts import storage
@@ -215,8 +216,11 @@ def _kept_back(
         return None
     if (newest := newest_files(current, reader)).content != wanted:
         return _overtaken(reader, app, newest.number)
-    state = CommitState.PAUSED if current.paused_by else CommitState.TAKEN_BACK
-    return CommitStandingObject(app, state, reason)
+    if current.paused_by:
+        reason = reason or f"{pause_text(app, current.paused_by)}. {status_advice(app)}"
+        return CommitStandingObject(app, CommitState.PAUSED, shown_reason(reason, app))
+    reason = reason or "its files have values of an earlier commit, which was rolled back"
+    return CommitStandingObject(app, CommitState.TAKEN_BACK, shown_reason(reason, app))
 
 
 def _keeps_older_files(reader: Reader, rollout: Rollout, commit: Commit, wanted: Content) -> bool:
@@ -257,7 +261,9 @@ def _why_not_served(
     has_stayed = any(each.state.is_published and not each.is_withdrawn for each in own)
     if last and not has_stayed and last.state is not State.REPLACED:
         reason = "it was served, and later rolled back" if last.state.is_published else last.reason
-        return CommitStandingObject(app, CommitState.TAKEN_BACK, reason, last.number)
+        return CommitStandingObject(
+            app, CommitState.TAKEN_BACK, shown_reason(reason, app), last.number
+        )
     newest = max([current.files_number, *(each.files_number for each in rollouts)])
     if newest > commit.head:
         is_served = current.files_number > commit.head
@@ -290,7 +296,7 @@ class ReleaseOrigin(msgspec.Struct, frozen=True):
     undoes: int = 0
     failing: tuple[Instance, ...] = ()
     overrides: tuple[tuple[int, str], ...] = ()
-    source: Annotated[str, Since(3)] = ""
+    source: Annotated[str, Since(3)] = ""  # a plugin, or `RESUME`
 
 
 class GetReleaseOrigin(
@@ -328,8 +334,16 @@ class GetReleaseOrigin(
         ]
         edits = () if rollout.rollback_of else rollout.edits
         overrides = {(each.number, name) for each in edits for _, name in each.targets}
+        # Only `resume` sets files that an earlier release has stored.
+        is_resumed = rollout.files_number != self.number and any(
+            each.has_files and each.number == self.number for each in edits
+        )
         return 0, ReleaseOrigin(
-            source=_source_of(own) if own else "",
+            source=RESUME
+            if is_resumed and not rollout.is_removal
+            else _source_of(own)
+            if own
+            else "",
             overrides=tuple(sorted(overrides)),
             commit=release.commit if release and changes_files else "",
             commit_author=release.commit_author if release and changes_files else "",

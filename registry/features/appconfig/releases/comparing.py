@@ -324,6 +324,32 @@ def repeats(earlier: Case, later: Case) -> bool:
     return are_repeated == {True}
 
 
+def rolled_back(earlier: Case | None, later: Case) -> tuple[list[str], list[str]]:
+    """Return the settings where the later files keep, or may keep, a change of the earlier ones.
+
+    Both cases begin at the served files. An edited list or whole file may keep the change. Without
+    the earlier files, any difference may.
+    """
+    first, second = _Merger(earlier or later), _Merger(later)
+    kept, uncertain = set[str](), set[str]()
+    for profiles in later.reported or {*_used_profiles(later), *_used_profiles(earlier or later)}:
+        served, new = (second.result(it, profiles).values() for it in (later.old, later.new))
+        bad = first.result(earlier.new, profiles).values() if earlier else {}
+        for name in (each for each in served | new if served.get(each) != new.get(each)):
+            values = served.get(name), bad.get(name), new.get(name)
+            if earlier and values[1] == values[2]:
+                kept.add(name.lstrip("\0"))
+            elif not earlier or (values[0] != values[1] and _has_parts(name, values)):
+                uncertain.add(name.lstrip("\0"))
+    return sorted(kept), sorted(uncertain)
+
+
+def _has_parts(name: str, values: Iterable[object]) -> bool:
+    """Whether this entry of `_Result.values` is a whole file, a list, or an item of a list."""
+    is_list = any(isinstance(each, bytes) and each.startswith(b"[") for each in values)
+    return is_list or name.startswith("\0") or "[" in name
+
+
 def _used_profiles(case: Case) -> Iterable[Profiles]:
     possible = {(), *_configurations(case.old), *_configurations(case.new), *_combinations(case)}
     return case.reported or possible

@@ -84,6 +84,7 @@ class Attempt:
     plan: Plan = field(default_factory=Plan)
     sender: str = ""  # such as "plugin:git"
     caller: str = ""  # the name that a pause shows, if the token has one
+    message: str = ""  # the reason that the caller has given
     dequeued: int = 0  # the number of the queued release that the leader plans afresh
 
     async def read(self, read: Callable[..., T], *args: Any) -> T:
@@ -325,9 +326,10 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree, reader: Reader)
 def _is_unstored_revert(attempt: Attempt, draft: AppDraft, reader: Reader) -> bool:
     """Whether applying the served files needs a release, so that they become the newest files.
 
-    Without a new directory, as with `-app`, `resume` would still find the rolled-back files.
+    Without a new directory, as with `-app`, `resume` would still find the rolled-back files. This
+    is for the first feature level, at which `judging.Judge` cannot record the newest files.
     """
-    if attempt.draft.tree or last_commit(reader, attempt.proposal.repository):
+    if draft.can_overlap or attempt.draft.tree or last_commit(reader, attempt.proposal.repository):
         return False
     if draft.pending or draft.queue:
         return False  # a release would replace these rollouts, or wait for them

@@ -17,12 +17,15 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
+from registry.api_objects.rollouts import State
+from registry.api_objects.waiting_files import files_wait
 from registry.errors import CommandRefused, InvalidInput
 from registry.features.appconfig.files.content import MANIFEST, validate_name
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease
 from registry.features.appconfig.releases.branches import (
     HIDDEN_VALUE,
     RECORDER_PREFIX,
+    RESUME,
     RecordCommit,
     shortened,
 )
@@ -152,7 +155,8 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 commit=found.commit,
                 commit_author=found.commit_author,
                 undoes=found.undoes,
-                source=found.source,
+                source="" if found.source == RESUME else found.source,
+                is_resumed=found.source == RESUME,
                 overrides=found.overrides,
                 failing=tuple((each.node, each.id) for each in shown),
             )
@@ -213,7 +217,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
             number=number,
             has_changes=plan.has_changes,
             applications=tuple(
-                ReleasedApplication(it.application, it.release or number, it.state.value, it.reason)
+                _released(it.application, it.release or number, it.state, it.reason)
                 for it in plan.applications
             ),
             stopped=tuple(
@@ -304,9 +308,14 @@ async def _until_unmoved(release: Callable[[], Awaitable[T]]) -> T:
     return await release()
 
 
+def _released(app: str, number: int, state: State, reason: str) -> ReleasedApplication:
+    is_held = state is State.RUNNING and files_wait(state, reason)
+    return ReleasedApplication(app, number, state.value, reason, is_held)
+
+
 def _standings(stored: Sequence[Summary]) -> Sequence[ReleasedApplication]:
     return [
-        ReleasedApplication(it.application, each.release.number, it.state.value, it.reason)
+        _released(it.application, each.release.number, it.state, it.reason)
         for each in stored
         for it in each.applications
     ]

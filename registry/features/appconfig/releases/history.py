@@ -38,7 +38,7 @@ def was_head_for(current: Current, release: Release) -> bool:
     return bool(best_claim(release.claims, current.app))
 
 
-def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
+def served_releases(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
     """Yield the stored releases up to `until` that were served to all instances, newest first."""
     for each in reversed(rollouts_of(reader, current.app)):
         if each.number <= until and each.state.is_published:
@@ -61,7 +61,7 @@ def revision_as_of(reader: Reader, current: Current, number: int) -> Revision:
         return EMPTY
     if current.number <= number:
         return revision_of(reader, current)
-    return next((each.revision for each in _history(reader, current, number)), EMPTY)
+    return next((each.revision for each in served_releases(reader, current, number)), EMPTY)
 
 
 def _restored(revision: Revision) -> object:
@@ -78,7 +78,7 @@ def served_before(current: Current, skipped: Earlier | None, reader: Reader) -> 
     own = skipped or get_rollout(reader, current.app, current.number)
     until = ((own.rollback_of or own.number) if own else current.number) - 1
     present = _restored(revision_of(reader, current))
-    served = (each for each in _history(reader, current, until) if not each.is_withdrawn)
+    served = (each for each in served_releases(reader, current, until) if not each.is_withdrawn)
     return next((each for each in served if _restored(each.revision) != present), None)
 
 
@@ -99,7 +99,7 @@ def rollback_target(
     app = current.app
     see = f"see `registry release list -app={current.app}`"
     if number:
-        found = next(_history(reader, current, number), None)
+        found = next(served_releases(reader, current, number), None)
         if found is None or found.number != number:
             raise NotFound(f"release {number} is not stored, or was never served to {app}: {see}")
     elif (found := before) is None:

@@ -16,6 +16,7 @@ from registry.api_objects.release_plans import (
     StoppedObject,
 )
 from registry.api_objects.rollouts import State
+from registry.api_objects.waiting_files import ALREADY_SERVED
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases import comparing
@@ -31,6 +32,7 @@ from registry.features.appconfig.rollouts.planning import Planned, plan_rollout
 from registry.features.appconfig.rollouts.queries import may_read_instance
 from registry.features.appconfig.rollouts.records import Instance, Rollout
 from registry.features.appconfig.rollouts.setbacks import last_setback
+from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.features.appconfig.store.rights import may_read_folder
@@ -82,6 +84,37 @@ class Judge:
                 self._stop(draft, "invalid", [str(error)])
                 return
         await update_pause(self.attempt, draft)
+        if self.attempt.proposal.upload and not self.attempt.draft.tree:
+            await self.attempt.read(self._record_served_files, draft)
+
+    def _record_served_files(self, draft: AppDraft, reader: Reader) -> None:
+        """Make the served files the newest files, if they were applied without a new directory.
+
+        After a revert with `-app`, `resume` would otherwise still find the reverted files.
+        """
+        current = draft.current
+        served = draft.old.content
+        has_served_files = draft.edit.has_files and (draft.new or draft.old).content == served
+        if draft.rollout or not (has_served_files and draft.can_overlap and current.is_known):
+            return
+        if (
+            last_commit(reader, current.repository)
+            or newest_files(current, reader).content == served
+        ):
+            return
+        draft.new = draft.old
+        draft.rollout = Rollout(
+            app=draft.app, state=State.ABORTED, reason=ALREADY_SERVED, former=current.number
+        )
+        if not (draft.ends_pending or draft.overrules_queue):
+            self.attempt.plan.applications.append(
+                PlannedApplication(
+                    application=draft.app,
+                    action="releases",
+                    state=State.APPLIED,
+                    reason=ALREADY_SERVED,
+                )
+            )
 
     async def _judge_no_change(self, draft: AppDraft) -> None:
         """The proposal asks for what is served. That may end unfinished releases."""
@@ -156,11 +189,11 @@ class Judge:
     async def _keep_back(self, draft: AppDraft, new: Revision, obstacle: Obstacle) -> None:
         """Leave the application on its release, and keep the files for `resume`."""
         attempt = self.attempt
-        reason = obstacle.reason
+        reason = obstacle.stored_reason or obstacle.reason
         if attempt.dequeued:
             raise KeptBack(reason)
         attempt.plan.stopped.append(
-            StoppedObject(draft.app, "withdrawn", reason, obstacle.is_pause)
+            StoppedObject(draft.app, "withdrawn", obstacle.reason, obstacle.is_pause)
         )
         if attempt.draft.tree or attempt.draft.is_by_hand:
             return

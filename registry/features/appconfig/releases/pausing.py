@@ -5,17 +5,20 @@ The rules are those of "A bad release is taken back" and "Roll back" in `registr
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import re
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
+from registry.api_objects.waiting_files import NOTHING_ROLLED_BACK, pause_text, resume_advice
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.releases import comparing
-from registry.features.appconfig.releases.branches import RESUME
+from registry.features.appconfig.releases.branches import RESUME, shortened
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.newest import newest_files
+from registry.features.appconfig.releases.rolled_back import Remaining, remaining_in
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.setbacks import FAILURES, is_harm_lasting, last_setback
 from registry.features.appconfig.rollouts.storage import rollouts_of
@@ -24,9 +27,13 @@ from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import Release, get_release, may_see
 from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.rights import may_read_folder
 from registry.runtime.sandbox import in_sandbox
 from registry.state.level import had_level, state_level
 from registry.storage.store import Reader
+
+#: The most characters of a rollback's message that a pause shows. A chat message must hold them.
+_WHY_MAX: Final = 60
 
 
 class Obstacle(NamedTuple):
@@ -35,6 +42,9 @@ class Obstacle(NamedTuple):
     reason: str
     is_pause: bool = False
     ends_by_itself: bool = False  # if so, the files wait in the queue
+    #: If not empty, a rollout stores this instead of `reason`. It names no setting, because a token
+    #: that may only approve or roll back can read it.
+    stored_reason: str = ""
 
 
 async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obstacle | None:
@@ -46,11 +56,11 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
         return None
     if not await _differ(attempt, draft, files, draft.old.content):
         return None
+    if paused_by:
+        return _pause_obstacle(attempt, draft, await remaining_in(attempt, draft, files))
     remedy = f"revert them, or run {RESUME}"
     if attempt.draft.is_by_hand:
         remedy = f"commit them to the followed branch, and then run {RESUME}"
-    if paused_by:
-        return Obstacle(f"its files are paused by {paused_by}: {remedy}", is_pause=True)
     for each in unpaused:
         if draft.pending and await _repeats(attempt, draft, each, draft.pending_revision.content):
             continue  # somebody has resumed these changes
@@ -68,6 +78,50 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
         command = f"`registry release resume {draft.app}`" if draft.can_overlap else RESUME
         return Obstacle(f"{text} {command}", ends_by_itself=draft.can_overlap)
     return None
+
+
+def _pause_obstacle(attempt: Attempt, draft: AppDraft, remaining: Remaining) -> Obstacle:
+    app = draft.app
+    cause = pause_text(app, draft.current.paused_by)
+    if not remaining:
+        advice = resume_advice(app)
+        if attempt.draft.is_by_hand:
+            advice += ", after you have committed them to the followed branch"
+        return Obstacle(f"{cause}. {advice}", is_pause=True)
+    advice = "Correct or revert that first"
+    if not remaining.unchanged:
+        advice = f"If that is corrected, run `registry release resume -force {app}`"
+    return Obstacle(
+        f"{cause}. They {remaining.text(has_names=True)}. {advice}",
+        is_pause=True,
+        stored_reason=f"{cause}. They {remaining.text(has_names=False)}, so {RESUME} refuses "
+        f"them. `registry release status {app}` shows what to correct",
+    )
+
+
+async def resumption_refusal(attempt: Attempt) -> str:
+    """Return why a drafted `resume` needs `-force`, or "" if it may go on."""
+    draft = attempt.draft.apps[app := attempt.proposal.resumed]
+    paused_by = draft.current.paused_by
+    unpaused = await attempt.read(_unpaused_setbacks, attempt, draft)
+    if not (paused_by or unpaused):
+        return ""
+    remaining = await remaining_in(attempt, draft, (draft.new or draft.old).content)
+    if not remaining:
+        attempt.plan.warnings.append(f"{app}: {NOTHING_ROLLED_BACK}")
+        return ""
+    fact = remaining.text(has_names=may_read_folder(attempt.permissions, app))
+    if attempt.proposal.is_forced:
+        attempt.plan.warnings.append(f"{app}: the newest files {fact}, and are released by force")
+        return ""
+    command = f"`registry release resume -force {app}`"
+    advice = f"Correct or revert that first. Only if the value is right after all, run {command}"
+    if not remaining.unchanged:
+        advice = (
+            "The servers cannot tell whether an edit corrects a list, a whole file, or a release "
+            f"that is no longer stored. If it is corrected, run {command}"
+        )
+    return f"{pause_text(app, paused_by or 'a rollback')}. They {fact}. {advice}"
 
 
 def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | None:
@@ -151,7 +205,14 @@ def _pause(attempt: Attempt, draft: AppDraft, reader: Reader) -> None:
     text = f"files that repeat the rolled-back changes are stopped: revert them, or run {command}"
     if state_level(reader) >= PAUSE_LEVEL:
         draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
-        text = f"its files are paused until a revert, or {command}"
+        # The command and the UI send such a message if the user gives no reason.
+        default = rf"(Roll back( {re.escape(draft.app)}| to release \d+)?)?"
+        if not re.fullmatch(default, attempt.message):
+            draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
+        text = (
+            "new files are now paused, so that no commit brings the rolled-back values back. "
+            "Revert or correct these values in your files, and apply or push that change"
+        )
     attempt.plan.warnings.append(f"{draft.app}: {text}")
 
 

@@ -13,20 +13,24 @@ from typing import Any, Final
 
 from msgspec.structs import astuple, replace
 
+from registry.api_objects.release_plans import StoppedObject
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import DEFAULT
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases import differences, drafting
 from registry.features.appconfig.releases.applying import MOVED, PREPARE, ApplyRelease, Outcome
+from registry.features.appconfig.releases.audience import without_repeated_stops
+from registry.features.appconfig.releases.branches import RecordCommit
 from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft, digests_of, file_changes
 from registry.features.appconfig.releases.judging import Judge
-from registry.features.appconfig.releases.pausing import draft_resumption
+from registry.features.appconfig.releases.pausing import draft_resumption, resumption_refusal
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.store.current import is_behind
 from registry.features.appconfig.store.edits import surviving
+from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.features.appconfig.store.revisions import Override
 from registry.features.appconfig.store.rights import (
     may_read_claims,
@@ -37,7 +41,8 @@ from registry.features.appconfig.store.rights import (
 from registry.runtime.sandbox import in_sandbox
 from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
-from registry.server.writing.steps import Proceed, Write, WriteStep
+from registry.server.long_reads import read_on_snapshot
+from registry.server.writing.steps import Proceed, Write, WriteStep, preparation
 from registry.state.authors import author_of
 from registry.state.base import ReadOptions, Refused, Transaction
 from registry.storage.store import Reader
@@ -52,7 +57,15 @@ _TOO_SLOW: Final = Refused(
 
 
 def steps(server: ServerParts) -> list[WriteStep]:
-    return [WriteStep(PREPARE.name, PREPARE.commands, partial(_release, server))]
+    return [
+        WriteStep(PREPARE.name, PREPARE.commands, partial(_release, server)),
+        preparation("prepare commit", RecordCommit, partial(_prepare_commit, server)),
+    ]
+
+
+async def _prepare_commit(server: ServerParts, command: RecordCommit) -> RecordCommit:
+    read = partial(without_repeated_stops, command.commit)
+    return replace(command, commit=await read_on_snapshot(server.state.machine.snapshot(), read))
 
 
 async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
@@ -74,6 +87,7 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
                         write.is_dry_run,
                         sender=command.origin.identity if command.origin else "",
                         caller=name_of(snapshot, write.permissions.accessor),
+                        message=command.message,
                     )
                     found = await _prepare(server, attempt, command)
         except TimeoutError:
@@ -113,6 +127,9 @@ async def _prepare(
     plan.base = draft.base
     if not attempt.is_dry_run and proposal.base not in ("", plan.base):
         return MOVED
+    refusal = await resumption_refusal(attempt) if proposal.resumed else ""
+    if refusal and not attempt.is_dry_run:
+        return Refused(refusal, "conflict")
     judge = Judge(
         attempt,
         attesting=attesting_nodes(server.members.pool.members()),
@@ -128,6 +145,10 @@ async def _prepare(
     prepared = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
         await _describe_file_values(attempt, judge.room_bytes)
+    if refusal:  # the plan still shows the changes, so that the user can decide
+        plan.stopped.append(StoppedObject(proposal.resumed, "withdrawn", refusal, paused=True))
+        plan.applications.clear()
+        plan.has_changes = False
     if attempt.is_dry_run or not plan.has_changes:
         return Outcome(plan=plan)
     prepared = replace(
@@ -140,6 +161,9 @@ async def _prepare(
     if source := draft.source:  # its author must not approve it, whoever has resumed it
         prepared = replace(prepared, person=source.person)
         command = replace(command, commit=source.commit, commit_author=source.commit_author)
+    if proposal.is_forced:
+        message = f"(with -force) {command.message}".strip()
+        command = replace(command, message=message[:MESSAGE_CHARACTERS_MAX])
     return replace(command, proposal=None, prepared=prepared)
 
 

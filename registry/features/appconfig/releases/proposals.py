@@ -64,6 +64,11 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """
         return self.only[0] if self.is_retry and self.only and not self.upload else ""
 
+    @property
+    def is_forced(self) -> bool:
+        """Whether `resumed` may bring rolled-back values back. It has no field either."""
+        return bool(self.resumed) and self.takes_over
+
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The change of one setting. A value is JSON, empty for a secret, or None if absent."""

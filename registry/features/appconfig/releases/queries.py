@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.api_objects.releases import ReleaseStandingObject
 from registry.api_objects.rollouts import State
+from registry.api_objects.waiting_files import shown_reason, shown_state
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.history import revision_as_of, was_head_for
 from registry.features.appconfig.releases.retention import rollouts_in
@@ -75,8 +76,8 @@ def summary_of(
         remark = "" if it is own else f" (as part of release {it.number})"
         return ReleaseStandingObject(
             application=it.app,
-            state=it.state,
-            reason=(it.reason + remark).strip(),
+            state=shown_state(it.state, it.reason),
+            reason=(shown_reason(it.reason, it.app) + remark).strip(),
             time=shown_time(it.state_ms),
             paused=it.is_paused and it.state is State.RUNNING,
             withdrawn=it.is_withdrawn,

@@ -96,6 +96,8 @@ class ReleaseBody(DirectoryBody, frozen=True):
 
     It has either the files of a `Repository`, or `Set` and `Unset`, or a `Rollback`, or the name of
     a repository to `Remove`, or of an application to `Resume`, which releases its newest files.
+    If they still have a rolled-back value, `Resume` needs `Force`. Without it, the plan lists the
+    application as `Stopped`, and `apply` answers 409.
 
     For a file that the repository already has, its hash in `Digests` is enough. `Only` names the
     applications that get the files. `Prune` lets configurations become empty, and removes
@@ -110,6 +112,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     rollback: RollbackBody | None = None
     remove: _Name = ""
     resume: _Name = ""
+    force: bool = False
     message: Annotated[str, Meta(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Meta(max_length=128)] = ""
     commit_author: Annotated[str, Meta(max_length=256)] = ""
@@ -130,6 +133,8 @@ class ReleaseBody(DirectoryBody, frozen=True):
             raise InvalidInput("Only, Prune and TakeOver need files")
         if has_files and self.resume:
             raise InvalidInput("Resume releases stored files: send no files with it")
+        if self.force and not self.resume:
+            raise InvalidInput("Force needs Resume")
         if self.rollout and (self.now or self.rollback or self.remove):
             raise InvalidInput("Rollout does not go with Now, Rollback or Remove")
         sets = (it.assignment(value=it.value, type=it.type, is_secret=it.secret) for it in self.set)
@@ -143,7 +148,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
             removes=bool(self.remove),
             base=self.base,
             prunes=self.prune,
-            takes_over=self.take_over,
+            takes_over=self.take_over or self.force,
             is_retry=bool(self.resume),
             is_immediate=self.now,
             terms=self.rollout.terms() if self.rollout else None,

@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
+from registry.api_objects.waiting_files import ALREADY_SERVED
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.records import (
     BAKING,
@@ -129,11 +130,12 @@ def rollouts_of(reader: Reader, app: str) -> list[Rollout]:
 
 
 def last_rollout(reader: Reader, app: str) -> Rollout | None:
+    """The newest rollout, except for those that only record the newest files."""
     if not app.isascii():
         return None
     start = ROLLOUTS.key(app)
-    rows = reader.scan(start, prefix_stop(start), reverse=True, limit=1)
-    return next((ROLLOUTS.decode(raw) for _, raw in rows), None)
+    rows = (ROLLOUTS.decode(raw) for _, raw in reader.scan(start, prefix_stop(start), reverse=True))
+    return next((each for each in rows if each.reason != ALREADY_SERVED), None)
 
 
 def unfinished_rollout(reader: Reader, app: str) -> Rollout | None:

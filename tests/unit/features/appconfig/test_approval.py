@@ -179,7 +179,7 @@ async def test_resumed_files_keep_their_author(agent: Guarded, approver: str) ->
     author = await agent.token(key="config/:write approvals/:write")
     await apply(agent, CHANGED, author)
     await agent.ok(APPLY, body=rollback("pay"))
-    assert states(await agent.ok(APPLY, body=resume("pay"))) == {"pay": "waiting"}
+    assert states(await agent.ok(APPLY, body=resume("pay", force=True))) == {"pay": "waiting"}
     assert await agent.status("PUT release/approve/3", author) == 403
     await agent.ok("PUT release/approve/3", approver)
     await agent.until("appconfig/pay?profile=prod", lambda it: it["a"] == 9)

@@ -16,7 +16,7 @@ from registry.errors import CommandRefused, InvalidInput, NotFound, PermissionDe
 from registry.hooks import PluginContext, hookimpl
 from registry.plugin_api import Api, BranchHead, Configurations, ReleaseFiles, Rule
 from support.access.guarded import Guarded, guarded_agent
-from support.inputs.release_api import APPLY, apply, rollback
+from support.inputs.release_api import APPLY, apply, follow, rollback
 from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 from tools.docs.manual import DOCS
@@ -246,3 +246,17 @@ async def test_only_a_revert_in_the_followed_branch_ends_a_pause(tmp_path: Path)
         await apply(agent, {"web/default.yaml": "a: 1"})
         await push(b"a: 1")
         assert await push(b"a: 2") == []
+
+
+async def test_a_field_tells_that_files_wait_for_a_harmed_instance(tmp_path: Path) -> None:
+    async with api_of(tmp_path, KEYS) as (agent, api):
+        await follow(agent, "web")
+        await apply(agent, {"web/default.yaml": "a: 71"}, Rollout={"Grace": "1ms"})
+        await agent.until("release/rollout/web", lambda it: it["Taken"])
+        assert not (await api.releases.history("web"))[0].is_held
+        check = {"Name": "web-check", "ServiceID": "web", "Status": "critical"}
+        await agent.register("n1", "web", Check=check)
+        await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
+        await follow(agent, "web", "n2")
+        await apply(agent, {"web/default.yaml": "a: 72"})
+        assert (await api.releases.history("web"))[0].is_held

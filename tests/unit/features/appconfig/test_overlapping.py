@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from registry.plugin_api import ReleasedApplication
 from registry.state.level import FEATURE_LEVEL
 from support.access.guarded import Guarded, rules
 from support.inputs.release_api import (
@@ -302,7 +301,7 @@ async def test_a_rollback_lasts_until_somebody_resumes(team: Team, only: list[st
     assert await paused_by(agent) == "the rollback of Ann"
     assert await agent.status(APPLY, await agent.token(key="config/:read"), resume()) == 403
     assert await agent.status(APPLY, ann.secret, resume() | NOW) == 403
-    await team.end((await agent.ok(APPLY, ann.secret, resume()))["Number"], "promoted")
+    await team.end((await agent.ok(APPLY, ann.secret, resume(force=True)))["Number"], "promoted")
     assert ((await read(agent, "web"))["c0"], await paused_by(agent)) == (7, "")
     assert await agent.status(APPLY, body=resume()) == 409
 
@@ -350,7 +349,6 @@ async def test_files_wait_for_a_harmed_instance(team: Team, is_resumed: bool) ->
     number = (await team.send(files(3)))["Number"]
     found = await agent.ok("GET release/rollout/web")
     assert "still down" in found["Held"]
-    assert ReleasedApplication("web", number, found["State"], found["Reason"]).is_held
     if is_resumed:
         number = (await team.send(resume()))["Number"]
     else:
@@ -420,7 +418,11 @@ async def test_untried_files_that_fail_are_paused(level: int, later: Any) -> Non
 async def test_a_rollback_also_lasts_during_an_upgrade(level: int, scope: dict[str, Any]) -> None:
     async with upgraded_agent(level) as agent:
         team = Team(agent)
-        for ending, value in ((files(1) | scope, 1), (files(3) | scope, 3), (resume(), 2)):
+        for ending, value in (
+            (files(1) | scope, 1),
+            (files(3) | scope, 3),
+            (resume(force=True), 2),
+        ):
             for body in (files(1) | scope, files(2) | scope, rollback()):
                 await team.send(body)
             assert stops(await team.send(unrelated(2) | scope)) == {"web": "withdrawn"}
@@ -429,7 +431,7 @@ async def test_a_rollback_also_lasts_during_an_upgrade(level: int, scope: dict[s
             assert states(await team.send(unrelated(value, 2) | scope)) == {"web": "applied"}
 
 
-@pytest.mark.parametrize(("level", "ending"), [(1, files(1)), (2, resume())])
+@pytest.mark.parametrize(("level", "ending"), [(1, files(1)), (2, resume(force=True))])
 async def test_a_rollback_outlasts_the_finish_of_an_upgrade(level: int, ending: Any) -> None:
     async with upgraded_agent(level) as agent:
         team = Team(agent)
@@ -441,7 +443,7 @@ async def test_a_rollback_outlasts_the_finish_of_an_upgrade(level: int, ending: 
         assert states(await team.send(unrelated(2, 2))) == {"web": "applied"}
 
 
-@pytest.mark.parametrize(("running", "is_stopped"), [(resume(), False), (files(3), True)])
+@pytest.mark.parametrize(("running", "is_stopped"), [(resume(force=True), False), (files(3), True)])
 async def test_during_an_upgrade_only_resumed_values_may_join_a_rollout(
     running: Any, is_stopped: bool
 ) -> None:
@@ -481,6 +483,38 @@ async def test_a_revert_leaves_nothing_to_resume(level: int, mistake: Any, rever
         assert await read(agent, "web") == {"a": 1}
         assert not (await team.send(files(1) | revert))["Number"]
         assert states(await team.send(files(2) | mistake)) == {"web": "applied"}
+
+
+async def test_a_revert_with_app_after_a_failure_leaves_nothing_to_resume(team: Team) -> None:
+    await team.end(await team.begin(files(2) | QUICK), "failed")
+    assert states(await team.send(files(1) | ONLY_WEB)) == {"web": "applied"}
+    assert not (await team.send(files(1) | ONLY_WEB))["Number"]
+    assert await team.agent.status(APPLY, body=resume()) == 409
+    assert "has already been" in (await team.agent.send(APPLY, body=rollback())).text
+
+
+@pytest.mark.parametrize("mistake", [{}, ONLY_WEB], ids=["all", "-app"])
+async def test_a_revert_with_app_during_a_rollout_leaves_nothing_to_resume(
+    team: Team, mistake: dict[str, Any]
+) -> None:
+    number = await team.begin(files(2) | mistake)
+    revert = (await team.send(files(1) | ONLY_WEB))["Number"]
+    assert (await team.state(number), await team.state(revert)) == ("aborted", "applied")
+    assert await team.agent.status(APPLY, body=resume()) == 409
+    entries = (await team.agent.ok("GET timeline?kind=release"))["Entries"]
+    assert (entries[-1]["Name"], entries[-1]["Action"]) == (f"release {revert}", "applied")
+
+
+@pytest.mark.parametrize("change", [setting("b", "5"), secret("new")], ids=["override", "secret"])
+async def test_a_revert_with_app_disturbs_no_other_rollout(team: Team, change: Any) -> None:
+    for body in (files(2) | NOW, rollback() | NOW):
+        await team.send(body)
+    number = await team.begin(change)
+    before = await team.agent.ok("GET release/rollout/web"), await team.values()
+    await team.send(files(1) | ONLY_WEB)
+    assert (await team.agent.ok("GET release/rollout/web"), await team.values()) == before
+    await team.end(number, "promoted")
+    assert await team.agent.status(APPLY, body=resume(force=True)) == 409
 
 
 async def test_a_revert_needs_no_approval_and_lets_rollbacks_go_on(agent: Guarded) -> None:

@@ -124,7 +124,7 @@ def random_request(rng: random.Random, last: int) -> tuple[str, Any]:
         (APPLY, body),
         (APPLY, setting("b", str(last), app, Secret=rng.random() < 0.5)),
         (APPLY, rollback(app)),
-        (APPLY, {"Resume": app}),
+        (APPLY, {"Resume": app, "Force": flags["Now"]}),
         (APPLY, {"Remove": repository}),
         (f"PUT release/purge/{rng.randint(max(0, last - 4), last)}", None),
         (f"PUT release/promote/{app}", None),

@@ -223,7 +223,9 @@ async def test_a_rollback_goes_back_for_one_application(agent: Guarded) -> None:
     files |= {"web.yml": "a: 2", "billing.yml": "a: 5"}
     assert stops(await apply(agent, files)) == {"web": "withdrawn"}
     assert [(await read(agent, app))["a"] for app in ("web", "billing")] == [1, 5]
-    assert states(await agent.ok(APPLY, body={"Resume": "web"})) == {"web": "applied"}
+    assert states(await agent.ok(APPLY, body={"Resume": "web", "Force": True})) == {
+        "web": "applied"
+    }
     history = await agent.ok("GET release/list?app=web")
     assert [each["Number"] for each in history] == [7, 5, 4, 3, 2, 1]
 
@@ -392,7 +394,7 @@ async def test_a_token_sees_no_message_of_another_application(
     await apply(agent, wrong | {"job/default.yaml": "b: 2"}, **about)
     shown = [
         await agent.ok(PLAN, token, {"Resume": "web"}),
-        await agent.ok(APPLY, token, {"Resume": "web"}),
+        await agent.ok(APPLY, token, {"Resume": "web", "Force": True}),
         await agent.ok("GET release/repositories", token),
         await agent.ok("GET release/list", token),
     ]

@@ -18,8 +18,9 @@
   let isRunning = $state(false);
   let refusal = $state("");
   let attempts = $state(0);
+  let isForced = $state(false);
 
-  const body = $derived(proposal.body);
+  const body = $derived(isForced ? { ...proposal.body, Force: true } : proposal.body);
   const planned = $derived((void attempts, planOf(body)));
 
   async function release({ Base }: Plan): Promise<void> {
@@ -58,9 +59,11 @@
   <div class="stack">
     <label class="field">{t("reason")}<input bind:value={message} maxlength="1024" placeholder={proposal.title} /></label>
     {#if refusal}<Notice kind="bad" title={t("refused")}>{refusal}</Notice>{/if}
+    {#if isForced}<Notice kind="bad" title={t("forcedAbout")} />{/if}
     {#await planned}
       <p class="faint" role="status">{t("planning")}</p>
     {:then plan}
+      {#each plan.Stopped as { Reason }}<Notice kind="bad" title={t("hasRolledBack")}>{Reason}</Notice>{/each}
       {#each plan.Applications as each}{@render course(each)}{/each}
       {#if plan.Applications.every((each) => each.Action !== "ends")}
         <Changes difference={plan} />
@@ -74,6 +77,7 @@
   {#snippet actions()}
     <button class="button" onclick={() => close(false)}>{t("cancel")}</button>
     {#await planned then plan}
+      {#if proposal.body.Resume && plan.Stopped.length}<button class="button" onclick={() => (isForced = true)}>{t("force")}</button>{/if}
       <button class="button main" disabled={isRunning || !plan.Changed} onclick={() => release(plan)}>{t(proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>
     {:catch}{""}{/await}
   {/snippet}

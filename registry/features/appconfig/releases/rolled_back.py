@@ -1,0 +1,80 @@
+"""Finds the rolled-back values that an application's files still have.
+
+The result only chooses the advice and guards `resume`. It never releases files, because an edit
+that looks like a correction may keep the mistake.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from registry.features.appconfig.files.content import Content
+from registry.features.appconfig.releases import comparing
+from registry.features.appconfig.releases.drafting import Attempt
+from registry.features.appconfig.releases.drafts import AppDraft
+from registry.features.appconfig.releases.history import served_releases
+from registry.features.appconfig.rollouts.storage import rollouts_of
+from registry.features.appconfig.store.current import Current
+from registry.features.appconfig.store.objects import get_revision
+from registry.features.appconfig.store.releases import get_release
+from registry.features.appconfig.store.revisions import Revision
+from registry.runtime.sandbox import in_sandbox
+from registry.storage.store import Reader
+from registry.values.text.quote import first_few
+
+#: With more versions of rolled-back files than this, every difference counts.
+_VERSIONS_MAX: Final = 20
+_NAMED_MAX: Final = 3
+
+
+class Remaining(NamedTuple):
+    """The names of the settings and whole files that count as rolled back."""
+
+    unchanged: list[str]  # they have exactly a rolled-back value
+    #: Edited lists and whole files, or all differences if the rolled-back files are not stored.
+    uncertain: list[str]
+
+    def __bool__(self) -> bool:
+        return bool(self.unchanged or self.uncertain)
+
+    def text(self, *, has_names: bool) -> str:
+        """Return what follows "The files". It never quotes a value."""
+        verb = "still have" if self.unchanged else "may still have"
+        names = first_few([*self.unchanged, *self.uncertain], _NAMED_MAX)
+        return f"{verb} a rolled-back value" + f" in {names}" * has_names
+
+
+async def remaining_in(attempt: Attempt, draft: AppDraft, files: Content) -> Remaining:
+    served = Revision(draft.old.content)
+    later = await attempt.read(attempt.case_in_use, draft, served, Revision(files))
+    unchanged, uncertain = set[str](), set[str]()
+    for each in await attempt.read(_rolled_back_files, draft.current):
+        earlier = None
+        if each.files:
+            earlier = await attempt.read(attempt.draft.case, draft.app, served, Revision(each))
+        same, edited = await in_sandbox(attempt.team, comparing.rolled_back, earlier, later)
+        unchanged.update(same)
+        uncertain.update(edited)
+    return Remaining(sorted(unchanged), sorted(uncertain - unchanged))
+
+
+def _rolled_back_files(current: Current, reader: Reader) -> list[Content]:
+    """Return the rolled-back files that are newer than the served files.
+
+    An empty `Content` stands for files that are no longer stored.
+    """
+    served = current.files_number
+    rollouts = [
+        it
+        for it in rollouts_of(reader, current.app)
+        if it.is_withdrawn and it.files_number > served
+    ]
+    found = [get_revision(reader, each.revision).content for each in rollouts]
+    # An application that was not known yet got its repository's releases without a rollout.
+    heads = served_releases(reader, current, current.last_head)
+    found += (each.revision.content for each in heads if each.files_number > served)
+    versions = list(dict.fromkeys(found))
+    has_gap = any(it.former > served and not get_release(reader, it.former) for it in rollouts)
+    if has_gap or not 0 < len(versions) <= _VERSIONS_MAX:
+        return [*versions[-_VERSIONS_MAX:], Content()]
+    return versions

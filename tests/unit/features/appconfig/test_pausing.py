@@ -1,0 +1,113 @@
+"""What the author of new files is told after a rollback, and what `resume` refuses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from registry.api_objects.waiting_files import shown_reason
+from support.access.guarded import Guarded, rules
+from support.inputs.release_api import APPLY, PLAN, apply, read, resume, rollback, stops
+
+WEB = "web/default.yaml"
+RESUME = "`registry release resume web`"
+
+
+async def roll_back(agent: Guarded, *versions: dict[str, str]) -> None:
+    """Serve each version of the files, and then return to the first."""
+    for each in versions:
+        await apply(agent, each)
+    await agent.ok(APPLY, body=rollback(to=1))
+
+
+@pytest.mark.parametrize(
+    ("history", "newest", "remaining"),
+    [
+        (["a: 1", "a: 2"], "a: 3", ""),
+        (["a: 1", "a: 2"], "a: 1\nb: 1", ""),
+        (["a: 1", "a: 2"], "a: 2\nb: 1", "a"),
+        (["a: 1", "a: 2\nb: 2"], "a: 3\nb: 2", "b"),
+        (["a: 1", "a: 2", "a: 3"], "a: 2", "a"),
+        (["a: 1\nb: 1", "a: 1"], "a: 2", "b"),
+        (["a: 1", "a: 1\nb: 1"], "a: 2\nb: 1", "b"),
+        (["a: [1]", "a: [1, 2]"], "a: [1, 2, 3]", "a"),
+        (["a: [1]", "a: [1, 2]"], "a: [1]\nb: 1", ""),
+        (["a: 1\nb: [1]", "a: 2\nb: [1]"], "a: 1\nb: [2]", ""),
+    ],
+)
+async def test_resume_needs_force_exactly_if_the_author_is_warned(
+    agent: Guarded, history: list[str], newest: str, remaining: str
+) -> None:
+    await roll_back(agent, *({WEB: each} for each in history))
+    served = await read(agent, "web")
+    (stop,) = (await apply(agent, {WEB: newest}))["Stopped"]
+    assert await read(agent, "web") == served
+    assert (RESUME in stop["Reason"]) == (not remaining)
+    assert (f"a rolled-back value in {remaining}." in stop["Reason"]) == bool(remaining)
+    assert bool(stops(await agent.ok(PLAN, body=resume()))) == bool(remaining)
+    if remaining:
+        assert await agent.status(APPLY, body=resume()) == 409
+        assert await read(agent, "web") == served
+    await agent.ok(APPLY, body=resume(force=bool(remaining)))
+    assert await read(agent, "web") != served
+
+
+@pytest.mark.parametrize(
+    ("versions", "name"),
+    [
+        ([{"web/a.conf": text} for text in ("1", "2", "3")], "a.conf"),
+        ([{"web/prod.yaml": "b: 1"}, {"web/prod.yaml": "b: 2"}, {WEB: "b: 2"}], "b"),
+        ([{"web/prod.properties": f"b[0]={it}"} for it in ("1", "2", "3\nb[1]=2")], "b"),
+    ],
+    ids=["whole file", "moved", "flat list"],
+)
+async def test_an_edit_may_keep_the_mistake(agent: Guarded, versions: Any, name: str) -> None:
+    *history, newest = ({WEB: "a: 1"} | each for each in versions)
+    await roll_back(agent, *history)
+    await apply(agent, newest)
+    refused = await agent.send(APPLY, body=resume())
+    assert (refused.status_code, f"value in {name}" in refused.text) == (409, True)
+
+
+async def test_every_difference_counts_after_a_purge(agent: Guarded) -> None:
+    await roll_back(agent, {WEB: "a: 1"}, {WEB: "a: 2"}, {WEB: "a: 3"})
+    await apply(agent, {WEB: "a: 1\nb: 1"})
+    assert not stops(await agent.ok(PLAN, body=resume()))
+    await agent.ok("PUT release/purge/2")
+    assert await agent.status(APPLY, body=resume()) == 409
+
+
+async def test_an_application_that_was_not_known_can_be_corrected(agent: Guarded) -> None:
+    shared = {"application.yml": "b: 1"}
+    await roll_back(agent, *(shared | {"web.yml": f"a: {each}"} for each in (1, 2)))
+    assert await agent.status(APPLY, body=resume()) == 409
+    await apply(agent, shared | {"web.yml": "a: 3"})
+    await agent.ok(APPLY, body=resume())
+
+
+async def test_the_pause_tells_who_and_why_but_only_readers_the_settings(agent: Guarded) -> None:
+    ann = await agent.issue(rules(key="=config/web/rollback:write"), Description="Ann")
+    for price in (10, 7777):
+        await apply(agent, {WEB: f"price: {price}"})
+    await agent.ok(APPLY, ann.secret, rollback() | {"Message": "do not ship"})
+    (stop,) = (await apply(agent, {WEB: "price: 7777\nb: 1"}, Only=["web"]))["Stopped"]
+    assert 'a rollback by Ann ("do not ship")' in stop["Reason"]
+    assert ("price" in stop["Reason"], "7777" in stop["Reason"]) == (True, False)
+    shown = [
+        (await agent.send(APPLY, ann.secret, resume())).text,
+        str(await agent.ok(PLAN, ann.secret, resume())),
+        str(await agent.ok("GET release/list", ann.secret)),
+    ]
+    assert [("rolled-back value" in it, "price" in it) for it in shown] == [(True, False)] * 3
+
+
+@pytest.mark.parametrize(
+    "advice",
+    [": revert them, or run `registry release resume`", f". To release it, run {RESUME}"],
+)
+def test_the_stored_advice_of_the_last_version_is_not_shown(advice: str) -> None:
+    shown = shown_reason(f"its files are paused by a rollback{advice}", "web")
+    assert ("resume" in shown, "`registry release status web`" in shown) == (False, True)
+    failed = f"its files have the values of release 2, which was taken back{advice}"
+    assert shown_reason(failed, "web") == failed
