@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.api_objects.releases import ApplicationObject, RepositoryObject, UnfinishedObject
 from registry.features.appconfig.releases.comparing import Case, needed_objects
+from registry.features.appconfig.releases.newest import lacks_files
 from registry.features.appconfig.releases.queries import shown_time
 from registry.features.appconfig.rollouts.queries import is_approvable
 from registry.features.appconfig.rollouts.queueing import queued_rollouts
@@ -16,7 +17,6 @@ from registry.features.appconfig.rollouts.storage import unfinished_rollout
 from registry.features.appconfig.store.current import (
     Current,
     current_of,
-    is_behind,
     known_applications,
     member_services,
     revision_of,
@@ -115,9 +115,9 @@ def stays_behind(reader: Reader, current: Current) -> bool:
     """
     queued = (each for each in queued_rollouts(reader, current.app) if each.edits[0].has_files)
     if (rollout := next(queued, None) or unfinished_rollout(reader, current.app)) is None:
-        return is_behind(reader, current, revision_of(reader, current))
+        return lacks_files(reader, current, revision_of(reader, current))
     after = replace(current, files_number=rollout.files_number)
-    return is_behind(reader, after, get_revision(reader, rollout.revision))
+    return lacks_files(reader, after, get_revision(reader, rollout.revision))
 
 
 def _unfinished(permissions: Permissions, reader: Reader, app: str) -> UnfinishedObject | None:

@@ -9,10 +9,11 @@ from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.branches import is_by_plugin
 from registry.features.appconfig.rollouts.storage import rollouts_of
 from registry.features.appconfig.store.commits import COMMITS, last_commit
-from registry.features.appconfig.store.current import Current
+from registry.features.appconfig.store.current import Current, is_behind
 from registry.features.appconfig.store.objects import get_revision, get_tree
 from registry.features.appconfig.store.releases import get_release
 from registry.features.appconfig.store.repositories import get_repository
+from registry.features.appconfig.store.revisions import Revision
 from registry.storage.store import Reader
 
 
@@ -33,6 +34,15 @@ def newest_files(current: Current, reader: Reader) -> Newest:
     elif not ((head := get_release(reader, number)) and is_by_plugin(head)):
         number = max(each.head for each in COMMITS.scan(reader, name)) or number
     return Newest(number, directory_of(reader, name, number).content_of(current.app))
+
+
+def lacks_files(reader: Reader, current: Current, revision: Revision) -> bool:
+    """Like `is_behind`, but False if the revision's files have since been applied with `-app`."""
+    if not is_behind(reader, current, revision):
+        return False
+    newest = newest_files(current, reader)
+    head = get_repository(reader, current.repository).head
+    return newest.number <= head or newest.content != revision.content
 
 
 def directory_of(reader: Reader, name: str, number: int) -> Tree:

@@ -245,7 +245,7 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
     draft.new = Revision(newest.content, draft.base.overrides)
     draft.files_number = newest.number
     source = get_release(reader, newest.number)
-    text = f"{app}: this releases the files of release {newest.number}"
+    text = f"{app}: the newest files are those of release {newest.number}"
     if source and not may_see(attempt.permissions, source):
         source = replace(source, message="", commit="", commit_author="")
     if source and source.commit:

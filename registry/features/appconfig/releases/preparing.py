@@ -25,10 +25,10 @@ from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft, digests_of, file_changes
 from registry.features.appconfig.releases.judging import Judge
+from registry.features.appconfig.releases.newest import lacks_files
 from registry.features.appconfig.releases.pausing import draft_resumption, resumption_refusal
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
-from registry.features.appconfig.store.current import is_behind
 from registry.features.appconfig.store.edits import surviving
 from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.features.appconfig.store.revisions import Override
@@ -266,7 +266,7 @@ def _stays_behind(reader: Reader, draft: AppDraft) -> bool:
         return False
     after = replace(draft.current, files_number=draft.files_number)
     revision = draft.old if draft.new is None else draft.new
-    return not draft.is_removal and is_behind(reader, after, revision)
+    return not draft.is_removal and lacks_files(reader, after, revision)
 
 
 async def _describe_file_values(attempt: Attempt, room_bytes: int) -> None:

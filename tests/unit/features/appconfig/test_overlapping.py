@@ -481,6 +481,7 @@ async def test_a_revert_leaves_nothing_to_resume(level: int, mistake: Any, rever
             assert not stops(await team.send(body))
         assert await agent.status(APPLY, body=resume()) == 409
         assert await read(agent, "web") == {"a": 1}
+        assert not (await agent.ok("GET release/applications"))[0]["Behind"]
         assert not (await team.send(files(1) | revert))["Number"]
         assert states(await team.send(files(2) | mistake)) == {"web": "applied"}
 
