@@ -40,23 +40,38 @@ class Group(NamedTuple):
         return max(1, len(self.present))
 
     @property
-    def is_deserted(self) -> bool:
-        """Whether so many instances have left that the release may be making them exit."""
+    def unexplained_departures(self) -> int:
+        """How many instances the release may have made exit: none once a new instance runs it."""
         is_settled = any(each.instance.is_new and each.runs_release for each in self.present)
-        return len(self.departed) > self.departures_max and not is_settled
+        return 0 if is_settled else len(self.departed)
+
+    @property
+    def is_deserted(self) -> bool:
+        """Whether so many instances have left that only a new instance may get the release."""
+        return self.unexplained_departures > self.departures_max
 
     def lacking(self, step: str) -> list[Candidate]:
         """Return the instances of this group that must still get the release in this step."""
         if self.is_deserted:
             return [each for each in self.eligible if each.instance.is_new][:1]
         if step == "all":
-            return list(self.eligible)
-        if named := [each for each in self.eligible if step in each.labels]:
+            return list(self.eligible) if self.present else self._dispensable()
+        eligible = self._dispensable()
+        if named := [each for each in eligible if step in each.labels]:
             return named
         count = 1 if ":" in step else int(step.rstrip("%"))
         if ":" not in step and step.endswith("%"):
             count = -(-self.size * count // 100)
-        return list(self.eligible[: max(0, count - len(self.present))])
+        return eligible[: max(0, count - len(self.present))]
+
+    def _dispensable(self) -> list[Candidate]:
+        """Return the eligible instances, but after a departure not the last that served before.
+
+        If the release makes programs exit, that instance keeps the service up.
+        """
+        old = [each for each in self.eligible if each.is_serving and not each.instance.is_new]
+        spared = old[-1] if old and self.unexplained_departures else None
+        return [each for each in self.eligible if each is not spared]
 
 
 def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]) -> list[Group]:

@@ -115,7 +115,7 @@ def decide(
     if is_stopped:
         return None if rollout.is_paused else _hold(rollout, judgement.reason)
     if any(_is_abandoned(each, rollout.terms, watch) for each in groups):
-        return _unconfirmed(rollout, "the instances that had it left, and no new one passed")
+        return _unconfirmed(rollout, _delay(groups))
     if rollout.phase == STARTING:
         return _start(rollout, groups, watch)
     if rollout.phase == BAKING:
@@ -123,7 +123,8 @@ def decide(
         if judgement.verdict != "pass":
             return _await_judges(rollout, judgement, watch)
         return Advance(rollout.step, CONFIRMING) if is_baked else _hold(rollout, "")
-    return _confirm(rollout, fleet, groups, judgement, watch)
+    left = sum(each.number == rollout.number and each.has_left for each in trials)
+    return _confirm(rollout, fleet, groups, left, judgement, watch)
 
 
 # Instances that fail or leave
@@ -266,7 +267,7 @@ def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advan
         taken = (it.taken_index for group in groups for it in (*group.present, *group.departed))
         if not watch.has_passed(_limit_ms(terms), max(rollout.phase_index, *taken)):
             return None
-        return _unconfirmed(rollout, _delay(trials))
+        return _unconfirmed(rollout, _delay(groups))
     if not trials:
         return Verdict(State.UNTRIED, UNTRIED_REASON)
     is_empty = not rollout.is_last_step and all(each.step < rollout.step for each in trials)
@@ -277,9 +278,11 @@ def _confirm(
     rollout: Rollout,
     fleet: Sequence[Candidate],
     groups: Sequence[Group],
+    left: int,
     judgement: Judgement,
     watch: Stopwatch,
 ) -> Advance | Verdict | None:
+    """Decide whether a baked step has passed. `left` counts the departures of all steps."""
     terms = rollout.terms
     trials = [it for group in groups for it in group.present]
     if not all(_is_confirmed(rollout, each) for each in groups):
@@ -288,13 +291,14 @@ def _confirm(
         if places := [each.instance.place for each in baked[:TAKEN_MAX]]:
             return Advance(rollout.step, CONFIRMING, baked=places)
         is_late = watch.has_passed(terms.bake_ms + _limit_ms(terms), rollout.phase_index)
-        return _unconfirmed(rollout, _delay(trials)) if is_late else None
+        return _unconfirmed(rollout, _delay(groups)) if is_late else None
     if judgement.verdict != "pass":
         return _await_judges(rollout, judgement, watch)
     has_more = _unwatched(rollout, trials, fleet) or any(each.eligible for each in groups)
     if has_more and not rollout.is_last_step:
         return Advance(rollout.step + 1, STARTING)
-    reasons = filter(None, (_observations(trials, fleet, terms), judgement.reason))
+    departures = _left_text(left) if left else ""
+    reasons = filter(None, (_observations(trials, fleet, terms), departures, judgement.reason))
     return Verdict(State.PROMOTED, "; ".join(reasons))
 
 
@@ -409,8 +413,15 @@ def _in_step(rollout: Rollout) -> str:
     return f"in step {max(1, reached)}"
 
 
-def _delay(trials: Sequence[Trial]) -> str:
+def _left_text(count: int) -> str:
+    return f"{count} instance{'s' * (count > 1)} left after getting the release"
+
+
+def _delay(groups: Sequence[Group]) -> str:
     """Why a step has run out of time."""
+    if left := sum(len(each.departed) for each in groups if _lacks_witnesses(each)):
+        return f"{_left_text(left)}, and no new instance became healthy with it"
+    trials = [it for group in groups for it in group.present]
     counts = {
         "did not report the release in time": sum(
             each.is_serving and not each.runs_release for each in trials

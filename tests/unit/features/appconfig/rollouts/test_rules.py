@@ -277,6 +277,39 @@ def test_an_instance_that_leaves_is_replaced_once(count: int, state: State) -> N
     assert site.run(600) is state
 
 
+@pytest.mark.parametrize("steps", [("1", "all"), ("2", "all"), ("50%", "all"), ("all",)], ids=str)
+@pytest.mark.parametrize("count", [2, 3])
+def test_workers_that_exit_on_a_release_leave_one_running(
+    count: int, steps: tuple[str, ...]
+) -> None:
+    site = WebFleet(count, is_fetch=True)
+    site.release(terms=Terms(steps=steps).over(DEFAULT_TERMS))
+    while site.run(5) is State.RUNNING:
+        site.remove(*site.holders())
+    assert (site.rollout.state, len(site.holders(1))) == (State.UNCONFIRMED, 1)
+    assert "left after getting the release" in site.rollout.reason
+
+
+def test_the_last_instance_does_not_replace_one_of_two_canaries() -> None:
+    site = WebFleet(3)
+    site.release(terms=Terms(steps=("2", "all")).over(DEFAULT_TERMS))
+    site.remove(site.holders()[0])
+    site.run(60)
+    assert len(site.holders(1)) == 1
+    assert site.run(600) is State.PROMOTED
+
+
+@pytest.mark.parametrize(("new", "state"), [(["a"], State.PROMOTED), ([], State.UNCONFIRMED)])
+def test_only_a_new_instance_replaces_the_canary_of_two(new: list[str], state: State) -> None:
+    site = trying(2, 10)
+    site.remove(*site.holders())
+    site.run(60)
+    site.set_all(new, PASSING)
+    assert (site.run(0), site.holders()) == (State.RUNNING, new)
+    assert site.run(600) is state
+    assert "1 instance left after getting the release" in site.rollout.reason
+
+
 @pytest.mark.parametrize(("error", "state"), [("", State.RUNNING), ("ValueError", State.FAILED)])
 def test_a_rejection_counts_although_its_instance_has_left(error: str, state: State) -> None:
     """A program that crashes reports that, and deregisters before the leader has looked."""
