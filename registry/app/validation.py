@@ -23,7 +23,7 @@ from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, Content, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
-from registry.config.protections import Protections, lost_protections, protections_error
+from registry.config.protections import lost_protections, protections_error
 from registry.config.skipped_files import unread_definitions
 from registry.config.validation_report import Finding, Verdict, of_warning
 from registry.errors import ConfigError, StorageError, escape_bytes
@@ -150,7 +150,8 @@ def _examine_protections(examination: Examination, omits_files: bool) -> list[Fi
     if not is_finalized:
         return []
     stored = stored_protections(loaded.config)
-    lost = lost_protections(stored, Protections(loaded.protections.written | stored.of_flags))
+    written = loaded.protections.written | stored.of_flags
+    lost = lost_protections(stored, replace(loaded.protections, written=written))
     if lost and not omits_files:
         errors.add(protections_error(lost))
         return []

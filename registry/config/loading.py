@@ -47,7 +47,7 @@ from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
-from registry.config.protections import Protections, overruled_warnings, protection_keys
+from registry.config.protections import Protections, count_offs, overruled_warnings, protection_keys
 from registry.config.rules import validate_host
 from registry.config.skipped_files import files_without_plugin
 from registry.config.tls import certificate_paths
@@ -197,9 +197,8 @@ def examine_sources(
         warnings += discovery_warnings(
             config, plugins, lambda error: errors.add(located(sources, error))
         )
-    warnings += overruled_warnings(
-        {it.name: protection_keys(_merged_values([it])) for it in sources}
-    )
+    written_by = {each.name: protection_keys(_merged_values([each])) for each in sources}
+    warnings += overruled_warnings(written_by)
     loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
         key_findings=tuple(_key_findings(sources, config, warnings)),
@@ -209,7 +208,9 @@ def examine_sources(
         keys_text=_keys_text(sources),
         watched=flags.paths if values.get("auto_reload_config", True) else (),
         certificates=_certificate_versions(config) if is_finalized else {},
-        protections=Protections(protection_keys(values), protection_keys(of_flags)),
+        protections=Protections(
+            protection_keys(values), protection_keys(of_flags), count_offs(written_by)
+        ),
     )
     loaded = read_definitions(loaded, sources, errors, plugins)
     return Examination(loaded, sources, errors, is_finalized)

@@ -7,13 +7,16 @@ Source: operations.md, "Turn off a protection".
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from registry.config.merging import flattened, merged, nested
 from registry.errors import ConfigError
+
+T = TypeVar("T")
 
 _ACL: Final = "acl.enabled"
 _DENY: Final = "acl.default_policy"
@@ -44,6 +47,8 @@ class Protections(msgspec.Struct, frozen=True):
     written: dict[str, bool] = {}
     #: The part of `written` that comes from flags, which `registry validate` cannot see.
     of_flags: dict[str, bool] = {}
+    #: How many sources turn each key off, also if another source overrides them.
+    offs: dict[str, int] = {}
 
     def turned_on(self) -> list[str]:
         """Return the keys of the protections that are on."""
@@ -57,9 +62,13 @@ class Protections(msgspec.Struct, frozen=True):
 
     def after_reload(self, new: Protections) -> Protections:
         """Return what is in force after a reload, which changes only the keys of TLS."""
-        kept = {key: is_on for key, is_on in self.written.items() if key in _UNTIL_RESTART}
-        of_tls = {key: is_on for key, is_on in new.written.items() if key not in _UNTIL_RESTART}
-        return Protections(kept | of_tls, self.of_flags)
+        written = _reloaded(self.written, new.written)
+        return Protections(written, self.of_flags, _reloaded(self.offs, new.offs))
+
+
+def _reloaded(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
+    kept = {key: value for key, value in old.items() if key in _UNTIL_RESTART}
+    return kept | {key: value for key, value in new.items() if key not in _UNTIL_RESTART}
 
 
 def protection_keys(values: Mapping[str, Any]) -> dict[str, bool]:
@@ -67,6 +76,11 @@ def protection_keys(values: Mapping[str, Any]) -> dict[str, bool]:
     leaves = flattened(values)
     keys = (key for key in (*_GENERAL, *_GENERAL.values()) if key in leaves)
     return {key: bool(leaves[key]) and leaves[key] != "allow" for key in keys}
+
+
+def count_offs(written_by: Mapping[str, Mapping[str, bool]]) -> dict[str, int]:
+    """Return `Protections.offs` for the `protection_keys` of each source."""
+    return dict(Counter(key for keys in written_by.values() for key in keys if not keys[key]))
 
 
 def overruled_warnings(written_by: Mapping[str, Mapping[str, bool]]) -> Iterator[str]:
@@ -84,11 +98,12 @@ def overruled_warnings(written_by: Mapping[str, Mapping[str, bool]]) -> Iterator
 def lost_protections(old: Protections, new: Protections) -> list[str]:
     """Return the key of each protection of `old` that `new` neither has nor turns off."""
 
+    def is_newly_off(key: str) -> bool:
+        # An "off" that the protection has overridden so far is no decision to end it.
+        return new.written.get(key) is False and new.offs.get(key, 0) > old.offs.get(key, 0)
+
     def is_turned_off(key: str) -> bool:
-        general = _GENERAL[key]
-        # A general `false` that the protection has overridden so far is no decision to end it.
-        is_newly_off = new.written.get(general) is False and old.written.get(general) is not False
-        return is_newly_off or new.written.get(key) is False
+        return is_newly_off(key) or is_newly_off(_GENERAL[key])
 
     kept = new.turned_on()
     if _HOSTNAME in kept:

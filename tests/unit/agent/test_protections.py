@@ -115,6 +115,26 @@ async def test_a_start_needs_each_protection_or_the_line_of_the_error(
         assert not validate_paths([host.files]).errors.found
 
 
+@pytest.mark.parametrize(
+    ("on", "off"),
+    [
+        (ACL, "acl { enabled = false }"),
+        (WRITERS, "http_config { allow_write_http_from = [] }"),
+        ("verify_incoming_rpc = true", "verify_incoming_rpc = false"),
+    ],
+)
+async def test_an_off_that_was_overridden_so_far_is_no_decision(
+    host: Host, on: str, off: str
+) -> None:
+    (host.files / "base.hcl").write_text(off)
+    host.write(on)
+    assert not await host.refusals()
+    host.write("")
+    assert await host.refusals()
+    host.write(off)
+    assert not await host.refusals()
+
+
 @pytest.mark.parametrize(("name", "is_overruled"), [("z-off.hcl", True), ("a-off.hcl", False)])
 def test_a_forgotten_file_that_turns_a_protection_off_is_named(
     host: Host, name: str, is_overruled: bool
