@@ -26,6 +26,9 @@ def main() -> int:
         from registry.runtime.utf8_mode import restart_in_utf8_mode
 
         restart_in_utf8_mode()
+        from registry.runtime.own_directory import keep_own_directory
+
+        keep_own_directory()
         from registry.runtime.network_defaults import keep_all_sockets_alive
 
         keep_all_sockets_alive()

@@ -78,7 +78,7 @@ def try_start() -> NoReturn:
 
     A running server, perhaps of another version, calls this in a new process for `ok-to-stop`
     (`registry.agent.self_checks.trial_start`). Standard input has a JSON pair: the arguments, and
-    the ports that the running server holds.
+    the ports that the running server holds. So the name, the input and the report must not change.
     """
     arguments, held = msgspec.convert(json.load(sys.stdin), tuple[list[str], list[PortUse]])
     reason = ""

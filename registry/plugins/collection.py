@@ -179,6 +179,14 @@ class Plugins:
         """The names of the built-in features that are turned off."""
         return [name for name, record in self._disabled.items() if record.source == BUILTIN]
 
+    def running_names(self) -> list[str]:
+        """The names of the plugins that are loaded and configured, except built-in ones."""
+        return [
+            name
+            for name, record in self._records.items()
+            if record.source != BUILTIN and name in self._managers and self.is_configured(record)
+        ]
+
     def selection_warnings(self, disable: Iterable[str]) -> Iterator[str]:
         """Yield a configuration warning for each name in `plugins.disable` that turns nothing off.
 

@@ -2,8 +2,6 @@
 
 A helper is a Python interpreter that runs one of our files. Under that name and command line, a
 health check such as `pgrep python` would find the helper, and pass although its program has died.
-
-The code is passed with `-c`. A file would be missing while an older version is installed.
 """
 
 from __future__ import annotations

@@ -80,9 +80,7 @@ def execute(job: Job) -> Reply:
     except (MemoryError, SystemError):  # C code that runs out of memory may raise SystemError
         raise
     except Exception as error:
-        # This process runs the installed code, which can differ from that of its parent.
-        hint = "if a host has just got another version, restart its agent"
-        return Reply("bug", f"{_without_text(error)}; {hint}")
+        return Reply("bug", _without_text(error))
     if len(result) > RESULT_BYTES_MAX:
         return over_limit(f"space for its result (over {RESULT_BYTES_MAX >> 20} MiB)")
     return Reply("result", result=result)
@@ -141,8 +139,3 @@ def main() -> None:
         finally:
             # The parent has ended, or memory or stack ran out. Exit at once, without a reply.
             signal.raise_signal(signal.SIGKILL)
-
-
-# A running agent of 0.10.0 starts this module with `-m`, until its restart.
-if __name__ == "__main__":
-    main()

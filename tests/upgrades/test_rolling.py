@@ -7,7 +7,10 @@ finished. The campaign also starts from each real former version, and kills agen
 from __future__ import annotations
 
 import asyncio
+import os
 import random
+import re
+import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, nullcontext, suppress
 from functools import partial
@@ -48,6 +51,7 @@ SEED = seed_from("REGISTRY_UPGRADE_SEED")
 
 CONFIG = {
     "enable_script_checks": True,
+    "ui": True,
     "encrypt": "A" * 43 + "=",
     "restart_grace": "10m",  # no busy machine needs this long
     # A short log, so that the versions also send snapshots to each other.
@@ -113,7 +117,8 @@ class Upgrade:
         wait_for_equal_state(cluster.servers)
         assert_equal_stores(cluster.servers)
         assert "3 of 3 servers equal" in cluster.clients[0].run("operator", "compare")
-        self._check_no_way_back(old)
+        if old.level < new.level:
+            self._check_no_way_back(old)
         logs = "".join(agent.log_path.read_text() for agent in (*cluster.agents, *self.secondary))
         snapshots = logs.count("installed a snapshot")
         print(f"\n{self.restarts} restarts, {snapshots} snapshots sent; {self.load}; seed {SEED}")
@@ -121,8 +126,8 @@ class Upgrade:
 
     async def _roll_secondary(self, version: Version) -> None:
         for agent in self.secondary:
-            assert not await asyncio.to_thread(agent.stop_for_restart)
             version.install(agent)
+            assert not await asyncio.to_thread(agent.stop_for_restart)
             await asyncio.to_thread(agent.start)
             await asyncio.to_thread(self._check_secondary)
 
@@ -156,12 +161,12 @@ class Upgrade:
                     for mode in ("", "&stale"):
                         group.create_task(watch(each, mode, index, value))
                 await asyncio.to_thread(self._change_services, agent)
+                version.install(agent)
                 await self.load.progress()
                 async with self.load.full_speed() if IS_LONG else nullcontext():
                     is_killed = IS_LONG and self.rng.random() < 0.25
                     end = agent.kill if is_killed else agent.stop_for_restart
                     assert not await asyncio.to_thread(end)
-                version.install(agent)
                 await asyncio.to_thread(self._start, agent)
                 await asyncio.to_thread(agent.client.kv_put, "watched", value)
             assert version.is_run_by(agent)
@@ -267,42 +272,55 @@ def test_from_a_former_version_and_back(tmp_path: Path, name: str, setup: str) -
         asyncio.run(Upgrade(cluster, secondary).run(old, present_version(tmp_path / "new"), 1))
 
 
+def use_everything(agent: AgentProcess, app: str) -> None:
+    """Use each part that imports late or starts a helper, with the commands of the linked build."""
+
+    def run(*words: str, status: int = 0) -> str:
+        command = [agent.root / "current/bin/registry", *words]
+        environment = os.environ | {"REGISTRY_HTTP_ADDR": agent.http_address}
+        done = subprocess.run(
+            command, cwd=agent.root, env=environment, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == status, (words, done.stdout, done.stderr)
+        return done.stdout
+
+    client = agent.client
+    file = agent.root / app / app / "default.yaml"
+    file.parent.mkdir(parents=True)
+    for pool in (1, 2):
+        file.write_text(f"pool: {pool}")
+        run("release", "plan", f"-repository={app}", app, status=2)  # it has changes
+        run("release", "apply", "-m=test", f"-repository={app}", app)
+    run("release", "rollback", "-m=test", app)
+    run("release", "set", "-m=test", "-now", app, "rate=3")
+    run("snapshot", "save", f"{app}.snap")
+    run("snapshot", "restore", f"{app}.snap")
+    assert client.get(f"/v1/appconfig/{app}?consistent").json() == {"pool": 1, "rate": 3}
+    assert "locked" in run("lock", app, "echo locked")
+    (script,) = re.findall(r'<script[^>]* src="[^"]*(assets/[^"]+)"', client.get("/ui/").text)
+    assert client.get(f"/ui/{script}").body
+    check = {"Name": app, "Args": ["true"], "Interval": "1s"}
+    client.put("/v1/agent/check/register", json_body=check)
+    checks = partial(client.get, "/v1/agent/checks")
+    wait_until(lambda: checks().json()[app]["Status"] == "passing", "a passing script")
+
+
 @pytest.mark.campaign
-@pytest.mark.parametrize("direction", ["forward", "back"])
-@pytest.mark.parametrize("name", FORMER_VERSIONS)
-def test_agents_work_between_installation_and_restart(
-    tmp_path: Path, name: str, direction: str
-) -> None:
-    """Their helper processes then start from the files of the other version."""
-    old = former_version(tmp_path / "old", name)
+def test_every_command_works_between_the_move_of_the_link_and_the_restart(tmp_path: Path) -> None:
+    old = former_version(tmp_path / "old", list(FORMER_VERSIONS)[-1])
     new = present_version(tmp_path / "new")
-    running, installed = (old, new) if direction == "forward" else (new, old)
     with primary_of(tmp_path, old) as cluster:
         client = cluster.clients[0].client
-        apply = partial(client.put, "/v1/release/apply")
-        answers = fill(client)
-        for pool in (1, 2):
-            release = {"Files": {"undone/default.yaml": f"pool: {pool}"}, "Repository": "undone"}
-            apply(json_body=release)
-        apply(json_body={"Rollback": {"Application": "undone"}})
-        del answers["release/repositories"]
-        for agent in cluster.agents:
-            assert not agent.stop_for_restart()  # ends its helpers and empties its caches
-            running.install(agent)
-            agent.start()
-            installed.install(agent)
-        for server in cluster.servers:
-            wait_until_ok_to_stop(client, server.name)
-        assert answers_now(client, answers) == answers
-
-        release["Files"] = {"undone/default.yaml": "pool: 2\nrate: 1"}
-        answer = apply(json_body=release, accept=(200, 500))
-        assert client.get("/v1/appconfig/undone?consistent").json() == {"pool": 1}
-        if direction == "forward":
-            assert answer.status == 200 or "restart its agent" in answer.text
-
-        if name != "0.9.0":  # its helper for scripts works with no other version
-            check = {"Name": "script", "Args": ["true"], "Interval": "1s"}
-            client.put("/v1/agent/check/register", json_body=check)
-            checks = partial(client.get, "/v1/agent/checks")
-            wait_until(lambda: checks().json()["script"]["Status"] == "passing", "a passing script")
+        for number, version in enumerate((new, old, new)):
+            client.kv_put(f"round/{number}", b"")
+            for agent in cluster.agents:
+                version.install(agent)
+            for agent in (cluster.leader(), *cluster.clients):
+                use_everything(agent, f"{agent.name}-{number}")
+            for agent in cluster.agents:
+                wait_until_ok_to_stop(client, agent.name)
+                assert not agent.stop_for_restart()
+                assert version.is_run_by(agent.start())
+        assert len(client.get("/v1/kv/round/?keys&consistent").json()) == 3
+        wait_for_equal_state(cluster.servers)
+        assert_equal_stores(cluster.servers)

@@ -86,7 +86,9 @@ class SelfChecks:
                 return encode(Trial())
             held = list(server_ports(agent.config))
             level = self._server.machine.cluster_level
-            work = partial(run_trial, agent.node_name, agent.process.arguments, held, level)
+            plugins = agent.plugins.running_names()
+            arguments = agent.process.arguments
+            work = partial(run_trial, agent.node_name, arguments, held, level, plugins)
             return encode(await self._flights.queued("trial", work))
         names = self._server.members.server_names()
         for peer in self._server.driver.configuration.servers:

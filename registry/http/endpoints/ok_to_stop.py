@@ -76,9 +76,8 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     if trial.objection:
         verdict = Verdict(False, (trial.objection, *verdict.reasons), verdict.warnings)
     verdict = _with_findings(verdict, findings, members, node)
-    body = VerdictObject(
-        OK=verdict.ok, Reasons=list(verdict.reasons), Warnings=list(verdict.warnings)
-    )
+    warnings = [*trial.warnings, *verdict.warnings]
+    body = VerdictObject(OK=verdict.ok, Reasons=list(verdict.reasons), Warnings=warnings)
     return json_response(body, status=200 if verdict.ok else 409)
 
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import signal
 import subprocess
+import sysconfig
+import venv
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -27,13 +30,26 @@ from support.plugins.packages import REPOSITORY
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
 #: The commit and the feature level of each former version.
-FORMER_VERSIONS = {"0.9.0": ("18f5dbf2", 1), "0.9.1": ("5859b4f36", 2)}
+FORMER_VERSIONS = {"0.9.0": ("18f5dbf2", 1), "0.9.1": ("5859b4f36", 2), "0.10.0": ("8c530cfca", 3)}
 
 #: Python runs this first. The package that it imports is the one that the agent runs.
 _SITECUSTOMIZE = """
 import os, sys, registry
 print("sources:", os.path.realpath(registry.__path__[0]), file=sys.stderr)
 """
+
+#: What pip writes to `bin/registry` if the path of the Python has a space.
+_PROGRAM = """#!/bin/sh
+'''exec' {python} "$0" "$@"
+' '''
+import sys
+from registry.__main__ import main
+sys.exit(main())
+"""
+
+#: Prefixes for `AgentProcess`. They replace its `python -m registry` by a command below the link.
+THROUGH_PROGRAM = ("sh", "-c", 'shift 3; exec "$PWD/current/bin/registry" "$@"', "sh")
+THROUGH_PYTHON = ("sh", "-c", 'shift; exec "$PWD/current/bin/python" "$@"', "sh")
 
 #: The files that `contributing.md` names for a new field of a service.
 _SERVICE_FILES = (
@@ -91,26 +107,41 @@ def send(agent: AgentProcess, request: Request) -> object:
 
 
 class Version(NamedTuple):
-    """A folder with the package `registry`, and its feature level."""
+    """The directory of a build, and its feature level.
+
+    It is a virtual environment with the package `registry` at its top, and the tests' libraries.
+    """
 
     site: Path
     level: int
     is_pretended: bool = False
 
     def install(self, agent: AgentProcess) -> None:
-        """Replace the files at once. The agent itself runs this version from its next start."""
-        (agent.root / "site").unlink(missing_ok=True)
-        (agent.root / "site").symlink_to(self.site)
+        """Move the agent's link `current`. The agent runs this version from its next start."""
+        (agent.root / "next").symlink_to(self.site)
+        (agent.root / "next").replace(agent.root / "current")
 
     def is_run_by(self, agent: AgentProcess) -> bool:
         last_start = agent.log_path.read_text().rpartition("sources: ")[2]
         return last_start.startswith(f"{(self.site / 'registry').resolve()}\n")
 
 
+def _make_environment(site: Path) -> None:
+    venv.create(site, symlinks=True)
+    (packages,) = site.glob("lib/*/site-packages")
+    libraries = sysconfig.get_path("purelib")
+    (packages / "build.pth").write_text(
+        f"import site, sys; sys.path.insert(0, sys.prefix); site.addsitedir({libraries!r})\n"
+    )
+    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+    (site / "bin/registry").write_text(_PROGRAM.format(python=shlex.quote(f"{site}/bin/python")))
+    (site / "bin/registry").chmod(0o755)
+
+
 def present_version(site: Path) -> Version:
     site.mkdir()
     (site / "registry").symlink_to(REPOSITORY / "registry")
-    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+    _make_environment(site)
     return Version(site, FEATURE_LEVEL)
 
 
@@ -125,7 +156,7 @@ def former_version(site: Path, name: str) -> Version:
     subprocess.run(["tar", "-x", "-C", site], input=archive.stdout, check=True)
     for package in site.glob("plugins/*/registry_*"):
         (site / package.name).symlink_to(package)
-    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+    _make_environment(site)
     return Version(site, level)
 
 
@@ -134,7 +165,7 @@ def next_version(site: Path) -> Version:
     (`PUT /v1/next`) and a new query (`GET /v1/next`)."""
     package = site / "registry"
     shutil.copytree(REPOSITORY / "registry", package, ignore=shutil.ignore_patterns("node_modules"))
-    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+    _make_environment(site)
 
     def edit(name: str, old: str, new: str) -> None:
         text = (package / name).read_text()
@@ -166,7 +197,7 @@ def cluster_of(
     server_arguments: Sequence[str] = (),
 ) -> AgentCluster:
     """Servers and then one client, each with its version."""
-    hosts = [Host(loopback_address(), prefix=("env", "PYTHONPATH=site")) for _ in versions]
+    hosts = [Host(loopback_address(), prefix=THROUGH_PROGRAM) for _ in versions]
     cluster = AgentCluster(
         root,
         servers=len(versions) - 1,
