@@ -147,7 +147,7 @@ def test_each_package_has_its_version_and_licence(host: Host, archive: Path) -> 
     names = {line.split()[0] for line in (build / "VERSIONS").read_text().splitlines()}
     assert {"python", "openssl", "registry-agent", "registry-guard", "rocksdict"} <= names
     missing = {name for name in names if not (build / "licenses" / name).is_dir()}
-    assert {name for name in missing if not name.startswith("registry-")} == set()
+    assert missing <= {"libsqlite"}  # it is in the public domain
 
 
 def test_the_agents_have_their_name_and_need_not_compile(host: Host) -> None:

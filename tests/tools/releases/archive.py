@@ -42,9 +42,10 @@ FILES = Path(__file__).with_name("archive_files")
 _LIBRARY = f"lib/python{PYTHON}"
 _INSTALLERS = ("micromamba", "mamba", "conda")
 
-#: Packages that come with conda-forge's Python. The host has its own authorities and time zones.
+#: Packages that come with conda-forge's Python. The host has authorities, time zones and libgcc.
 _UNUSED_PACKAGES = re.compile(
-    r"ca-certificates|tzdata|tk|readline|ncurses|ld_impl.*|libgomp|_openmp_mutex|libpython|python_abi"
+    "ca-certificates|tzdata|libgcc.*|libgomp|_openmp_mutex|ld_impl.*"
+    "|tk|readline|ncurses|libpython|python_abi"
 )
 _UNUSED_FILES = (
     *("bin", "conda-meta", "etc", "man", "sbin", "share", "ssl", "*compiler_compat", "*-conda-*"),
@@ -93,9 +94,8 @@ def _install_python(root: Path) -> None:
     # The build string excludes the free-threaded Python.
     python = f"python={PYTHON}.*=*_cp{PYTHON.replace('.', '')}"
     # A copy, because later steps change files, and a hard link would change the installer's cache.
-    copy = "--copy" if Path(installer).name == "conda" else "--always-copy"
-    channel = ("--override-channels", "--channel", "conda-forge")
-    _run(installer, "create", "--yes", "--quiet", copy, "--prefix", root, *channel, python, "pip")
+    options = ("--yes", "--quiet", "--copy", "--override-channels", "--channel", "conda-forge")
+    _run(installer, "create", *options, "--prefix", root, python, "pip")
 
 
 def _install_packages(root: Path, requirements: Sequence[str]) -> None:
@@ -138,12 +138,13 @@ def _write_versions(root: Path, conda_lines: list[str]) -> None:
     lines = []
     for package in distributions(path=[str(root / _LIBRARY / "site-packages")]):
         lines.append(f"{package.name} {package.version}")
-        for file in package.files or ():
-            is_licence = re.search(r"licen[cs]e|copying|notice", str(file), re.IGNORECASE)
-            if is_licence and file.parts[0].endswith(".dist-info"):
-                copy = root.joinpath("licenses", package.name, *file.parts[1:])
-                copy.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy(file.locate(), copy)
+        info = [file for file in package.files or () if file.parts[0].endswith(".dist-info")]
+        texts = [file for file in info if re.search("(?i)licen[cs]e|copying|notice", str(file))]
+        # Some wheels only name their licence and its holder.
+        for file in texts or [file for file in info if file.name == "METADATA"]:
+            copy = root.joinpath("licenses", package.name, *file.parts[1:])
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file.locate(), copy)
     (root / "VERSIONS").write_text("\n".join([*sorted(lines, key=str.lower), *conda_lines, ""]))
 
 
