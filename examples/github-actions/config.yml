@@ -1,5 +1,5 @@
 # Copy this to .github/workflows/ of the repository that has your configuration in config/.
-# A pull request gets its plan as a comment. A merge is rolled out, and fails if it is taken back.
+# A pull request gets its plan as a comment. A merge is rolled out, and fails if it is rolled back.
 # It releases to one cluster. To try each commit in staging first, see ../environments/pipeline.yml.
 #
 # The runner needs `registry` and `gh` on its path, and must reach an agent. A plan shows values:
@@ -48,8 +48,8 @@ jobs:
         env:
           REGISTRY_HTTP_TOKEN: ${{ secrets.RELEASE_TOKEN }}
           MESSAGE: ${{ github.event.head_commit.message }}
-        # The exit status is 3 if it is taken back. It is 4 if it needs approval: run the job again then.
+        # The exit status is 3 if it is rolled back. It is 4 if it needs approval: run the job again then.
         # With 5 it is served, but no instance could try it. That is only a warning here.
         run: |
           registry release apply config -m "$(echo "$MESSAGE" | head -n 1)" && exit
-          test $? = 5 && echo "::warning::The release is served, but untried."
+          test $? = 5 && echo "::warning::The release is served, but was not tried on a canary."

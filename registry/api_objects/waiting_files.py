@@ -7,6 +7,7 @@ All servers of one feature level must store the same bytes. So a stored text sta
 import re
 from typing import Final
 
+from registry.api_objects.reason_texts import reworded
 from registry.api_objects.rollouts import State
 
 #: The reason of a rollout that only records the served files as the newest files. It is stored as
@@ -39,7 +40,7 @@ def shown_action(action: str, reason: str) -> str:
 
 
 def shown_reason(reason: str, app: str = "") -> str:
-    return _UNCHECKED_ADVICE.sub(lambda it: f"{it[1]}. {status_advice(app)}", reason)
+    return _UNCHECKED_ADVICE.sub(lambda it: f"{it[1]}. {status_advice(app)}", reworded(reason))
 
 
 def status_advice(app: str) -> str:

@@ -192,7 +192,7 @@ def test_a_release_is_not_called_good_above_failing_instances(
     press(main, "Roll back")
     expect(row(dialog, "db.pool")).to_contain_text("1 → 10")
     press(dialog, "Roll back")
-    expect(main).to_contain_text("stock is behind its repository")
+    expect(main).to_contain_text("The newest files are not served to stock")
     assert pool_of(admin, "stock") == 10
     main.get_by_role("link", name="Releases").click()
     expect(row(main, "Shrink the pool")).to_contain_text("rolled back later")
@@ -209,7 +209,10 @@ def test_a_release_is_not_called_good_above_failing_instances(
 
 @pytest.mark.parametrize(
     ("app", "follows", "title"),
-    [("untried", False, "is served untried"), ("unconfirmed", True, "Could not tell whether")],
+    [
+        ("untried", False, "was not tried on a canary"),
+        ("unconfirmed", True, "could not tell whether"),
+    ],
 )
 def test_a_release_without_evidence_says_so(
     page: Page, admin: Client, inspect: Callable[[str], None], app: str, follows: bool, title: str
@@ -263,7 +266,7 @@ def test_a_rollback_ends_a_rollout_or_goes_to_a_chosen_release(page: Page, admin
     press(main.get_by_role("region", name="Rollout", exact=True), "Roll back")
     expect(dialog).to_contain_text(f"This ends release {running}")
     press(dialog, "Roll back")
-    expect(main).to_contain_text(f"Release {running} was taken back")
+    expect(main).to_contain_text(f"Release {running} was rolled back")
     press(main, f"Roll back to release {first}")
     expect(row(dialog, "db.pool")).to_contain_text("3 → 1")
     press(dialog, "Roll back")
@@ -280,7 +283,7 @@ def test_the_list_has_repositories_and_finds_any_name_of_spring(
     files = {"registry.yaml": "applications: [team-*]", "application.yml": "region: eu"}
     apply(admin, Repository="team", Files=files | {"team-web.yml": "port: 80"}, Message="Start")
     main = open_as(page, "applications")
-    expect(row(main.get_by_role("region", name="tax"), "tax")).to_contain_text("behind")
+    expect(row(main.get_by_role("region", name="tax"), "tax")).to_contain_text("older files")
     team = main.get_by_role("region", name="team")
     team.get_by_label("Name of an application").fill("team-mail")
     inspect("repositories")

@@ -212,7 +212,7 @@ def start_rollout(shop: Shop, command: str, cluster: AgentCluster, kills: bool) 
     instance.suspend()
     try:
         shop.reader.type(command)
-        shop.reader.wait_for(["pricing, step 1 of 2: waiting for … (now on 1 instance)"])
+        shop.reader.wait_for(["pricing, step 1 of 2: release … is on 1 canary; waiting for …"])
         cluster.leader().kill()
     finally:
         instance.resume()

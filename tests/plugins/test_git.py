@@ -1,4 +1,4 @@
-"""`registry-git` in a real cluster: commits are rolled out, refused and taken back."""
+"""`registry-git` in a real cluster: commits are rolled out, refused and rolled back."""
 
 from __future__ import annotations
 

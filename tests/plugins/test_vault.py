@@ -119,7 +119,7 @@ def test_rotations_with_a_sealed_vault_and_a_new_leader(tmp_path: Path) -> None:
         cluster.leader().kill()
         cluster.leader()
         vault.unseal()
-        wait_for_finding("Version 3 of Vault's secret/web/prod was taken back")
+        wait_for_finding("Version 3 of Vault's secret/web/prod was rolled back")
         assert max(states()) == 4
 
         vault.ok("POST secret/delete/web/prod", versions=[2, 3])

@@ -306,7 +306,7 @@ async def test_a_stale_clone_overtakes_a_running_commit(
         await news(agent, "is running")
         host.git("checkout", "HEAD~")
         assert await agent.run_command(ROOT, "release apply", str(host.clone), "-m=x", *flags) == 0
-        assert capsys.readouterr().out.endswith("The unfinished release was replaced for web\n")
+        assert capsys.readouterr().out.endswith("The unfinished release was replaced\n")
         assert await waited(agent, head) == 4
         await news(agent, "applied by hand")
         entries = (await agent.ok("GET timeline"))["Entries"]
@@ -455,7 +455,7 @@ async def test_an_untried_release_is_waited_for_through_its_watch(
         assert await waited(agent, bad, "-timeout=0") == 6
         async with asyncio.TaskGroup() as group:
             waiting = group.create_task(agent.run_command(ROOT, "release wait", "4"))
-            await until(lambda: "watching health" in capsys.readouterr().out)
+            await until(lambda: "Watching health" in capsys.readouterr().out)
             await agent.ok("PUT agent/check/fail/service:web")
         assert (await waiting, await waited(agent, bad)) == (3, 3)
 

@@ -35,7 +35,15 @@ RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
     "aborted": ("rolled-back", "was rolled back"),
     "applied": ("rolled-back", "was rolled back"),  # only if the release undoes another
 }
-HELD: tuple[Event, str] = ("stopped", "was held")
+#: A release's action in the timeline -> what its author should do.
+NEXT_STEPS = {
+    "waiting": "Somebody other than its author must run `registry release approve {number}`",
+    "failed": "If the change is in your files, correct or revert it",
+    "unconfirmed": "`registry release wait {number}` shows why, and what to do",
+    "aborted": "`registry release status {app}` shows whether a change is left to revert",
+    "applied": "`registry release status {app}` shows whether a change is left to revert",
+}
+HELD: tuple[Event, str] = ("stopped", "is not served")
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
@@ -99,10 +107,15 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if not number:
         return None
     event, words = HELD if entry.is_held else RELEASE_EVENTS[entry.action]
-    text = f"release {number} of {entry.application}"
+    app = entry.application
+    text = f"{app} is on its earlier configuration, because release {number}"
+    if entry.is_held:  # its reason says what the application has
+        text = f"release {number} of {app}"
     if details.commit and (entry.action == "applied" or not details.undoes):
         text += _commit_text(details)
-    text += f" {words}" if entry.reason in ("", f"it {words}") else f" {words}: {entry.reason}"
+    # The reason of a release that waits for approval tells only how it would be served.
+    is_plain = event == "waiting" or entry.reason in ("", f"it {words}")
+    text += f" {words}" if is_plain else f" {words}: {entry.reason}"
     if details.source:
         text += f". It came from {details.source}"
     if names := [f"{name} (release {release})" for release, name in details.overrides]:
@@ -112,6 +125,8 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.failing and entry.action in ("failed", "unconfirmed"):
         instances = [f"{instance} on {node}" for node, instance in details.failing]
         text += f". {_names_are(instances)} affected"
+    if not entry.is_held and entry.action in NEXT_STEPS:
+        text += f". {NEXT_STEPS[entry.action].format(app=app, number=number)}"
     return _of_release(_message(context, event, text), entry, number)
 
 
@@ -157,7 +172,10 @@ def _commit_text(details: ReleaseDetails) -> str:
 def about_commit(context: PluginContext, entry: TimelineEntry) -> Message:
     event: Event = "by-hand" if entry.action in ("overtaken", "overridden") else "stopped"
     where = entry.application and f" for {entry.application}"
-    message = _message(context, event, f"{entry.name} was {entry.action}{where}: {entry.reason}")
+    words = f"was {entry.action}{where}"
+    if entry.action == "stopped":
+        words = "is not served" + (entry.application and f" to {entry.application}")
+    message = _message(context, event, f"{entry.name} {words}: {entry.reason}")
     return msgspec.structs.replace(message, time_ms=entry.time_ms, application=entry.application)
 
 

@@ -37,6 +37,7 @@ SECRET = "a secret of the tests"
 KEY = "k3y-of-the-chat"
 WAIT_S = 0.5
 FINDINGS = "operator/findings"
+EARLIER = "web is on its earlier configuration, because release"
 
 # Apprise imports this module for its e-mails.
 pytestmark = pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")
@@ -197,8 +198,8 @@ async def test_releases_that_wait_or_are_rolled_back(chat: Chat, agent: Guarded)
         await agent.ok("PUT release/apply", body={"Files": files})
     await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
     _, _, waiting, rolled_back = await chat.texts_until_now(agent)
-    assert waiting.startswith("release 2 of web waits for approval")
-    assert rolled_back.startswith("release 2 of web was rolled back")
+    assert waiting.startswith(f"{EARLIER} 2 waits for approval")
+    assert rolled_back.startswith(f"{EARLIER} 2 was rolled back")
 
 
 async def test_each_change_can_be_told_with_its_author(chat: Chat) -> None:
@@ -245,8 +246,8 @@ async def test_a_failed_rotation_names_vault_and_the_version(chat: Chat, tmp_pat
             await agent.ok(release_api.APPLY, body=release_api.setting("pin", "4", Secret=True))
             await reject(6)
             _, alone, overtaken, by_hand = await chat.texts(4)
-    assert re.match(r"release 2 of web failed .* plugin vault .*secret/web v1\b.* on n1", alone)
-    assert re.match(r"release 5 of web failed .* plugin vault .*secret/web v2\b", overtaken)
+    assert re.match(rf"{EARLIER} 2 failed .* plugin vault .*secret/web v1\b.* on n1", alone)
+    assert re.match(rf"{EARLIER} 5 failed .* plugin vault .*secret/web v2\b", overtaken)
     assert "The setting pin (release 2) is part of it" in alone
     assert "vault" not in by_hand
     assert "hunter" not in str(chat.messages)
@@ -281,9 +282,9 @@ async def test_the_author_reads_why_a_commit_is_not_served(chat: Chat, tmp_path:
             await agent.ok("PUT release/apply", body={"Repository": "shop", "Files": {web: "a: 0"}})
             texts = await chat.texts(4)
     expected = [
-        f"commit {broken[:8]} of shop by Ada .* stopped for web: {web}: .*line 2",
-        f"release 3 of web .commit {regretted[:8]} by Ada .* was rolled back",
-        f"release 6 of web .commit {fatal[:8]} by Ada .* failed .* web on n1 is affected",
+        f"commit {broken[:8]} of shop by Ada .* is not served to web: {web}: .*line 2",
+        f"{EARLIER} 3 .commit {regretted[:8]} by Ada .* was rolled back",
+        f"{EARLIER} 6 .commit {fatal[:8]} by Ada .* failed .* web on n1 is affected",
         f"commit {fatal[:8]} .* release 7 has files that were applied by hand",
     ]
     for pattern, text in zip(expected, texts, strict=True):
@@ -304,9 +305,9 @@ async def test_waiting_files_and_their_resume_are_told(chat: Chat, agent: Guarde
     await apply(11)
     await agent.ok(release_api.APPLY, body=release_api.resume())
     _, first, second, held, resumed = await chat.texts(5)
-    assert first.startswith("release 2 of web was rolled back")
-    assert second.startswith("release 5 of web was rolled back")
-    assert re.match("release 7 of web was held: .* run `registry release resume web`", held)
+    assert first.startswith(f"{EARLIER} 2 was rolled back")
+    assert second.startswith(f"{EARLIER} 5 was rolled back")
+    assert re.match("release 7 of web is not served: .* run `registry release resume web`", held)
     assert resumed.startswith("release 8 of web was resumed by")
 
 
@@ -317,7 +318,8 @@ async def test_a_message_names_the_overrides_that_went_back(chat: Chat, agent: G
     for body in (release_api.setting("b", "5"), release_api.rollback()):
         await agent.ok(release_api.APPLY, body=body)
     assert await chat.texts(1) == [
-        "release 3 of web was rolled back. The override b (release 3) is part of it"
+        f"{EARLIER} 3 was rolled back. The override b (release 3) is part of it. "
+        "`registry release status web` shows whether a change is left to revert"
     ]
 
 

@@ -27,7 +27,7 @@ from .vault import Metadata, ReadError, VaultUnavailable, Version, read_newest, 
 
 RENEW_INTERVAL_S: Final = 3600
 TAKEN_BACK: Final = ("failed", "unconfirmed", "aborted")
-#: The states that can still change. A replaced release can be taken back with its successor.
+#: The states that can still change. A replaced release can be rolled back with its successor.
 UNSETTLED: Final = ("waiting", "running", "replaced")
 
 
@@ -107,7 +107,7 @@ class Follower:
             await store.put(_key(path), msgspec.json.encode(record), cas=index)
         if record.state in TAKEN_BACK:
             return _note(
-                f"{subject} was taken back from {path.target}, as release {record.release}.",
+                f"{subject} was rolled back for {path.target}, as release {record.release}.",
                 "Keep the old secrets valid, and write a new version.",
             )
         return None
@@ -135,7 +135,7 @@ class Follower:
 
 
 def _is_other_rollout_running(states: Mapping[int, str], last: Record | None) -> bool:
-    """Whether new secrets would join another change, and be taken back if that change fails."""
+    """Whether new secrets would join another change, and be rolled back if that change fails."""
     if last and states.get(last.release) == "running":
         return False  # other changes wait for this path's rollout, which a new version replaces
     return "running" in states.values()

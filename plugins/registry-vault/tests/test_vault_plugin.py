@@ -78,14 +78,14 @@ async def test_a_failed_version_stays_back_after_its_release_is_gone_and_a_resta
     async with server(vault, tmp_path) as agent, fleet_of(agent, FILES) as fleet:
         programs = await fleet.start(2)
         vault.put("web", {"fatal": "yes"})
-        await finding(agent, "taken back from web, as release 2")
+        await finding(agent, "rolled back for web, as release 2")
         for each in programs:
             await fleet.remove(each)
         for count in range(8):
             await fleet.apply({"web/default.yaml": f"count: {count}"})
         assert await agent.status("GET release/info/2") == 404
     async with server(vault, tmp_path) as agent:
-        await finding(agent, "taken back from web, as release 2")
+        await finding(agent, "rolled back for web, as release 2")
         assert await agent.ok("GET appconfig/web") == {"count": 7}
 
         settings = msgspec.convert(vault.settings(path_of("web")), Settings)

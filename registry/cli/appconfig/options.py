@@ -105,7 +105,7 @@ EXEC = (
         "stop-signal", "The signal that stops the program; default TERM.", _signal, signal.SIGTERM
     ),
     Flag("reload-signal", "Send this signal for new files, instead of a restart.", _signal, 0),
-    switch("once", "Do not follow changes."),
+    switch("once", "Do not restart or signal the program when its configuration changes."),
     switch("pristine", "Do not pass on other environment variables."),
 )
 

@@ -175,7 +175,7 @@ class Supervisor:
         release = self._newest.release
         deadline = time.monotonic() + ROLL_BACK_S
         reason = f"release {release} is rejected: the program has exited with status {status}"
-        self._say(f"{reason}; waiting for it to be rolled back")
+        self._say(f"{reason}; it restarts after a rollback or a newer release")
         self._on_failure("exited", release)
         with suppress(Empty):
             while True:

@@ -24,8 +24,8 @@ _RELEASES_MAX = 3
 _STATE_NAMES = {
     "running": "rolling out",
     "promoted": "rolled out",
-    "unconfirmed": "could not tell",
-    "aborted": "taken back",
+    "unconfirmed": "rolled back: could not tell",
+    "aborted": "rolled back",
     "withdrawn": "rolled back",
 }
 

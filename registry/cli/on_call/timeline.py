@@ -49,12 +49,13 @@ _STYLES = {
 _OF_RELEASES = {
     "running": "began its rollout",
     "step": "is rolling out",
+    "applied": "was served",
     "promoted": "was rolled out",
     "held": "is held",
     "waiting": "waits for approval",
-    "untried": "was served untried",
-    "failed": "failed and was taken back",
-    "unconfirmed": "was not confirmed and was taken back",
+    "untried": "was served without canaries",
+    "failed": "failed and was rolled back",
+    "unconfirmed": "was not confirmed and was rolled back",
     "aborted": "was rolled back",
 }
 

@@ -26,7 +26,7 @@ from registry.cli.output import print_json
 from registry.cli.release.outcomes import (
     DETAILED_MAX,
     REFUSED,
-    TAKEN_BACK,
+    ROLLED_BACK,
     UNFINISHED,
     UNTRIED,
     WAIT_S,
@@ -54,14 +54,17 @@ _STATES: Final = {
     CommitState.QUEUED: (NO_RESULT, "is queued for {}"),
     CommitState.RUNNING: (NO_RESULT, "is being rolled out to {}"),
     CommitState.PAUSED: (NO_RESULT, "is paused for {}"),
-    CommitState.WATCHED: (NO_RESULT, "is served untried to {}, and still watched"),
-    CommitState.UNTRIED: (UNTRIED, "is served to {}, but untried"),
+    CommitState.WATCHED: (
+        NO_RESULT,
+        "is served to {} without canaries, and a failure still rolls it back",
+    ),
+    CommitState.UNTRIED: (UNTRIED, "is served to {}, but was not tried on a canary"),
     CommitState.OVERTAKEN: (UNFINISHED, "was overtaken for {}"),
-    CommitState.TAKEN_BACK: (TAKEN_BACK, "was taken back from {}"),
-    CommitState.STOPPED: (REFUSED, "is stopped for {}"),
+    CommitState.TAKEN_BACK: (ROLLED_BACK, "is not served to {}, after a rollback"),
+    CommitState.STOPPED: (REFUSED, "cannot be served to {}"),
 }
 #: The first that applies counts. UNTRIED is last, because it says that the commit is served.
-_PRECEDENCE: Final = (REFUSED, TAKEN_BACK, UNFINISHED, NO_RESULT, UNTRIED, 0)
+_PRECEDENCE: Final = (REFUSED, ROLLED_BACK, UNFINISHED, NO_RESULT, UNTRIED, 0)
 
 
 def wait_for_commit(call: Invocation) -> int:
@@ -142,7 +145,7 @@ def _limit_s(call: Invocation, results: list[CommitObject]) -> float:
 def _statuses(results: list[CommitObject]) -> set[int]:
     standings = [each for result in results for each in result.applications]
     validate_states((each.state for each in standings), _STATES)
-    found = {TAKEN_BACK if _has_paused_files(it) else _STATES[it.state][0] for it in standings}
+    found = {ROLLED_BACK if _has_paused_files(it) else _STATES[it.state][0] for it in standings}
     return found if results else {NO_RESULT}
 
 
@@ -174,6 +177,14 @@ def _only(result: CommitObject, apps: Collection[str]) -> CommitObject:
     return replace(result, applications=kept)
 
 
+def _reason(standing: CommitStandingObject) -> str:
+    if standing.state is CommitState.WAITING:
+        return f"somebody else must run `registry release approve {standing.release}`"
+    if standing.state is CommitState.PAUSED and standing.release:
+        return f"continue its rollout with `registry release resume {standing.application}`"
+    return standing.reason
+
+
 def _lines(result: CommitObject) -> Iterator[tuple[int, str]]:
     """Yield an exit status and a sentence for each state and reason, the worst last."""
     commit = f"Commit {result.commit[:8]} of {result.repository}"
@@ -181,9 +192,7 @@ def _lines(result: CommitObject) -> Iterator[tuple[int, str]]:
         by_reason: dict[str, list[str]] = defaultdict(list)
         for each in result.applications:
             if each.state is state:
-                approve = f"see `registry release approve {each.release}`"
-                reason = approve if state is CommitState.WAITING else each.reason
-                by_reason[reason].append(each.application or "all applications")
+                by_reason[_reason(each)].append(each.application or "all applications")
         for reason, apps in list(by_reason.items())[:GROUPS_MAX]:
             yield status, f"{commit} {words.format(names_text(apps))}: {reason}".removesuffix(": ")
     # Only files that have failed before have this state without a release.

@@ -27,7 +27,15 @@ from registry.cli.command import (
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
 from registry.cli.release.directory import MANIFEST, Directory
-from registry.cli.release.outcomes import REFUSED, TAKEN_BACK, UNFINISHED, Follower, statuses_of
+from registry.cli.release.outcomes import (
+    REFUSED,
+    ROLLED_BACK,
+    UNFINISHED,
+    Follower,
+    current_text,
+    read_applications,
+    statuses_of,
+)
 from registry.cli.release.pauses import pause_advice
 from registry.cli.release.plans import names_text, print_forecast, print_plan, print_stopped, warn
 from registry.cli.release.rollouts import (
@@ -54,7 +62,7 @@ _DURATIONS: Final = {
 }
 #: The flags that control a rollout. Each overrides the manifest's value or the default.
 _TERMS = (
-    switch("now", "Skip the rollout: all instances get it at once, and nothing takes it back."),
+    switch("now", "Skip the rollout: all instances get it at once, and nothing rolls it back."),
     Flag(
         "steps",
         "Such as 3, 25%, tag:NAME, zone:NAME or id:NAME; default 1,25%,all.",
@@ -155,9 +163,9 @@ def plan(call: Invocation) -> int:
 def apply(call: Invocation) -> int:
     """Releases the files of a repository. Overrides and secrets stay on top of them.
 
-    Each application whose files change tries the release on a few instances, and then goes on or
-    goes back. The command waits for that. The first exit status that applies counts: 1 if it is
-    refused or stopped for an application, 3 if it is taken back, 4 if it waits for approval or is
+    Each application whose files change tries the release on a few canaries, and then goes on or
+    rolls it back. The command waits for that. The first exit status that applies counts: 1 if it is
+    refused or stopped for an application, 3 if it is rolled back, 4 if it waits for approval or is
     paused or replaced, and 5 if it is served although no instance could try it.
 
     $ registry release apply config/ -m "Raise the pool size"
@@ -188,14 +196,14 @@ def apply(call: Invocation) -> int:
 def rollback(call: Invocation) -> int:
     """Ends the rollout of an application, or else returns it to what it was served before.
 
-    Its secrets stay as they are, and so do all other applications. If files go back, new files
-    wait until you revert the change, or correct it and run `release resume`.
+    Its secrets stay as they are, and so do all other applications. After a rollback of files, new
+    files wait until you revert the change, or correct it and run `release resume`.
 
     $ registry release rollback web
     $ registry release rollback web -to=41
     """
     advice = (
-        "`registry release rollback APP` goes back by one release, and -to={number} to that one"
+        "`registry release rollback APP` undoes one release, and -to={number} returns to that one"
     )
     app = application_argument(call, advice)
     number = call["to"] and release_number(call["to"])
@@ -404,7 +412,7 @@ def _report(call: Invocation, answer: Decoded[ReleaseOutcomeObject], *, waits: b
     """
     outcome = answer.value
     statuses = {
-        UNFINISHED if it.paused else TAKEN_BACK if it.kind == "withdrawn" else REFUSED
+        UNFINISHED if it.paused else ROLLED_BACK if it.kind == "withdrawn" else REFUSED
         for it in outcome.stopped
     }
     # Group the applications by release number. If the same files were applied before, some are
@@ -424,27 +432,28 @@ def _report(call: Invocation, answer: Decoded[ReleaseOutcomeObject], *, waits: b
     if call.wants_json:
         print_json(answer.json)
     else:
-        _print_without_rollouts(outcome, is_success=not statuses)
+        _print_without_rollouts(call, outcome, is_success=not statuses)
         for follower, standings in results:
             follower.print_results(standings, is_success=not statuses)
     print_stopped(outcome)
     return min(statuses, default=0)
 
 
-def _print_without_rollouts(outcome: ReleaseOutcomeObject, *, is_success: bool) -> None:
+def _print_without_rollouts(
+    call: Invocation, outcome: ReleaseOutcomeObject, *, is_success: bool
+) -> None:
     """Print the parts of the outcome that have no rollout to follow."""
     success = "Success! " * is_success
     apps = outcome.applications
     if ended := [each for each in apps if each.action == "ends"]:
-        words = "replaced for" if ended[0].state == "replaced" else "taken back from"
-        names = names_text([each.application for each in ended])
-        screen.say(f"{success}The unfinished release was {words} {names}")
+        words = "replaced" if ended[0].state == "replaced" else "rolled back"
+        names = [each.application for each in ended]
+        current = current_text(names, read_applications(call, names))
+        screen.say(f"{success}{current} The unfinished release was {words}")
     elif outcome.number and all(each.release != outcome.number for each in apps):
         result = "is served. It changes no known application, so it has no rollout."
-        if paused := [each.application for each in outcome.stopped if each.paused]:
-            result = f"is stored, but not served to {names_text(paused)}."
-        elif outcome.stopped:
-            result = "is stored, but no known application gets it."
+        if stopped := [each.application for each in outcome.stopped]:
+            result = f"is stored, but not served to {names_text(stopped)}."
         screen.say(f"{success}Release {outcome.number} of {outcome.repository} {result}")
     if not (outcome.number or apps or outcome.stopped):
         print("The files are no longer paused." if outcome.changed else "No changes.")

@@ -14,12 +14,14 @@ from collections.abc import Callable, Collection, Iterable
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from registry.api_objects.releases import ReleaseObject, ReleaseStandingObject
+from registry.api_objects.releases import ApplicationObject, ReleaseObject, ReleaseStandingObject
 from registry.api_objects.rollouts import RolloutInstanceObject, RolloutObject
+from registry.api_objects.waiting_files import status_advice
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_of, state_text
 from registry.cli.output import replace_line
+from registry.cli.release.pauses import pause_advice
 from registry.cli.release.plans import GROUPS_MAX, names_text, print_gaps
 from registry.cli.responses import Decoded, decode
 from registry.client import ApiError, Response, key_path
@@ -28,40 +30,48 @@ from registry.runtime.backoff import retry_pause_s
 
 #: Exit statuses. If several apply, the lowest counts. Status 2 is taken: it means that a plan has
 #: changes.
-REFUSED, TAKEN_BACK, UNFINISHED, UNTRIED = 1, 3, 4, 5
+REFUSED, ROLLED_BACK, UNFINISHED, UNTRIED = 1, 3, 4, 5
 
 #: Release state -> the exit status, and the words after "Release 7". {} names the applications.
+#: Without {}, they do not have the release, and the result first says which release they have.
 _STATES: Final = {
-    "waiting": (UNFINISHED, "waits for approval for {}"),
-    "running": (0, "is being rolled out to {}"),
-    "paused": (UNFINISHED, "is paused for {}"),
-    "applied": (0, "was applied to {}"),
+    "waiting": (UNFINISHED, "waits for approval"),
+    "running": (0, "is being rolled out to {}, canaries first"),
+    "paused": (
+        UNFINISHED,
+        "is paused for {}: instances that have it keep it, and no others get it",
+    ),
+    "applied": (0, "is served to {}"),
     "promoted": (0, "is rolled out to {}"),
-    "untried": (UNTRIED, "is served to {}, but untried"),
-    "failed": (TAKEN_BACK, "failed, and was taken back from {}"),
-    "unconfirmed": (TAKEN_BACK, "was taken back from {} (could not tell)"),
-    "aborted": (TAKEN_BACK, "was taken back from {}"),
-    "withdrawn": (TAKEN_BACK, "was served to {}, and later rolled back"),
-    "replaced": (UNFINISHED, "was replaced for {}"),
+    "untried": (UNTRIED, "is served to {}, but was not tried on a canary"),
+    "failed": (ROLLED_BACK, "failed and was rolled back"),
+    "unconfirmed": (ROLLED_BACK, "was rolled back, as the servers could not tell whether it works"),
+    "aborted": (ROLLED_BACK, "was rolled back"),
+    "withdrawn": (ROLLED_BACK, "was served, and later rolled back"),
+    "replaced": (UNFINISHED, "did not finish"),
     "removed": (0, "has removed {}"),
 }
+_RETRY: Final = (
+    "Only if the cause lay elsewhere, try it again: files with `registry release resume {app}`, "
+    "an override with the same command as before."
+)
 _NEXT_STEPS: Final = {
-    "waiting": "Somebody else must run `registry release approve {number}`.",
+    "waiting": "Somebody other than its author must run `registry release approve {number}`.",
     "running": "Follow it with `registry release wait {number}`.",
     "paused": "Continue it with `registry release resume {app}`.",
-    "untried": "A mistake may show only later. If the program reads only at its start, run it "
-    "under `registry appconfig exec` to have its releases tried.",
-    "failed": "Correct or revert the change. To try the same files again, run "
-    "`registry release resume {app}`.",
-    "unconfirmed": "`registry release status {app}` shows what the instances report. If they only "
-    "need more time, raise `timeout` in the manifest. `registry release resume {app}` tries the "
-    "same files again.",
+    "untried": "Restart the programs that read only at startup. If they fail, run "
+    "`registry release rollback {app}`. Under `registry appconfig exec`, they restart by "
+    "themselves, canaries first.",
+    "failed": f"If the change is in your files, correct or revert it. {_RETRY}",
+    "unconfirmed": "Look at the instances with `registry release status {app}`. If the release "
+    "made them exit or hang, correct or revert it. If they only need more time, raise `timeout` in "
+    f"the manifest. {_RETRY}",
     "replaced": "`registry release list -app={app}` shows the later release.",
 }
 _PHASES: Final = {
-    "starting": "waiting for the instances and their checks",
+    "starting": "waiting for it to be loaded and for the health checks",
     "baking": "watching health",
-    "confirming": "waiting for a final result of each check",
+    "confirming": "waiting for each health check to pass once more",
 }
 
 WAIT_S: Final = 60
@@ -96,19 +106,22 @@ def progress_text(rollout: RolloutObject) -> str:
     text = app
     if "current" in states:
         text += f", step {states.index('current') + 1} of {len(states)}"
+    holders = screen.counted(rollout.taken, "instance")
+    if "pending" in states:
+        holders = "1 canary" if rollout.taken == 1 else f"{rollout.taken} canaries"
+    text += f": release {number} is on {holders}"
     if rollout.paused:
-        return f"{text}: paused until `registry release resume {app}`"
+        return f"{text}; paused until `registry release resume {app}`"
     if rollout.held:
-        return f"{text}: held: {rollout.held}"
-    text += f": {_PHASES.get(rollout.phase, rollout.phase)}"
-    text += f" (now on {screen.counted(rollout.taken, 'instance')})"
+        return f"{text}; on hold: {rollout.held}"
+    text += f"; {_PHASES.get(rollout.phase, rollout.phase)}"
     if failing := [each for each in rollout.instances if each.health == "critical"]:
         text += f", {failing[0].instance} is critical"
     return text
 
 
 def _is_watched(rollout: RolloutObject) -> bool:
-    """Whether the release is served untried, and a failing check can still take it back."""
+    """Whether the release is served untried, and a failing check can still roll it back."""
     return rollout.state == "untried" and rollout.phase in _PHASES
 
 
@@ -126,7 +139,7 @@ class Follower:
     def wait(self, states: Collection[str]) -> Decoded[ReleaseObject]:
         """Show the progress while an application is in one of these states. Returns the release.
 
-        "running" includes the watch of an untried release, which can still take it back.
+        "running" includes the watch of an untried release, which can still roll it back.
         """
         index = 0
         watched = set[str]()
@@ -186,7 +199,10 @@ class Follower:
             rollout, index = self._read_rollout(app, release=number)
             if not _is_watched(rollout):
                 return
-            self._show(f"{app} has release {self._number} untried: watching health")
+            self._show(
+                f"Release {self._number} is served to all of {app}, without canaries. "
+                "Watching health: a failure still rolls it back"
+            )
             while _is_watched(rollout):
                 rollout, index = self._read_rollout(app, index, release=number)
 
@@ -211,14 +227,23 @@ class Follower:
     ) -> None:
         status, sentence = _STATES[state]
         apps = [each.application for each in standings]
+        if state == "running" and len(apps) == 1:
+            rollout, _ = self._read_rollout(apps[0], release=self._number)
+            if rollout.held and not rollout.taken:
+                sentence = f"is queued: {rollout.held}"
         by_reason: dict[str, list[str]] = defaultdict(list)
         for each in standings:
             has_reason = state not in ("waiting", "running", "withdrawn", "removed")
-            by_reason[each.reason if has_reason else ""].append(each.application)
-        text = (
-            f"{'Success! ' * is_success}Release {self._number} {sentence.format(names_text(apps))}"
-        )
-        style = screen.RED if status == TAKEN_BACK else screen.YELLOW if status else ""
+            is_news = has_reason and each.reason != f"it {sentence}"
+            by_reason[each.reason if is_news else ""].append(each.application)
+        text = f"Release {self._number} {sentence.replace('{}', names_text(apps))}"
+        known = read_applications(self._call, apps)
+        if "{}" not in sentence:
+            text = f"{current_text(apps, known)} {text}"
+        elif any(each.release > self._number for each in known):  # a later release is served
+            text = f"{current_text(apps, known)} {text.replace(' is ', ' was ', 1)}"
+        text = "Success! " * is_success + text
+        style = screen.RED if status == ROLLED_BACK else screen.YELLOW if status else ""
         if len(by_reason) == 1:
             screen.say(f"{text}: {next(iter(by_reason))}".removesuffix(": "), style)
         else:
@@ -230,7 +255,11 @@ class Follower:
         if state in ("failed", "unconfirmed") or (state == "promoted" and len(apps) == 1):
             for app in apps[:DETAILED_MAX]:
                 self.print_evidence(app)
-        if state in _NEXT_STEPS:
+        # The usual advice would name a `resume` that the pause refuses.
+        paused = [each.name for each in known if each.paused_by and status == ROLLED_BACK]
+        for app in paused[:DETAILED_MAX]:
+            screen.say(f"{pause_advice(self._call, app) or status_advice(app)}.")
+        if state in _NEXT_STEPS and len(paused) < len(apps):
             app = apps[0] if len(apps) == 1 else "APP"
             screen.say(_NEXT_STEPS[state].format(number=self._number, app=app))
 
@@ -304,6 +333,32 @@ def read_through_outage(
             time.sleep(retry_pause_s(failures, random.Random()))
 
 
+def read_applications(call: Invocation, apps: list[str]) -> list[ApplicationObject]:
+    """Return these applications, or none if the servers do not tell them."""
+    try:
+        parameters = {"app": apps[0] if len(apps) == 1 else None}
+        found = call.client.get("/v1/release/applications", parameters).json()
+    except RegistryError:  # the result and its exit status are known without them
+        return []
+    wanted = set(apps)
+    return [each for each in decode(found, list[ApplicationObject]) if each.name in wanted]
+
+
+def current_text(apps: list[str], known: list[ApplicationObject]) -> str:
+    """Return a sentence such as "mail, web are on release 4; jobs is on release 2."."""
+    names: dict[int, list[str]] = defaultdict(list)
+    for each in known:
+        names[each.release].append(each.name)
+    if len(known) < len(apps) or len(names) > DETAILED_MAX:
+        return f"Nothing changes for {names_text(apps)}."
+    parts = (
+        f"{names_text(own)} {'is' if len(own) == 1 else 'are'} "
+        + (f"on release {number}" if number else "without a release")
+        for number, own in names.items()
+    )
+    return f"{'; '.join(parts)}."
+
+
 def summary_text(standings: list[ReleaseStandingObject]) -> str:
     """Return a summary such as "rolled out (mail, web); failed (jobs)"."""
     apps: dict[str, list[str]] = defaultdict(list)
@@ -319,7 +374,11 @@ def _evidence(instance: RolloutInstanceObject) -> str:
         return " ".join(instance.problem.split())
     if instance.follows and not instance.state:
         return "did not report the release"
-    what = f"{instance.state} the release" if instance.state else "was only watched"
+    what = (
+        f"{instance.state} the release"
+        if instance.state
+        else "was no canary, so only its health counted"
+    )
     if not instance.has_checks:
         return f"{what}; it has no check"
     # Its only check may be a heartbeat, so leave it to the rollout's result to say what was tested.

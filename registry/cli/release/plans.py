@@ -82,8 +82,13 @@ def _rollout_texts(planned: PlannedApplicationObject) -> Iterable[str]:
     if planned.replaces:
         yield f"this replaces the unfinished release {planned.replaces}"
     if planned.steps:
-        steps = ", ".join(f"{each.name} (+{each.count})" for each in planned.steps)
-        yield f"a rollout in the steps {steps}, each watched for {planned.bake}"
+        counts = [screen.counted(planned.steps[0].count, "instance")]
+        counts += (f"{each.count} more" for each in planned.steps[1:])
+        steps = ", then ".join(
+            count if step.name.isdigit() else f"{count} ({step.name})"
+            for step, count in zip(planned.steps, counts, strict=True)
+        )
+        yield f"the rollout goes to {steps}; each step is watched for {planned.bake}"
 
 
 def print_forecast(plan: ReleasePlanObject) -> None:
@@ -96,7 +101,8 @@ def print_forecast(plan: ReleasePlanObject) -> None:
             yield "it is removed"
         elif planned.action == "releases" and not planned.steps:
             is_untried = "untried" in (planned.state, planned.after_approval)
-            yield f"served {'untried' if is_untried else 'at once'}: {planned.reason}"
+            how = "without canaries" if is_untried else "at once"
+            yield f"would be served {how}: {planned.reason}"
 
     _print_grouped((it.application, text) for it in plan.applications for text in texts(it))
 
@@ -116,21 +122,20 @@ def print_stopped(outcome: ReleaseOutcomeObject) -> None:
     """Print the applications that a release skips, or leaves with older files."""
     stopped = {each.application: each.reason for each in outcome.stopped}
     if behind := [app for app in outcome.behind if app not in stopped]:
-        warn(
-            f"behind the repository, until its files are reverted or applied: {names_text(behind)}"
-        )
+        command = f"`registry release status {behind[0] if len(behind) == 1 else 'APP'}`"
+        warn(f"the newest files are not served to {names_text(behind)}: {command} says what to do")
     sys.stdout.flush()
-    for is_paused, label in ((False, "Error! Stopped"), (True, "Waiting")):
+    for is_paused, label in ((False, "Error! "), (True, "")):
         own = (each for each in outcome.stopped if each.paused == is_paused)
         for line in _grouped((each.application, each.reason) for each in own):
-            print(f"{label} for {screen.plain(line)}", file=sys.stderr)
+            print(f"{label}Nothing changes for {screen.plain(line)}", file=sys.stderr)
     failed = (each for each in outcome.stopped if each.kind == "withdrawn" and not each.paused)
     if waiting := [each.application for each in failed]:
         print(screen.plain(resume_text(waiting)), file=sys.stderr)
 
 
 def resume_text(apps: list[str]) -> str:
-    return f"To release the newest files, run `registry release resume {' '.join(apps)}`."
+    return f"Only if these files are right, run `registry release resume {' '.join(apps)}`."
 
 
 def _grouped(remarks: Iterable[tuple[str, str]]) -> list[str]:

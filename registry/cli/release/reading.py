@@ -194,8 +194,8 @@ def purge(call: Invocation) -> None:
 def status(call: Invocation) -> None:
     """Shows the release of an application, what each of its instances has, and its overrides.
 
-    Without APP it lists the repositories and their applications, with those that are behind or
-    have an unfinished release. An instance reports its release if it reads with its id.
+    Without APP it lists the repositories and their applications, with those that lack their newest
+    files or have an unfinished release. An instance reports its release if it reads with its id.
     """
     call.validate_argument_count(1)
     with fails_as("Error reading releases"):
@@ -254,7 +254,7 @@ def _remarks(app: ApplicationObject) -> list[str]:
         state = "waiting for approval" if rollout.state == "waiting" else state_text(rollout)
         remarks.append(f"release {rollout.release} is {state}")
     elif app.behind and not app.paused_by:
-        remarks.append("behind its repository")
+        remarks.append("newest files not served")
     if app.paused_by:
         remarks.append(f"files paused by {shown_cause(app.paused_by)}")
     if app.unclaimed:
@@ -282,7 +282,7 @@ def _print_application(call: Invocation, app: str) -> None:
     if rollout:
         screen.say(f"Release {rollout.release} is unfinished. {progress_text(rollout)}.")
     elif found.behind:
-        text = f"It is behind its repository: `registry release plan` shows what {app} lacks."
+        text = "Its newest files are not served: `registry release plan DIRECTORY` shows why."
         screen.say(text, screen.YELLOW)
         _print_findings(call)
     if (known := read_application(call, app)) and known.paused_by:

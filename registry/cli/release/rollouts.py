@@ -24,6 +24,11 @@ from registry.client import ApiError, Response, key_path
 from registry.values.text.goflags import Flag
 
 REASON = Flag("m", "The reason, for the list of releases and the timeline.", default="")
+_PAUSED = (
+    "The rollout of {app} is paused: instances that have the release keep it, and no others get "
+    "it. Continue with `registry release resume {app}`, or undo it with "
+    "`registry release rollback {app}`."
+)
 
 
 def release_number(text: str) -> int:
@@ -143,8 +148,8 @@ def promote(call: Invocation) -> None:
 
 @command("release pause [options] APP", REASON, flags_anywhere=True)
 def pause(call: Invocation) -> None:
-    """Gives the release of a rollout to no further instance. Harm still takes it back."""
-    _steer(call, "pause", "The rollout of {app} is paused until `registry release resume {app}`.")
+    """Gives the release of a rollout to no further instance. A failure still rolls it back."""
+    _steer(call, "pause", _PAUSED)
 
 
 def _steer(call: Invocation, action: str, result: str) -> None:

@@ -21,6 +21,7 @@ import msgspec
 
 from registry import __version__
 from registry.agent.local.check_states import boot_id
+from registry.api_objects.reason_texts import reworded
 from registry.client import Client
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.state.backup.dump import read_dump
@@ -176,7 +177,7 @@ def _fill_releases(client: Client, put: Callable[..., Any]) -> list[str]:
 
 
 def answers_now(client: Client, recorded: dict[str, Any]) -> dict[str, Any]:
-    """Ask for the same paths. Fields that a later version has added are left out."""
+    """Ask for the same paths. Added fields and new words for a stored reason are left out."""
     return {path: _like(client.get(f"/v1/{path}").json(), old) for path, old in recorded.items()}
 
 
@@ -187,7 +188,7 @@ def _like(new: Any, old: Any) -> Any:
         return {key: _like(new[key], old.get(key)) for key in kept}
     if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
         return list(map(_like, new, old))
-    return new
+    return old if isinstance(old, str) and new == reworded(old) else new
 
 
 def snapshot_of(client: Client) -> dict[str, str]:

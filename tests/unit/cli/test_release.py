@@ -281,7 +281,7 @@ def test_a_terminal_gets_one_live_line(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def held(*steps: str) -> Any:
         listed = [{"Step": 1, "Name": "1", "Count": 1, "State": each} for each in steps]
-        return standing("web", "running", Held="why", Steps=listed)
+        return standing("web", "running", Held="why", Taken=1, Steps=listed)
 
     first = held("current", "pending")
     last = standing("web", "aborted")
@@ -291,7 +291,10 @@ def test_a_terminal_gets_one_live_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdout", output._Terminal(screen := Screen()))
     outcomes.Follower(SimpleNamespace(wants_json=False), 7).wait(["running"])
     lines = screen.getvalue().split(b"\r\x1b[K")
-    assert lines[1:3] == [b"web, step 1 of 2: held: why", b"web, step 2 of 2: held: why"]
+    assert lines[1:3] == [
+        b"web, step 1 of 2: release 7 is on 1 canary; on hold: why",
+        b"web, step 2 of 2: release 7 is on 1 instance; on hold: why",
+    ]
 
 
 def test_a_shared_change_of_many_applications_is_told_once(registry: RunCommand) -> None:
@@ -319,9 +322,9 @@ def test_a_stopped_application_fails_the_command_and_others_go_on(registry: RunC
     assert registry("release", "plan", "config").status == 1
     assert registry("release", "plan", "config", "-app=whole").status == 2
     done = registry("release", "apply", "config", "-m=second")
-    assert (done.status, "Success" in done.out, "applied to whole" in done.out) == (1, False, True)
-    assert done.err.startswith("Error! Stopped for broken: broken/default.yaml")
-    assert "behind its repository" in registry("release", "status", "broken").out
+    assert (done.status, "Success" in done.out, "served to whole" in done.out) == (1, False, True)
+    assert done.err.startswith("Error! Nothing changes for broken: broken/default.yaml")
+    assert "newest files are not served" in registry("release", "status", "broken").out
 
     shutil.rmtree("config/broken")
     assert "served until -prune: broken." in registry("release", "apply", "config", "-m=x").out
@@ -462,7 +465,7 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
             wait_until(lambda: reported() == first + 2, "the report of the canary")
             wait_until(lambda: Path("pool").read_text() == "3\n", "the program with the canary")
             status = registry("release", "status", "tried").out
-            assert ("(now on 1 instance)" in status, "tried (canary)" in status) == (True, True)
+            assert ("is on 1 instance;" in status, "tried (canary)" in status) == (True, True)
             assert registry("release", "pause", "tried").status == 0
             assert apply(3).status == 4
             assert " paused (tried)" in registry("release", "list", "-app=tried").out
@@ -474,9 +477,9 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
     waited = registry("release", "wait", str(first + 2))
     assert (waited.status, waited.out.splitlines()[0]) == (
         3,
-        f"Release {first + 2} was taken back from tried: too slow",
+        f"tried is on release {first + 1}. Release {first + 2} was rolled back: too slow",
     )
-    assert "taken back" in registry("release", "list", "-app=tried").out.splitlines()[1]
+    assert "rolled back" in registry("release", "list", "-app=tried").out.splitlines()[1]
 
     apply(2)  # the revert ends the pause
     apply(4, "-now")
@@ -489,10 +492,10 @@ def test_a_release_that_nobody_tries_is_no_success(registry: RunCommand) -> None
     registry("release", "apply", "config", "-m=x")
     registry("services", "register", "-name=lines")
     (root / "lines/n.conf").write_bytes(b"evil\r\x1b[2K\0\xe9\n")
-    assert "lines: served untried" in registry("release", "plan", "config").out
+    assert "lines: would be served without canaries" in registry("release", "plan", "config").out
     done = registry("release", "apply", "config", "-m=x", "-detach")
     registry("services", "deregister", "-id=lines")
-    assert (done.status, "untried" in done.out, "Success" in done.out) == (5, True, False)
+    assert (done.status, "not tried" in done.out, "Success" in done.out) == (5, True, False)
     shown = registry("release", "diff", str(number_of(done))).out
     assert "-good\n+evil\\r\\x1b[2K\\x00\\xe9\n" in shown
 
@@ -510,7 +513,7 @@ def test_two_applications_wait_for_one_approval(
         agent.ok("PUT catalog/register", body=instance)
         agent.ok("PUT appconfig/a/running", body={"Instance": "a", "Node": "x", "Release": 1})
         done = cli("release", "apply", "config", "-m=second", "-steps=all", "-bake=1h")
-        assert (done.status, "Release 2 waits for approval for a, b\n" in done.out) == (4, True)
+        assert (done.status, "Release 2 waits for approval\n" in done.out) == (4, True)
         assert cli("release", "status").out.count("release 2 is waiting for approval") == 2
         assert cli("release", "approve", "2").status == 1
 
@@ -520,7 +523,7 @@ def test_two_applications_wait_for_one_approval(
         assert "steps all, bake 1h0m0s, grace 30s, timeout 2m0s" in shown
         assert "with no rollout" in shown
         approved = cli("release", "approve", "2").out
-        assert ("applied to b" in approved, "being rolled out to a" in approved) == (True, True)
+        assert ("served to b" in approved, "being rolled out to a" in approved) == (True, True)
         assert cli("release", "promote", "a").status == 0
         assert cli("release", "wait", "2").status == 0
 

@@ -14,6 +14,7 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.api_objects.commits import CommitObject, CommitStandingObject, CommitState
+from registry.api_objects.reason_texts import reworded
 from registry.api_objects.rollouts import State
 from registry.api_objects.waiting_files import pause_text, shown_reason, status_advice
 from registry.features.appconfig.files.content import Content
@@ -245,7 +246,7 @@ def _served(
     first = next((each for each in published if each.files_number == current.files_number), None)
     # An application that the commit does not change cannot make it untried.
     if first and first.state is State.UNTRIED and first.number >= commit.head:
-        return CommitStandingObject(app, CommitState.UNTRIED, first.reason, first.number)
+        return CommitStandingObject(app, CommitState.UNTRIED, reworded(first.reason), first.number)
     return CommitStandingObject(app, CommitState.SERVED, "", current.number)
 
 

@@ -428,7 +428,7 @@ def _validate_own_file(current: Current, number: int, reader: Reader) -> None:
     if not any(current.app in named_in(each) for each in trees):
         raise NotFound(
             f"{current.app} is not a known application, and has no file of its own: see `registry "
-            "release status`. To go back for a whole repository, revert the commit and apply it"
+            "release status`. To roll back a whole repository, revert the commit and apply it"
         )
 
 

@@ -107,7 +107,7 @@ def rollback_target(
     elif (last := last_rollout(reader, app)) and last.state in FAILURES:
         # Refuse: an operator who was paged for that failure would undo a good release.
         raise InvalidInput(
-            f"release {last.number} has already been taken back, and {app} is on release "
+            f"release {last.number} has already been rolled back, and {app} is on release "
             f"{current.number}. To undo that release too, use -to={found.number}"
         )
     elif _changed_only_secrets(reader, current):

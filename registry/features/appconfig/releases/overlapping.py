@@ -107,13 +107,11 @@ def _queue_or_join(attempt: Attempt, draft: AppDraft, rollout: Rollout, reader: 
             attempt.plan.warnings.append(f"{app}: {text}. To skip the wait, use -now")
         elif ahead and draft.edit.secrets and (draft.carried_edits or not draft.running_edits):
             attempt.plan.warnings.append(
-                f"{app}: the secret joins the rollout of release {ahead.number}, and is taken back "
-                "if that fails. Keep the old secret valid until this release has succeeded"
+                f"{app}: the secret joins the rollout of release {ahead.number}, and is rolled "
+                "back if that fails. Keep the old secret valid until this release has succeeded"
             )
         elif ahead and draft.carried_edits:
-            text = (
-                f"this joins the rollout of release {ahead.number}: both succeed, or both go back"
-            )
+            text = f"this joins the rollout of release {ahead.number}: a failure rolls both back"
             attempt.plan.warnings.append(f"{app}: {text}")
     if is_queued:
         draft.rollout = replace(rollout, is_queued=True)

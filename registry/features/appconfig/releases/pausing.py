@@ -1,6 +1,6 @@
 """Decides which files wait after a rollback or a failure, and what `resume` releases.
 
-The rules are those of "A bad release is taken back" and "Roll back" in `registry/docs/rollouts.md`.
+The rules are those of `registry/docs/rollouts.md`: "A bad release is rolled back", "Roll back".
 """
 
 from __future__ import annotations
@@ -72,9 +72,9 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     release = f"release {setback.number}"
     failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
     if not await _differ(attempt, draft, files, failed.content):
-        return Obstacle(f"its files have the values of {release}, which was taken back: {remedy}")
+        return Obstacle(f"its files have the values of {release}, which was rolled back: {remedy}")
     if not attempt.proposal.is_immediate and await attempt.read(is_harm_lasting, setback):
-        text = f"an instance that {release} has harmed is still down: repair or replace it, or run"
+        text = f"an instance that failed with {release} is still down: repair or replace it, or run"
         command = f"`registry release resume {draft.app}`" if draft.can_overlap else RESUME
         return Obstacle(f"{text} {command}", ends_by_itself=draft.can_overlap)
     return None

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import UNSET, Meta, field
 
 from registry.api_objects.base import ApiObject, AuthorObject
+from registry.api_objects.reason_texts import reworded
 from registry.api_objects.release_plans import (
     PlannedApplicationObject,
     ReleaseChangeObject,
@@ -171,6 +172,7 @@ def _planned_object(planned: PlannedApplication, number: int) -> PlannedApplicat
     return PlannedApplicationObject.of(
         planned,
         release=planned.release or number,
+        reason=reworded(planned.reason),
         bake=duration_text(planned.bake_ms) if planned.steps else "",
         gaps=gap_objects(planned.gaps),
     )

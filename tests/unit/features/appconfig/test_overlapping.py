@@ -327,7 +327,7 @@ async def test_a_rollback_skips_what_no_instance_sees(team: Team) -> None:
 async def test_a_late_rollback_costs_no_good_release(team: Team) -> None:
     await team.begin(files(2) | QUICK)
     await team.end(await team.begin(setting("b", "5") | QUICK), "failed")
-    assert "has already been taken back" in (await team.agent.send(APPLY, body=rollback())).text
+    assert "has already been rolled back" in (await team.agent.send(APPLY, body=rollback())).text
     await team.end(await team.begin(resume()), "promoted")
     assert await read(team.agent, "web") == {"a": 2, "password": "old"}
 

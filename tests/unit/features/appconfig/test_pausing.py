@@ -110,4 +110,4 @@ def test_the_stored_advice_of_the_last_version_is_not_shown(advice: str) -> None
     shown = shown_reason(f"its files are paused by a rollback{advice}", "web")
     assert ("resume" in shown, "`registry release status web`" in shown) == (False, True)
     failed = f"its files have the values of release 2, which was taken back{advice}"
-    assert shown_reason(failed, "web") == failed
+    assert shown_reason(failed, "web") == failed.replace("taken back", "rolled back")

@@ -90,7 +90,7 @@ async def test_a_plan_says_how_each_application_would_begin(agent: Guarded) -> N
     body = {"Files": NEW | {"mail/default.yaml": "a: 1"}}
     job, mail, web = (await agent.ok(PLAN, body=body))["Applications"]
     assert (job["State"], mail["State"], web["State"]) == ("untried", "applied", "running")
-    assert mail["Reason"].startswith("no instance is known; nothing will roll this back")
+    assert mail["Reason"].startswith("no instance is registered, so no health check")
     await agent.ok(APPLY, body=body)
     steps = (await agent.ok("GET release/rollout/web"))["Steps"]
     assert [tuple(each.values()) for each in steps] == [

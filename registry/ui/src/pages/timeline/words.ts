@@ -120,10 +120,10 @@ const TERMS: Record<string, [en: string, zh: string]> = {
   running: ["started", "已开始"],
   step: ["rolling out", "灰度中"],
   promoted: ["rolled out", "已全量"],
-  aborted: ["taken back", "已撤回"],
+  aborted: ["rolled back", "已回滚"],
   waiting: ["waits for approval", "待批准"],
-  untried: ["served untried", "未经试用即下发"],
-  unconfirmed: ["taken back: could not tell", "已撤回：无法判断"],
+  untried: ["served without canaries", "未经试用即下发"],
+  unconfirmed: ["rolled back: could not tell", "已回滚：无法判断"],
   ...Object.fromEntries(
     Object.entries({
       passing: "正常",

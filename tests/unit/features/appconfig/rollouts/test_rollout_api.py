@@ -179,7 +179,7 @@ async def test_a_mistyped_service_is_named(agent: Guarded) -> None:
         body = {"Files": NEW | {"registry.yaml": "rollout: {services: [wbe]}"}}
         plan = await agent.ok("PUT release/plan", body=body)
         (planned,) = (each for each in plan["Applications"] if each["Application"] == "web")
-        assert planned["Reason"].startswith("no instance is known; nothing will roll this back")
+        assert planned["Reason"].startswith("no instance is registered, so no health check")
         assert "`services` in the manifest" in planned["Reason"]
         assert planned["Gaps"] == [{"Count": 0, "Reason": "the service wbe has no instance"}]
 
