@@ -17,6 +17,7 @@ from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
 from registry.server.cluster.reconcile import Reconciler
+from registry.server.cluster.unfinished_upgrade import refuse_unfinished_upgrade
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
@@ -88,6 +89,7 @@ class Server:
         async with task_group() as group:
             for task in self.tasks:
                 group.create_task(task())
+            await refuse_unfinished_upgrade(self.machine, self.driver, self.peers, self.read)
 
     def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""

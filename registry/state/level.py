@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from registry.errors import OtherFormat
+from registry.errors import FINISH_COMMAND, OtherFormat
 from registry.state.acl.declarations import needs, servers_only
 from registry.state.base import Command, Event, Transaction
 from registry.state.invariants import Invariants
@@ -30,6 +30,14 @@ from registry.values.fields.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
 FEATURE_LEVEL: Final = 3
+
+#: The level of the previous minor version. A server refuses a cluster with a lower level. It still
+#: applies the log entries and restores the snapshots of all levels.
+OLDEST_LEVEL: Final = 3
+UNFINISHED_UPGRADE: Final = (
+    "this cluster has not finished its upgrade from 0.9, so this version cannot run in it: run "
+    f"0.10 on all servers, then {FINISH_COMMAND}, and then upgrade to this version"
+)
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"

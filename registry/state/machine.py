@@ -54,7 +54,7 @@ from registry.state.recent import LEADERSHIP, RecentChanges
 from registry.state.schema import Schema
 from registry.state.subjects import note_subjects
 from registry.state.topics import ALL, Topic, TopicHub
-from registry.storage.keys import STATE, decode_u64, encode_u64
+from registry.storage.keys import META, STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 from registry.storage.throttled import ThrottledReader
 from registry.values.reporting.publisher import Publisher
@@ -93,6 +93,10 @@ SCHEMA: Final = Schema(
 )
 
 _encoder = msgspec.msgpack.Encoder()
+
+#: This server's note of the cluster's level, which is not replicated. Without it, a restart just
+#: after the restore of an old snapshot would find only the snapshot's level.
+_LEVEL_BEFORE_RESTORE = META + b"level-before-restore"
 
 
 class _Tagged(msgspec.Struct):
@@ -235,7 +239,7 @@ class StateMachine:
         self.restores = Restores(store)
         #: Who requested the last restore that this server has applied since it started.
         self.restored_by: WriteOrigin | None = None
-        self._level_before_restore = 1
+        self._level_before_restore = decode_u64(store.get(_LEVEL_BEFORE_RESTORE) or b"")
         self._switch_index = 0  # log index of the last restore that was loaded in the background
         self._prepared: _Prepared | None = None
         self._applied_index = _applied_index(store)
@@ -484,8 +488,20 @@ class StateMachine:
         """
         return max(self._level_before_restore, level.state_level(self.reader))
 
+    @property
+    def lacks_oldest_level(self) -> bool:
+        """Whether the cluster's level is too low for this version, as far as this server knows.
+
+        A new cluster gets its level before its id, so a state without an id never lacks it.
+        """
+        is_low = self.cluster_level < level.OLDEST_LEVEL
+        return is_low and bool(cluster.cluster_identity(self.reader).id)
+
     def _switch(self, entry: LogEntry, command: SwitchState) -> Refused | None:
         self._level_before_restore = self.cluster_level
+        note = Batch()
+        note.put(_LEVEL_BEFORE_RESTORE, encode_u64(self._level_before_restore))
+        self._store.write(note)
         refused = freeze.FROZEN if self.freeze.is_on else self.restores.switch(entry.index, command)
         if refused is not None:
             self._write(Transaction(self._store), entry.index)

@@ -20,7 +20,7 @@ from registry.state.level import FEATURE_LEVEL
 from registry.testing.process import wait_until
 from support.access.configured import client_of
 from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded, guarded_agent
-from support.upgrades.open_upgrade import upgraded_agent
+from support.upgrades.open_upgrade import accepting_level, upgraded_agent
 from support.upgrades.stored import DIRECTORY, level_of_state, recorded_in, server_in
 from tools.docs.manual import DOCS
 
@@ -45,7 +45,8 @@ async def old_client(server: Guarded, data_dir: Path) -> AsyncIterator[str]:
 @pytest.mark.parametrize("name", VERSIONS)
 def test_old_data_keeps_its_level_until_the_finish(tmp_path: Path, name: str) -> None:
     VERSIONS[name].write_directory(tmp_path / "data")
-    with server_in(tmp_path, feature_level_max=1) as agent:  # a setting of 0.9
+    # Files that were written for 0.9 may still have this setting.
+    with accepting_level(1), server_in(tmp_path, feature_level_max=1) as agent:
         agent.client.put("/v1/release/promote/cart")
         agent.client.put("/v1/release/apply", json_body={"Files": {"new/default.yaml": "a: 1"}})
         assert level_of_state(agent.client) == VERSIONS[name].level

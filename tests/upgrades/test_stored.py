@@ -19,6 +19,7 @@ from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.state import Replica
 from support.invariants import assert_state
+from support.upgrades.open_upgrade import accepting_level
 from support.upgrades.stored import (
     DIRECTORY,
     RUNNING_ROLLOUT,
@@ -37,8 +38,9 @@ NEXT_LEVEL = FEATURE_LEVEL + 1
 def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFixture) -> None:
     stored = VERSIONS[name]
     stored.write_directory(tmp_path / "data")
-    with server_in(tmp_path) as agent:
+    with accepting_level(stored.level), server_in(tmp_path) as agent:
         client = agent.client
+        client.put("/v1/operator/finish-upgrade?force")  # this rewrites no record
         assert answers_now(client, stored.answers) == stored.answers
         # This needs the rows that no answer shows: from a node to its sessions, and to their locks.
         client.put("/v1/catalog/deregister", json_body={"Node": "far"})
@@ -50,7 +52,8 @@ def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFi
 @pytest.mark.parametrize("name", VERSIONS)
 def test_a_stored_rollout_can_be_promoted(tmp_path: Path, name: str) -> None:
     VERSIONS[name].write_directory(tmp_path / "data")
-    with server_in(tmp_path) as agent:
+    with accepting_level(VERSIONS[name].level), server_in(tmp_path) as agent:
+        agent.client.put("/v1/operator/finish-upgrade?force")
         agent.client.put("/v1/release/promote/cart")
         assert agent.client.get("/v1/appconfig/cart").json() == {"pool": 2}
 

@@ -28,7 +28,7 @@ from registry.state.base import (
 )
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.freeze import FROZEN, SetFreeze
-from registry.state.level import needed_level
+from registry.state.level import OLDEST_LEVEL, UNFINISHED_UPGRADE, needed_level
 from registry.state.limits import (
     USUAL_ENTRY_BYTES,
     validate_size_without_values,
@@ -55,6 +55,7 @@ class Proposer:
         self._consensus = consensus
         self._machine = machine
         self._levels = levels
+        self._has_oldest_level = False
         #: Clients may fill three quarters of the proposal queue. The rest is for the leader's own
         #: commands.
         self._budget = CallBudget(scale=3, is_patient=True)
@@ -80,6 +81,8 @@ class Proposer:
         began_s = time.perf_counter()
         if self._machine.freeze.is_on and type(command) is not SetFreeze:
             raise NoLeader(FROZEN.reason)  # refuse early, or clients' retries would fill the log
+        if not self._has_oldest_level:
+            await self._validate_oldest_level()
         if (need := needed_level(command)).level > 1:
             await self.admit(command, need)
         if (
@@ -101,6 +104,14 @@ class Proposer:
         if command.timer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
+
+    async def _validate_oldest_level(self) -> None:
+        """Write nothing in a cluster that this server is about to refuse. Raises `NoLeader`."""
+        if self._machine.lacks_oldest_level:
+            await self._consensus.read_barrier(consistent=False)  # a new leader may be behind
+            if self._machine.lacks_oldest_level:
+                raise NoLeader(UNFINISHED_UPGRADE)
+        self._has_oldest_level = self._machine.cluster_level >= OLDEST_LEVEL
 
     async def admit(self, command: Command, need: Need) -> None:
         """Raise `ServerTooOld` unless the cluster has the feature level that a command needs."""

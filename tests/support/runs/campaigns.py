@@ -277,7 +277,7 @@ CAMPAIGNS = {
     ),
     "upgrade": Campaign(
         "from each former version, and to a pretended next one, and back, under load",
-        _tests("tests/upgrades/test_rolling.py -s -rs --timeout=1800"),
+        _tests("tests/upgrades/test_rolling.py tests/upgrades/test_unfinished_upgrade.py -s -rs --timeout=1800"),
     ),
 }
 

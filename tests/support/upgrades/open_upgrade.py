@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AbstractContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
@@ -11,9 +11,17 @@ from registry.server.writing.levels import FeatureLevels
 from support.access.guarded import Guarded, guarded_agent
 
 
-def founded_at(level: int) -> AbstractContextManager[object]:
+def accepting_level(level: int) -> AbstractContextManager[object]:
+    """In this block, servers run in clusters of this level, as the previous version did."""
+    return patch("registry.state.level.OLDEST_LEVEL", level)
+
+
+@contextmanager
+def founded_at(level: int) -> Iterator[None]:
     """Clusters that begin in this block have this level, as if an old version had founded them."""
-    return patch.object(FeatureLevels, "first_level", AsyncMock(return_value=level))
+    first_level = AsyncMock(return_value=level)
+    with accepting_level(level), patch.object(FeatureLevels, "first_level", first_level):
+        yield
 
 
 @asynccontextmanager
