@@ -15,5 +15,5 @@ REVISION = f"registry-{__version__}"
 
 
 def version_in_build(tag: str) -> str:
-    """Return our version in a gossip tag such as `1.8.4:registry-0.9.0`, or "" for Consul's tag."""
+    """Return our version in a gossip tag such as `1.8.4:registry-1.0.0`, or "" for Consul's tag."""
     return tag.partition(":registry-")[2]

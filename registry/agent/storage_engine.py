@@ -4,7 +4,7 @@ The setting chooses the engine of a new store. Afterwards the store decides, bec
 would overlook its files and start empty. The engine is named by an empty marker file, such as
 `store/storage-engine-sqlite`. The marker is inside the store, so that it moves with the data.
 
-Stores of version 0.9.0 have no marker, and are recognized by the names of their files.
+A store without a marker, as in an old backup of the disk, is recognized by the names of its files.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from registry.storage.store import Store
 
 MARKER_PREFIX = "storage-engine-"
 
-#: For each engine of 0.9.0, patterns of the files that identify it, and of its other files.
+#: For each engine that we ship, patterns of the files that identify it, and of its other files.
 _FILES = {
     DEFAULT_STORAGE_ENGINE: (
         r"SYNCED|rocksdict-config\.json",

@@ -63,7 +63,7 @@ class ManifestObject(ApiObject, frozen=True):
 
     manifest: str
     missing: list[str]
-    summary: list[str] = msgspec.field(default_factory=list)  # an agent of 0.9.0 sends none
+    summary: list[str] = msgspec.field(default_factory=list)
 
 
 class ReleaseChangeObject(ApiObject, frozen=True):

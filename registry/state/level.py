@@ -56,12 +56,6 @@ def state_level(reader: Reader) -> int:
     return 1 if raw is None else decode_u64(raw)
 
 
-def had_level(reader: Reader, level: int, index: int) -> bool:
-    """Return whether the state had this level, 3 or higher, when it applied the entry `index`."""
-    raw = reader.get(_reached_key(level))
-    return raw is not None and decode_u64(raw) <= index
-
-
 def _reached_key(level: int) -> bytes:
     return _TABLE + b"reached/%d" % level
 

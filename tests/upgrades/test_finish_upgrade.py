@@ -20,11 +20,10 @@ from registry.state.level import FEATURE_LEVEL
 from registry.testing.process import wait_until
 from support.access.configured import client_of
 from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded, guarded_agent
-from support.upgrades.open_upgrade import accepting_level, upgraded_agent
+from support.upgrades.open_upgrade import as_next_version, upgraded_agent
 from support.upgrades.stored import DIRECTORY, level_of_state, recorded_in, server_in
 from tools.docs.manual import DOCS
 
-FORMER_LEVEL = FEATURE_LEVEL - 1
 FINISH = "operator finish-upgrade"
 VERSIONS = recorded_in(DIRECTORY)
 
@@ -37,25 +36,25 @@ async def is_open(agent: Guarded) -> bool:
 
 @asynccontextmanager
 async def old_client(server: Guarded, data_dir: Path) -> AsyncIterator[str]:
-    with patch("registry.agent.gossip.pool_settings.announced_level", lambda: FORMER_LEVEL):
+    with patch("registry.agent.gossip.pool_settings.announced_level", lambda: FEATURE_LEVEL):
         async with client_of(server, data_dir) as client:
             yield client.agent.node.config.node_name
 
 
-@pytest.mark.parametrize("name", VERSIONS)
-def test_old_data_keeps_its_level_until_the_finish(tmp_path: Path, name: str) -> None:
-    VERSIONS[name].write_directory(tmp_path / "data")
-    # Files that were written for 0.9 may still have this setting.
-    with accepting_level(1), server_in(tmp_path, feature_level_max=1) as agent:
+def test_old_data_keeps_its_level_until_the_finish(tmp_path: Path) -> None:
+    stored = max(VERSIONS.values(), key=lambda each: each.level)
+    stored.write_directory(tmp_path / "data")
+    # An old configuration file may still have this setting.
+    with as_next_version(), server_in(tmp_path, feature_level_max=1) as agent:
         agent.client.put("/v1/release/promote/cart")
         agent.client.put("/v1/release/apply", json_body={"Files": {"new/default.yaml": "a: 1"}})
-        assert level_of_state(agent.client) == VERSIONS[name].level
+        assert level_of_state(agent.client) == stored.level
         agent.client.put("/v1/operator/finish-upgrade?force")
-        assert level_of_state(agent.client) == FEATURE_LEVEL
+        assert level_of_state(agent.client) == FEATURE_LEVEL + 1
 
 
 async def test_status_shows_an_open_upgrade_and_the_timeline_its_finish(capsys: Capture) -> None:
-    async with upgraded_agent(FORMER_LEVEL) as agent:
+    async with upgraded_agent() as agent:
         assert await agent.run_command(ROOT, "status") == 0
         assert FINISH in capsys.readouterr().out
         assert await agent.run_command(await agent.token(operator="read"), FINISH, "-force") == 1
@@ -72,7 +71,7 @@ async def test_status_shows_an_open_upgrade_and_the_timeline_its_finish(capsys: 
 
 async def test_an_old_client_and_a_dead_plugin_need_force(tmp_path: Path, capsys: Capture) -> None:
     plugins = {"dead": SimpleNamespace(registry_check_types=hookimpl(lambda: None))}
-    async with upgraded_agent(FORMER_LEVEL, plugins) as agent, old_client(agent, tmp_path) as name:
+    async with upgraded_agent(plugins) as agent, old_client(agent, tmp_path) as name:
         await agent.until("operator/findings", lambda it: "plugin dead" in str(it))
         assert await agent.run_command(ROOT, FINISH) == 2
         printed = capsys.readouterr().out
@@ -90,9 +89,9 @@ async def test_an_old_client_and_a_dead_plugin_need_force(tmp_path: Path, capsys
 async def test_the_primary_datacenter_finishes_last(capsys: Capture) -> None:
     tokens = {"agent": ROOT, "replication": ROOT}
     second: dict[str, Any] = {"acl": ACL | {"tokens": tokens}, "primary_datacenter": "dc1"}
-    async with upgraded_agent(FORMER_LEVEL) as primary:
+    async with upgraded_agent() as primary:
         second["retry_join_wan"] = [f"127.0.0.1:{primary.ports.serf_wan}"]
-        async with upgraded_agent(FORMER_LEVEL, datacenter="dc2", **second) as secondary:
+        async with upgraded_agent(datacenter="dc2", **second) as secondary:
             assert await primary.run_command(ROOT, FINISH) == 2
             assert "dc2 has not finished its upgrade" in capsys.readouterr().out
             assert await primary.run_command(ROOT, FINISH, "-datacenter=dc2", "-force") == 0
@@ -108,10 +107,11 @@ def test_a_restore_keeps_the_level_of_the_cluster(tmp_path: Path) -> None:
 
 
 async def test_a_newer_snapshot_is_refused_until_the_finish() -> None:
-    async with guarded_agent() as new:
-        assert not await is_open(new)
-        snapshot = (await new.send("GET snapshot")).content
-    async with upgraded_agent(FORMER_LEVEL) as agent:
+    with as_next_version():
+        async with guarded_agent() as new:
+            assert not await is_open(new)
+            snapshot = (await new.send("GET snapshot")).content
+    async with upgraded_agent() as agent:
         await agent.ok("PUT kv/before")
         refusal = await agent.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)
         assert (refusal.status_code, FINISH in refusal.text) == (409, True)
@@ -153,15 +153,7 @@ async def test_a_plugin_of_ours_that_was_left_out_is_named(
     text = f"plugin mine has version {version}"
     with patch("registry.plugins.discovery.entry_points", lambda group: [point]):
         assert (text in str(validate_paths([str(tmp_path)]))) == is_named
-        async with upgraded_agent(FORMER_LEVEL) as agent:
+        async with upgraded_agent() as agent:
             for command in ("status", FINISH):
                 assert bool(await agent.run_command(ROOT, command)) == is_named
                 assert (text in "".join(capsys.readouterr())) == is_named
-
-
-async def test_a_wait_for_a_commit_names_the_finish_at_once(capsys: Capture) -> None:
-    async with upgraded_agent(1) as agent:
-        assert await agent.run_command(ROOT, "release wait", "-commit=abcdef1", "-timeout=1s") == 1
-        assert FINISH in capsys.readouterr().err
-        await agent.ok("PUT operator/finish-upgrade")
-        assert await agent.ok("GET release/commits?commit=abcdef1") == []

@@ -1,7 +1,7 @@
 """Three servers and a client go to a new version, back, and forward again, under load.
 
 The pretended next version has a new field, command and query, which work once the upgrade is
-finished. The campaign also starts from each real former version, and kills agents.
+finished. The campaign also starts from the real previous version, and kills agents.
 """
 
 from __future__ import annotations
@@ -257,9 +257,8 @@ async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("setup", ["raft", "postgres", "two datacenters"])
-@pytest.mark.parametrize("name", FORMER_VERSIONS)
-def test_from_a_former_version_and_back(tmp_path: Path, name: str, setup: str) -> None:
-    old = former_version(tmp_path / "old", name)
+def test_from_the_previous_version_and_back(tmp_path: Path, setup: str) -> None:
+    old = former_version(tmp_path / "old", list(FORMER_VERSIONS)[-1])
     with ExitStack() as stack:
         arguments: Sequence[str] = ()
         if setup == "postgres":

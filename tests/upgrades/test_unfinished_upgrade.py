@@ -55,6 +55,7 @@ def test_a_single_server_is_refused_with_its_store_unchanged(tmp_path: Path, nam
     before = rows_in(agent.data_dir)
     printed = agent.run("agent", "-server", f"-config-dir={agent.config_dir}", status=1)
     assert "`registry operator finish-upgrade`" in printed
+    assert printed.rstrip().endswith(UNFINISHED_UPGRADE)
     assert "Traceback" not in printed
     assert rows_in(agent.data_dir) == before
 

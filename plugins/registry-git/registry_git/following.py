@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from registry.errors import (
     PermissionDenied,
     RegistryError,
-    ServerTooOld,
     TokenNotFound,
     Unavailable,
 )
@@ -71,8 +70,6 @@ class Follower:
         #: The commit and the reason, while the head is refused. It is tried at each look, because
         #: the cause may lie outside the commit, as with a permission.
         self._refused = ("", "")
-        #: The head with its result, while a server is too old to record it.
-        self._unrecorded: BranchHead | None = None
         #: The problems that the last check of the branch has found.
         self.findings: list[Finding] = []
 
@@ -104,25 +101,19 @@ class Follower:
         newest = await git.head_of(self._repository)
         if last == Applied(newest, path, is_recorded=True):
             return []
-        head = self._unrecorded
-        if head is None or head.commit != newest or head.refusal:
-            head = await self._release(last)
+        head = await self._release(last)
         if head.refusal and self._refused == (head.commit, head.refusal):
             return []
-        if head != self._unrecorded:
-            self._log(head)
-        is_recorded = await self._record(head)
-        self._unrecorded = None if is_recorded else head
-        self._refused = (head.commit, head.refusal) if is_recorded and head.refusal else ("", "")
+        self._log(head)
+        await self._record(head)
+        self._refused = (head.commit, head.refusal) if head.refusal else ("", "")
         # After a refusal, a force-push back to the last applied commit must be recorded again.
         applied = Applied(last.commit, last.path)
         if head.result:
-            applied = Applied(head.commit, path, is_recorded)
+            applied = Applied(head.commit, path, is_recorded=True)
         if applied != last:
             index = entry.modify_index if entry else 0
             await store.put(self._name, msgspec.json.encode(applied), cas=index)
-        if not is_recorded and (problem := self._problem(head)):  # nothing else can show it
-            return [_warning(problem, "Push a commit that corrects it.")]
         return []
 
     async def _release(self, last: Applied) -> BranchHead:
@@ -162,8 +153,7 @@ class Follower:
         if head.result and (number := head.result.number):
             logger.info("Commit %s of %s is release %d", head.commit[:8], self._name, number)
 
-    async def _record(self, head: BranchHead) -> bool:
-        """Record the result. Returns False while a server is too old for that."""
+    async def _record(self, head: BranchHead) -> None:
         followed = {each.release_name: each for each in self._context.settings.repositories}
         own = self._repository
         siblings = [
@@ -172,11 +162,7 @@ class Follower:
             if (each.url, each.branch) == (own.url, own.branch) and name != self._name
         ]
         head = replace(head, refusal=_printable(head.refusal), siblings=siblings)
-        try:
-            await self._context.api.releases.record_head(head, followed=list(followed))
-        except ServerTooOld:
-            return False
-        return True
+        await self._context.api.releases.record_head(head, followed=list(followed))
 
     async def _token_error(self) -> str | None:
         if not self._context.config["acl"]["enabled"]:

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -35,7 +34,6 @@ from support.leaks.cluster import new_key, write_keys
 from support.platforms.client_packages import need
 from support.platforms.git_host import PASSWORD, GitHost, git_host
 from support.timing.waiting import until
-from support.upgrades.open_upgrade import upgraded_agent
 
 WEB = "web/default.yaml"
 ON_ANNOUNCEMENT = {"interval_s": 3600, "webhook_secret": "hook"}
@@ -201,27 +199,6 @@ async def test_the_author_of_a_commit_sees_the_warnings_about_its_files(
         assert capsys.readouterr().err.count(f"Warning: {WEB}: the encrypted text of pin") == 2
         jobs = await agent.token(key="config/jobs/:read")
         assert (await agent.ok("GET release/commits", jobs))[0]["Warnings"] == []
-
-
-@pytest.mark.slow
-async def test_during_an_upgrade_a_commit_is_fetched_once_and_a_bad_one_is_a_finding(
-    host: GitHost, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    fetches = AsyncMock(wraps=git.fetch)
-    monkeypatch.setattr(git, "fetch", fetches)
-    host.push({WEB: "pool: @", "jobs/default.yaml": "a: 1"})
-    selection = {"settings": {"git": host.settings(token=ROOT, **ON_ANNOUNCEMENT)}}
-    plugins = {"git": registry_git}
-    async with upgraded_agent(1, plugins, selection=selection) as agent:
-        await problem(agent, f"is stopped for web: {WEB}")
-        fetches.reset_mock()
-        await complete_a_look(agent, host)
-        fetches.assert_not_called()
-        commit = host.push({WEB: "pool: 2"})
-        await released(agent, commit)
-        await problem(agent, "")
-        assert await agent.run_command(ROOT, "release status", "web") == 0
-        assert await waited(agent, commit, "-timeout=0") == 1  # refused until the finish
 
 
 async def test_one_command_frees_a_commit_that_waits_after_a_rollback(

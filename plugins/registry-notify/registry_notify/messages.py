@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from registry.errors import PermissionDenied, ServerTooOld
+from registry.errors import PermissionDenied
 from registry.hooks import PluginContext
 from registry.plugin_api import Entry, ReleaseDetails, TimelineEntry
 
@@ -159,7 +159,7 @@ def _of_release(message: Message, entry: TimelineEntry, number: int) -> Message:
 
 
 async def _details(context: PluginContext, entry: TimelineEntry) -> ReleaseDetails:
-    with suppress(ServerTooOld, PermissionDenied):  # a message without details is better than none
+    with suppress(PermissionDenied):  # a message without details is better than none
         return await context.api.releases.details(entry.application, entry.release)
     return ReleaseDetails()
 

@@ -23,7 +23,14 @@ from pathlib import Path
 from typing import NoReturn
 
 from registry.agent.process.pid_file import remove_pid_file
-from registry.errors import Corrupt, DiskFull, DuplicateServer, RegistryError, StorageError
+from registry.errors import (
+    Corrupt,
+    DiskFull,
+    DuplicateServer,
+    OtherFormat,
+    RegistryError,
+    StorageError,
+)
 
 logger = logging.getLogger("registry.agent")
 
@@ -105,7 +112,7 @@ class ShutdownWatchdog:
 def exit_reason(cause: Exception) -> str:
     """Return why the agent stops, and what an operator should do."""
     text = str(cause) or type(cause).__name__
-    if isinstance(cause, DiskFull | Corrupt | DuplicateServer):
+    if isinstance(cause, DiskFull | Corrupt | DuplicateServer | OtherFormat):
         return text  # it already names the remedy
     if isinstance(cause, OSError) and not (cause.filename or cause.errno in _DISK_ERRORS):
         return f"{type(cause).__name__}: {text}: the traceback is in the log"

@@ -75,9 +75,7 @@ def members(call: Invocation) -> int:
 
 
 def _version(member: dict[str, Any]) -> str:
-    version = version_in_build(member["Tags"].get("build", "")) or "consul"
-    # 0.9.1 got its number afterwards, so only its feature level tells it from 0.9.0.
-    return "0.9.1" if (version, member["Tags"].get("ft_level")) == ("0.9.0", "2") else version
+    return version_in_build(member["Tags"].get("build", "")) or "consul"
 
 
 def _segment_label(tags: dict[str, str], asked: str) -> str:

@@ -60,7 +60,7 @@ class Directory(DiskTree):
         return {
             "Binary": {path: base64.b64encode(data).decode() for path, data in whole.items()},
             "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
-            **({"Unreadable": errors} if errors else {}),  # 0.9.0 refuses this field
+            "Unreadable": errors,
         }
 
 

@@ -369,8 +369,6 @@ def _send_directory(
             answer = Decoded(_send(call, action, body), kind)
             missing = answer.value.missing
             if sent.issuperset(missing):
-                if needed := directory.unreadable.keys() & missing:  # a leader of 0.9.0
-                    raise CommandError(directory.unreadable[min(needed)])
                 return body, answer
             sent.update(missing)
     finally:

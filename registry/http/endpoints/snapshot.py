@@ -20,7 +20,7 @@ from registry.agent.snapshot_file import (
     spool,
 )
 from registry.calls.cluster import RestoreSpaceCall
-from registry.errors import Corrupt, ServerTooOld
+from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.operations import (
     BYTES,
@@ -134,10 +134,7 @@ async def _space_error(request: ApiRequest, state: IO[bytes]) -> str:
     """Return which servers lack the disk space to restore `state`, or "" if none reports that."""
     state_bytes = state.seek(0, io.SEEK_END)
     state.seek(0)
-    try:
-        return "; ".join(await request.caller.ask(RestoreSpaceCall(state_bytes)))
-    except ServerTooOld:
-        return ""
+    return "; ".join(await request.caller.ask(RestoreSpaceCall(state_bytes)))
 
 
 async def _write_step(request: ApiRequest, command: Command[T]) -> T | Refused:

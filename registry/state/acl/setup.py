@@ -7,7 +7,6 @@ from typing import Annotated, Final
 from msgspec.structs import replace
 
 from registry.acl.rules import NAMED, OPERATOR_PARTS, UNNAMED, AclRule
-from registry.errors import ServerTooOld
 from registry.state.acl.tables import (
     POLICIES,
     InternalAclCommand,
@@ -123,8 +122,5 @@ class SetUpAcl(
 
 
 async def propose_setup(propose: WriteCommand, setup: SetUpAcl) -> Refused | None:
-    """Propose `setup`, with today's description of the token unless a server is too old for it."""
-    try:
-        return await propose(replace(setup, master_description=CONFIGURED))
-    except ServerTooOld:
-        return await propose(setup)
+    """Propose `setup` with today's description of the token. Old log entries have none."""
+    return await propose(replace(setup, master_description=CONFIGURED))

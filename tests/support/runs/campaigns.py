@@ -276,8 +276,11 @@ CAMPAIGNS = {
         _tests("tests/browser/test_scale.py -s"),
     ),
     "upgrade": Campaign(
-        "from each former version, and to a pretended next one, and back, under load",
-        _tests("tests/upgrades/test_rolling.py tests/upgrades/test_unfinished_upgrade.py -s -rs --timeout=1800"),
+        "from the previous version, and to a pretended next one, and back, under load",
+        _tests(
+            "tests/upgrades/test_rolling.py tests/upgrades/test_unfinished_upgrade.py "
+            "-s -rs --timeout=1800"
+        ),
     ),
 }
 

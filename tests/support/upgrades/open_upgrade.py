@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 from registry.server.writing.levels import FeatureLevels
+from registry.state.level import FEATURE_LEVEL
 from support.access.guarded import Guarded, guarded_agent
 
 
@@ -24,9 +25,14 @@ def founded_at(level: int) -> Iterator[None]:
         yield
 
 
+def as_next_version() -> AbstractContextManager[object]:
+    """Agents that start in this block pretend to have the next feature level."""
+    return patch("registry.state.level.FEATURE_LEVEL", FEATURE_LEVEL + 1)
+
+
 @asynccontextmanager
-async def upgraded_agent(level: int, *args: Any, **config: Any) -> AsyncIterator[Guarded]:
-    """Like `guarded_agent`, with an open upgrade from this level."""
-    with founded_at(level):
+async def upgraded_agent(*args: Any, **config: Any) -> AsyncIterator[Guarded]:
+    """Like `guarded_agent`, with an open upgrade from this version to a pretended next one."""
+    with as_next_version(), founded_at(FEATURE_LEVEL):
         async with guarded_agent(*args, **config) as agent:
             yield agent

@@ -92,13 +92,6 @@ def test_members_adds_our_version_while_it_differs(
     assert {" ".join(row[3:8]) for row in rows[1:]} == {"server 1.8.4 2 dc1 <all>"}
 
 
-def test_members_tells_the_two_builds_of_0_9_apart(cli: RunCommand, stub: Stub) -> None:
-    tags = SERVER | {"build": "1.8.4:registry-0.9.0"}
-    stub.answer("GET /v1/agent/members", [member(it, 1, **tags, ft_level=it) for it in "12"])
-    rows = cli("members").out.splitlines()
-    assert [row.split()[-1] for row in rows] == ["Version", "0.9.0", "0.9.1"]
-
-
 def test_no_matching_member(registry: RunCommand) -> None:
     assert registry("members", "-status=left") == (2, "", "")
     assert "Failed to compile status regexp" in registry("members", "-status=(").err

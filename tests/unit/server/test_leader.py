@@ -331,9 +331,9 @@ async def test_a_leader_notices_that_a_server_was_downgraded(
 ) -> None:
     monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", FEATURE_LEVEL + 1)
     async with one_server() as server:
-        pool = FakePool(server_member("a", ft_level="2"))
+        pool = FakePool(server_member("a", ft_level=str(FEATURE_LEVEL)))
         attach(server, pool)
-        monkeypatch.setattr(KvSet, "level", 2)
+        monkeypatch.setattr(KvSet, "level", FEATURE_LEVEL)
         assert await server.write(KvSet(key=b"k"))
         server.member_changed(pool.put(server_member("a", ft_level="1")))
         with pytest.raises(ServerTooOld):

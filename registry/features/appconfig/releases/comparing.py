@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from registry.errors import InvalidInput, LocalProtocolError
+from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import DEFAULT
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases.proposals import Assignment, Change
@@ -43,7 +43,7 @@ class Case(msgspec.Struct, frozen=True):
     objects: dict[str, bytes]  # the compressed documents and schemas of both revisions
     secrets: dict[str, str] = {}  # id -> plain value of each new secret, for schema validation
     reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
-    withdrawn: dict[int, tuple[int, ...]] = {}  # only earlier versions set it
+    withdrawn: dict[int, tuple[int, ...]] = {}  # unused; a field that was sent must stay
 
 
 class Comparison(msgspec.Struct):
@@ -179,10 +179,6 @@ def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
 
 def compare(case: Case, room_bytes: int) -> Comparison:
     """Compare the old and new revision for each set of profiles. Return changes and new errors."""
-    if case.withdrawn:
-        # A leader of 0.9 is still running after this version's installation. It expects to hear
-        # which rolled-back changes are repeated, and would take our silence for "none".
-        raise LocalProtocolError("cannot compare with the rollbacks of an earlier version")
     merger = _Merger(case)
     found = Comparison(room_bytes)
     validated = _configurations(case.new)
@@ -310,18 +306,6 @@ def differs(case: Case) -> bool:
         return files.identity, {each.target: each.value for each in plain}
 
     return any(seen(case.old, each) != seen(case.new, each) for each in _used_profiles(case))
-
-
-def repeats(earlier: Case, later: Case) -> bool:
-    """Whether the later files still have all changes of the earlier files."""
-    first, second = _Merger(earlier), _Merger(later)
-    are_repeated: set[bool] = set()
-    for profiles in _used_profiles(earlier):
-        old, changed = (first.result(it, profiles).values() for it in (earlier.old, earlier.new))
-        new = second.result(later.new, profiles).values()
-        names = (name for name in old | changed if old.get(name) != changed.get(name))
-        are_repeated.update(new.get(name) == changed.get(name) for name in names)
-    return are_repeated == {True}
 
 
 def rolled_back(earlier: Case | None, later: Case) -> tuple[list[str], list[str]]:

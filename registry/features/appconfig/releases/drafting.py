@@ -20,11 +20,10 @@ from registry.features.appconfig.releases import comparing, uploads
 from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.history import rollback_target, served_before
-from registry.features.appconfig.releases.newest import newest_files
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.fleet import profiles_in_use
-from registry.features.appconfig.rollouts.setbacks import FAILURES, last_setback, trials_in
+from registry.features.appconfig.rollouts.setbacks import last_setback, trials_in
 from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.current import (
     Current,
@@ -312,31 +311,10 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree, reader: Reader)
         draft.files_number = 0
         if content.errors and not draft.current.has_row and draft.old == EMPTY:
             draft.row = None  # store no empty revision, so that readers see the file's error
-    elif _is_unstored_revert(attempt, draft, reader):
-        draft.new = draft.old
-        draft.files_number = 0
-        draft.stores_revert = True
-        draft.needs_approval = False
     # The earlier permission check covered the repository's claims, which may not include this
     # application.
     if draft.new is not None or ((draft.queue or draft.current.paused_by) and draft.edit.has_files):
         attempt.validate_stored_right([draft.app])
-
-
-def _is_unstored_revert(attempt: Attempt, draft: AppDraft, reader: Reader) -> bool:
-    """Whether applying the served files needs a release, so that they become the newest files.
-
-    Without a new directory, as with `-app`, `resume` would still find the rolled-back files. This
-    is for the first feature level, at which `judging.Judge` cannot record the newest files.
-    """
-    if draft.can_overlap or attempt.draft.tree or last_commit(reader, attempt.proposal.repository):
-        return False
-    if draft.pending or draft.queue:
-        return False  # a release would replace these rollouts, or wait for them
-    setback = last_setback(draft.app, reader)
-    if not (draft.current.paused_by or (setback and setback.state not in FAILURES)):
-        return False
-    return newest_files(draft.current, reader).content != draft.old.content
 
 
 def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:

@@ -39,7 +39,6 @@ from registry.features.appconfig.store.releases import Release
 from registry.features.appconfig.store.repositories import Repository
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.secrets import SECRETS_MAX
-from registry.state.level import state_level
 from registry.storage.store import Reader
 
 #: The size limit of an encoded revision. Reading a configuration decodes one on the event loop.
@@ -47,8 +46,6 @@ REVISION_BYTES_MAX: Final = 512 << 10
 #: The limit on the files and documents that a release's revisions refer to. `apply` updates the
 #: reference count of each, and all other writes wait meanwhile.
 PARTS_MAX: Final = 70_000
-
-_OVERLAP_LEVEL: Final = 2
 
 
 class Remainder(NamedTuple):
@@ -73,13 +70,10 @@ class AppDraft(msgspec.Struct):
     row: Current | None
     new: Revision | None = None  # the wanted revision; None if the proposal leaves it alone
     is_removal: bool = False
-    stores_revert: bool = False  # whether `new` is released although it equals `old`
     rollback_of: int = 0
     needs_approval: bool = True  # False skips the approval policy
     edit: Edit = Edit()  # the parts of `new` that the proposal sets
     queue: list[Rollout] = msgspec.field(default_factory=list)  # the other queued releases
-    #: False until all servers can queue and continue rollouts. A release then only replaces them.
-    can_overlap: bool = False
 
     # The outcome, which `judging.Judge` fills in
     rollout: Rollout | None = None  # the new rollout
@@ -106,13 +100,12 @@ class AppDraft(msgspec.Struct):
         row = replace(current, is_held=False)
         draft = cls(current, old, pending, pending_revision, base, files_number, row)
         draft.queue = queued_rollouts(reader, app)
-        draft.can_overlap = state_level(reader) >= _OVERLAP_LEVEL
         return draft
 
     @property
     def running_edits(self) -> tuple[Edit, ...]:
         """The changes that are being rolled out."""
-        if not (self.can_overlap and self.pending and self.pending.state is State.RUNNING):
+        if not (self.pending and self.pending.state is State.RUNNING):
             return ()
         # A rollout that began before an upgrade has no edits.
         whole = replace(Edit.between(self.old, self.pending_revision), number=self.pending.number)

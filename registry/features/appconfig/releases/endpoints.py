@@ -26,8 +26,7 @@ from registry.api_objects.releases import (
     RepositoryObject,
 )
 from registry.api_objects.rollouts import State
-from registry.calls.upgrades import ClusterLevelCall
-from registry.errors import OverLimit, ServerTooOld, UpgradeOpen
+from registry.errors import OverLimit
 from registry.features.appconfig.releases import differences
 from registry.features.appconfig.releases.applications import (
     GetOverrides,
@@ -373,16 +372,6 @@ _COMMIT: Final = Parameter("commit", "The id of a git commit, or at least its fi
 _REPOSITORY: Final = Parameter("repository", "Only this repository.")
 
 
-async def _validate_commits_are_recorded(request: ApiRequest) -> None:
-    """Raise `UpgradeOpen` if the data cannot hold commits yet, so that a wait would never end."""
-    try:
-        level = await request.caller.ask(ClusterLevelCall())
-    except ServerTooOld:  # a server of 0.9.1 records commits, but does not know this call
-        return
-    if level < ListCommits.level:
-        raise UpgradeOpen(ListCommits.level, "waiting for a commit")
-
-
 @routes.get("/v1/release/commits", *READ, _COMMIT, _REPOSITORY, INVALID)
 async def commits(request: ApiRequest) -> ReadResponse[list[CommitObject]]:
     """Tell whether each application serves the files of a git commit.
@@ -395,8 +384,6 @@ async def commits(request: ApiRequest) -> ReadResponse[list[CommitObject]]:
     if query.commit and not re.fullmatch(COMMIT_PATTERN, query.commit):
         raise INVALID.error("Invalid commit: give 4 to 64 hexadecimal digits")
     request.declare([])
-    if query.commit:
-        await _validate_commits_are_recorded(request)
     return await _listed(
         request,
         query,

@@ -202,7 +202,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
             assert plan is not None
             if not plan.missing:
                 break
-            if needed := sent.intersection(plan.missing, unreadable):  # the leader runs 0.9.0
+            if needed := sent.intersection(plan.missing, unreadable):  # or this would never end
                 raise InvalidInput(unreadable[min(needed)])
             sent.update(plan.missing)
         with actor.explaining_denials():

@@ -73,9 +73,7 @@ class Judge:
         elif draft.pending and self._continues(draft):
             await fit_in(self.attempt, draft)
             self._describe_unfinished(draft.pending, "continues")
-        elif draft.new is None or (
-            draft.new == draft.old and not (draft.is_removal or draft.stores_revert)
-        ):
+        elif draft.new is None or (draft.new == draft.old and not draft.is_removal):
             await self._judge_no_change(draft)
         else:
             try:
@@ -95,7 +93,7 @@ class Judge:
         current = draft.current
         served = draft.old.content
         has_served_files = draft.edit.has_files and (draft.new or draft.old).content == served
-        if draft.rollout or not (has_served_files and draft.can_overlap and current.is_known):
+        if draft.rollout or not (has_served_files and current.is_known):
             return
         if (
             last_commit(reader, current.repository)
@@ -197,8 +195,6 @@ class Judge:
         )
         if attempt.draft.tree or attempt.draft.is_by_hand:
             return
-        if not draft.can_overlap:
-            return  # 0.9.0 would serve the files of an aborted rollout
         # No directory is stored, as with `-app`, so only a rollout can hold the files.
         if new.content != (await attempt.read(newest_files, draft.current)).content:
             former = draft.current.number

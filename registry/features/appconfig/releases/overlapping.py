@@ -33,8 +33,6 @@ from registry.storage.store import Reader
 
 async def fit_in(attempt: Attempt, draft: AppDraft) -> None:
     """Adapt a judged draft to the releases that run or wait. Raises `InvalidInput`."""
-    if not draft.can_overlap:
-        return
     if draft.is_removal:
         targets = {target for each in draft.unfinished_edits for target in each.targets}
         draft.edit = Edit(has_files=True, plain=tuple(sorted(targets)))

@@ -13,23 +13,19 @@ from msgspec.structs import replace
 from registry.api_objects.rollouts import State
 from registry.api_objects.waiting_files import NOTHING_ROLLED_BACK, pause_text, resume_advice
 from registry.features.appconfig.files.content import Content
-from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.branches import RESUME, shortened
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.newest import newest_files
 from registry.features.appconfig.releases.rolled_back import Remaining, remaining_in
 from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.rollouts.setbacks import FAILURES, is_harm_lasting, last_setback
-from registry.features.appconfig.rollouts.storage import rollouts_of
-from registry.features.appconfig.store.current import PAUSE_LEVEL, is_behind
+from registry.features.appconfig.rollouts.setbacks import is_harm_lasting, last_setback
+from registry.features.appconfig.store.current import is_behind
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import Release, get_release, may_see
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import may_read_folder
-from registry.runtime.sandbox import in_sandbox
-from registry.state.level import had_level, state_level
 from registry.storage.store import Reader
 
 #: The most characters of a rollback's message that a pause shows. A chat message must hold them.
@@ -51,8 +47,7 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     """Return what these files have to wait for. A revert or a `resume` waits for nothing."""
     paused_by = draft.current.paused_by
     setback = await attempt.read(_setback, attempt, draft)
-    unpaused = await attempt.read(_unpaused_setbacks, attempt, draft)
-    if attempt.proposal.resumed or not (paused_by or setback or unpaused):
+    if attempt.proposal.resumed or not (paused_by or setback):
         return None
     if not await _differ(attempt, draft, files, draft.old.content):
         return None
@@ -61,12 +56,6 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     remedy = f"revert them, or run {RESUME}"
     if attempt.draft.is_by_hand:
         remedy = f"commit them to the followed branch, and then run {RESUME}"
-    for each in unpaused:
-        if draft.pending and await _repeats(attempt, draft, each, draft.pending_revision.content):
-            continue  # somebody has resumed these changes
-        if await _repeats(attempt, draft, each, files):
-            text = f"its files repeat changes of release {each.number}, which was taken back"
-            return Obstacle(f"{text}: {remedy}")
     if setback is None or await _is_reverted(attempt, draft, setback):
         return None
     release = f"release {setback.number}"
@@ -75,8 +64,7 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
         return Obstacle(f"its files have the values of {release}, which was rolled back: {remedy}")
     if not attempt.proposal.is_immediate and await attempt.read(is_harm_lasting, setback):
         text = f"an instance that failed with {release} is still down: repair or replace it, or run"
-        command = f"`registry release resume {draft.app}`" if draft.can_overlap else RESUME
-        return Obstacle(f"{text} {command}", ends_by_itself=draft.can_overlap)
+        return Obstacle(f"{text} `registry release resume {draft.app}`", ends_by_itself=True)
     return None
 
 
@@ -103,8 +91,7 @@ async def resumption_refusal(attempt: Attempt) -> str:
     """Return why a drafted `resume` needs `-force`, or "" if it may go on."""
     draft = attempt.draft.apps[app := attempt.proposal.resumed]
     paused_by = draft.current.paused_by
-    unpaused = await attempt.read(_unpaused_setbacks, attempt, draft)
-    if not (paused_by or unpaused):
+    if not paused_by:
         return ""
     remaining = await remaining_in(attempt, draft, (draft.new or draft.old).content)
     if not remaining:
@@ -121,7 +108,7 @@ async def resumption_refusal(attempt: Attempt) -> str:
             "The servers cannot tell whether an edit corrects a list, a whole file, or a release "
             f"that is no longer stored. If it is corrected, run {command}"
         )
-    return f"{pause_text(app, paused_by or 'a rollback')}. They {fact}. {advice}"
+    return f"{pause_text(app, paused_by)}. They {fact}. {advice}"
 
 
 def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | None:
@@ -133,33 +120,6 @@ def _was_judged_by(attempt: Attempt, setback: Rollout, reader: Reader) -> bool:
     """A queued release has been judged by earlier setbacks already, and may have been resumed."""
     queued = get_release(reader, attempt.dequeued)
     return queued is not None and setback.state_ms < queued.time_ms
-
-
-def _unpaused_setbacks(attempt: Attempt, draft: AppDraft, reader: Reader) -> list[Rollout]:
-    """Return the setbacks that would have paused the files, had the upgrade been finished."""
-
-    def would_pause(setback: Rollout) -> bool:
-        was_untried = setback.open_index == setback.began_index
-        return setback.is_withdrawn and (setback.state not in FAILURES or was_untried)
-
-    return [
-        each
-        for each in filter(would_pause, rollouts_of(reader, draft.app))
-        if each.files_number > draft.current.files_number
-        and not had_level(reader, PAUSE_LEVEL, each.modify_index)
-        and not _was_judged_by(attempt, each, reader)
-    ]
-
-
-async def _repeats(attempt: Attempt, draft: AppDraft, setback: Rollout, files: Content) -> bool:
-    """Whether the files still have the changes that went back. A purge forgets the changes."""
-    if not setback.revision or await _is_reverted(attempt, draft, setback):
-        return False
-    failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
-    served = Revision(draft.old.content)
-    earlier = await attempt.read(attempt.case_in_use, draft, served, Revision(failed.content))
-    later = await attempt.read(attempt.draft.case, draft.app, served, Revision(files))
-    return await in_sandbox(attempt.team, comparing.repeats, earlier, later)
 
 
 async def _is_reverted(attempt: Attempt, draft: AppDraft, setback: Rollout) -> bool:
@@ -185,7 +145,7 @@ async def update_pause(attempt: Attempt, draft: AppDraft) -> None:
         if wanted != draft.old.content or _has_unfinished_files(draft):
             newest = await attempt.read(newest_files, draft.current)
             if await _differ(attempt, draft, newest.content, wanted):
-                await attempt.read(_pause, attempt, draft)
+                _pause(attempt, draft)
             else:
                 _end_pause(draft)
     elif draft.current.paused_by and not attempt.draft.is_by_hand:
@@ -200,19 +160,16 @@ def _has_unfinished_files(draft: AppDraft) -> bool:
     return is_pending or any(each.edits[0].has_files for each in draft.queue)
 
 
-def _pause(attempt: Attempt, draft: AppDraft, reader: Reader) -> None:
-    command = f"`registry release resume {draft.app}`"
-    text = f"files that repeat the rolled-back changes are stopped: revert them, or run {command}"
-    if state_level(reader) >= PAUSE_LEVEL:
-        draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
-        # The command and the UI send such a message if the user gives no reason.
-        default = rf"(Roll back( {re.escape(draft.app)}| to release \d+)?)?"
-        if not re.fullmatch(default, attempt.message):
-            draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
-        text = (
-            "new files are now paused, so that no commit brings the rolled-back values back. "
-            "Revert or correct these values in your files, and apply or push that change"
-        )
+def _pause(attempt: Attempt, draft: AppDraft) -> None:
+    draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
+    # The command and the UI send such a message if the user gives no reason.
+    default = rf"(Roll back( {re.escape(draft.app)}| to release \d+)?)?"
+    if not re.fullmatch(default, attempt.message):
+        draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
+    text = (
+        "new files are now paused, so that no commit brings the rolled-back values back. "
+        "Revert or correct these values in your files, and apply or push that change"
+    )
     attempt.plan.warnings.append(f"{draft.app}: {text}")
 
 

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from registry.state.level import FEATURE_LEVEL
 from support.access.guarded import Guarded, rules
 from support.inputs.release_api import (
     APPLY,
@@ -20,8 +18,6 @@ from support.inputs.release_api import (
     states,
     stops,
 )
-from support.leaks.cluster import new_key, write_keys
-from support.upgrades.open_upgrade import upgraded_agent
 
 NOW = {"Now": True}
 
@@ -263,23 +259,6 @@ async def test_files_that_went_back_with_a_wrong_secret_can_be_tried_again(team:
     assert states(await team.send(files(2))) == {"web": "running"}
 
 
-async def test_during_an_upgrade_a_release_replaces_the_running_one(tmp_path: Path) -> None:
-    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
-    async with upgraded_agent(1, secrets=secrets) as agent:
-        team = Team(agent)
-        await team.send(files(1))
-        await follow(agent, "web")
-        first = await team.begin(secret("new"))
-        await team.end(await team.begin(files(2) | QUICK), "failed")
-        assert await team.state(first) == "replaced"
-        await team.end(await team.begin(files(3) | QUICK), "failed")
-        assert stops(await team.send(files(3))) == {"web": "withdrawn"}
-        for body, state in ((rollback(), "aborted"), (setting("b", "5") | NOW, "replaced")):
-            number = await team.begin(setting("c", "1") | QUICK)
-            await team.send(body)
-            assert await team.state(number) == state
-
-
 # After a rollback or a failure
 
 
@@ -399,91 +378,34 @@ async def test_failed_files_stay_back_while_their_only_instance_is_away(team: Te
     assert stops(await team.send(files(1, staging=1))) == {"web": "withdrawn"}
 
 
-@pytest.mark.parametrize(("level", "later"), [(1, unrelated(2)), (FEATURE_LEVEL, files(3))])
-async def test_untried_files_that_fail_are_paused(level: int, later: Any) -> None:
-    async with upgraded_agent(level) as agent:
-        await agent.ok(APPLY, body=files(1))
-        await agent.register("n1", "web")
-        await agent.ok(APPLY, body=files(2) | QUICK)
-        await set_health(agent, "critical")
-        await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
-        await set_health(agent, "passing")
-        assert stops(await agent.ok(APPLY, body=later)) == {"web": "withdrawn"}
-        await agent.ok(APPLY, body=files(1))
-        assert not stops(await agent.ok(APPLY, body=later))
-
-
-@pytest.mark.parametrize("level", [1, 2])
-@pytest.mark.parametrize("scope", [{}, {"Only": ["web"]}], ids=["all", "-app"])
-async def test_a_rollback_also_lasts_during_an_upgrade(level: int, scope: dict[str, Any]) -> None:
-    async with upgraded_agent(level) as agent:
-        team = Team(agent)
-        for ending, value in (
-            (files(1) | scope, 1),
-            (files(3) | scope, 3),
-            (resume(force=True), 2),
-        ):
-            for body in (files(1) | scope, files(2) | scope, rollback()):
-                await team.send(body)
-            assert stops(await team.send(unrelated(2) | scope)) == {"web": "withdrawn"}
-            assert await read(agent, "web") == {"a": 1}
-            assert not stops(await team.send(ending))
-            assert states(await team.send(unrelated(value, 2) | scope)) == {"web": "applied"}
-
-
-@pytest.mark.parametrize(("level", "ending"), [(1, files(1)), (2, resume(force=True))])
-async def test_a_rollback_outlasts_the_finish_of_an_upgrade(level: int, ending: Any) -> None:
-    async with upgraded_agent(level) as agent:
-        team = Team(agent)
-        for body in (files(1), files(2), rollback()):
-            await team.send(body)
-        await agent.ok("PUT operator/finish-upgrade?force")
-        assert stops(await team.send(unrelated(2))) == {"web": "withdrawn"}
-        await team.send(ending)
-        assert states(await team.send(unrelated(2, 2))) == {"web": "applied"}
-
-
-@pytest.mark.parametrize(("running", "is_stopped"), [(resume(force=True), False), (files(3), True)])
-async def test_during_an_upgrade_only_resumed_values_may_join_a_rollout(
-    running: Any, is_stopped: bool
-) -> None:
-    async with upgraded_agent(2) as agent:
-        team = Team(agent)
-        for body in (files(1), files(2), rollback()):
-            await team.send(body)
-        await follow(agent, "web")
-        await team.begin(running)
-        assert bool(stops(await team.send(unrelated(2)))) == is_stopped
-
-
-@pytest.mark.parametrize("correction", [files(4, staging=1), files(2, staging=2)])
-async def test_during_an_upgrade_each_rollback_stops_its_changes(correction: Any) -> None:
-    async with upgraded_agent(1) as agent:
-        team = Team(agent)
-        for body in (files(1), files(2, staging=1), rollback(), files(3), rollback()):
-            assert not stops(await team.send(body))
-        for body in (files(2, staging=1), unrelated(3)):
-            assert stops(await team.send(body)) == {"web": "withdrawn"}
-        assert states(await team.send(correction)) == {"web": "applied"}
+async def test_untried_files_that_fail_are_paused(agent: Guarded) -> None:
+    later = files(3)
+    await agent.ok(APPLY, body=files(1))
+    await agent.register("n1", "web")
+    await agent.ok(APPLY, body=files(2) | QUICK)
+    await set_health(agent, "critical")
+    await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
+    await set_health(agent, "passing")
+    assert stops(await agent.ok(APPLY, body=later)) == {"web": "withdrawn"}
+    await agent.ok(APPLY, body=files(1))
+    assert not stops(await agent.ok(APPLY, body=later))
 
 
 ONLY_WEB = {"Only": ["web"]}
 
 
-@pytest.mark.parametrize("level", [1, FEATURE_LEVEL])
 @pytest.mark.parametrize(
     ("mistake", "revert"), [({}, ONLY_WEB), (ONLY_WEB, ONLY_WEB), (ONLY_WEB, {})]
 )
-async def test_a_revert_leaves_nothing_to_resume(level: int, mistake: Any, revert: Any) -> None:
-    async with upgraded_agent(level) as agent:
-        team = Team(agent)
-        for body in (files(1), files(2) | mistake, rollback(), files(1) | revert):
-            assert not stops(await team.send(body))
-        assert await agent.status(APPLY, body=resume()) == 409
-        assert await read(agent, "web") == {"a": 1}
-        assert not (await agent.ok("GET release/applications"))[0]["Behind"]
-        assert not (await team.send(files(1) | revert))["Number"]
-        assert states(await team.send(files(2) | mistake)) == {"web": "applied"}
+async def test_a_revert_leaves_nothing_to_resume(agent: Guarded, mistake: Any, revert: Any) -> None:
+    team = Team(agent)
+    for body in (files(1), files(2) | mistake, rollback(), files(1) | revert):
+        assert not stops(await team.send(body))
+    assert await agent.status(APPLY, body=resume()) == 409
+    assert await read(agent, "web") == {"a": 1}
+    assert not (await agent.ok("GET release/applications"))[0]["Behind"]
+    assert not (await team.send(files(1) | revert))["Number"]
+    assert states(await team.send(files(2) | mistake)) == {"web": "applied"}
 
 
 async def test_a_revert_with_app_after_a_failure_leaves_nothing_to_resume(team: Team) -> None:
@@ -531,15 +453,3 @@ async def test_a_revert_needs_no_approval_and_lets_rollbacks_go_on(agent: Guarde
     assert states(await team.send(good | ONLY_WEB)) == {"web": "applied"}
     await team.send(rollback())
     assert await read(agent, "web") == {"a": 0}
-
-
-async def test_stopped_files_make_no_release_that_the_first_version_would_serve() -> None:
-    async with upgraded_agent(1) as agent:
-        team = Team(agent)
-        for body in (files(1), files(2), rollback()):
-            await team.send(body)
-        only = {"Only": ["web"]}
-        commented = files(2)["Files"] | {"web/default.yaml": "a: 2  # again"}
-        answer = await team.send({"Files": commented} | only)
-        assert (stops(answer), answer["Changed"]) == ({"web": "withdrawn"}, False)
-        assert states(await team.send(files(3) | only)) == {"web": "applied"}

@@ -267,7 +267,7 @@ def test_a_restart_completes_the_switch_after_a_crash() -> None:
         restarted.apply(whole.log)  # the log is read again
         assert checksum(store) == whole.checksum()
         assert restarted.index == whole.machine.index
-    assert crashes == 4
+    assert crashes == 5
 
 
 @pytest.mark.parametrize("seed", range(5))
