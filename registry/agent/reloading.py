@@ -150,8 +150,8 @@ class Reloader:
             self._edited.set()
 
     def _watched_suffixes(self) -> set[str]:
-        """Include formats without their plugin, so that a new file gets its warning at once."""
-        return {*file_formats(self._plugins), *PLUGIN_SUFFIXES}
+        """Include likely suffixes without a reader, so that a new file gets its warning at once."""
+        return {*file_formats(self._plugins), *PLUGIN_SUFFIXES, ".conf"}
 
     async def _reload_after_edits(self) -> None:
         while True:
@@ -205,8 +205,10 @@ class Reloader:
                 self.loaded = new
                 await self._note_files(new)
                 return report
+            logged = set(self.loaded.warnings if only_if_changed else ())
             for warning in new.warnings:
-                logger.warning("%s", warning)
+                if warning not in logged:
+                    logger.warning("%s", warning)
             is_renewal = new.certificates != self.loaded.certificates
             all_parts = has_valid_settings and (is_renewal or not only_if_changed)
             await self._apply(new, all_parts=all_parts)

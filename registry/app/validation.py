@@ -24,7 +24,6 @@ from registry.config.files import ConfigSource, Content, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
 from registry.config.protections import lost_protections, protections_error
-from registry.config.skipped_files import unread_definitions
 from registry.config.validation_report import Finding, Verdict, of_warning
 from registry.errors import ConfigError, StorageError, escape_bytes
 from registry.http.watch_data import filter_error
@@ -67,12 +66,13 @@ def validate_paths(
     try:
         with closing(load_plugins(flags, builtins.load())) as plugins:
             formats = file_formats(plugins)
-            read = list(read_paths(flags.paths, config_format, formats, ErrorCollector()))
+            rejected = ErrorCollector()
+            read = list(read_paths(flags.paths, config_format, formats, rejected))
             kept = stored_versions(flags, formats, read) or {}
             lost = lost_settings(flags.paths, read, kept)
             ErrorCollector(list(lost.values())).raise_any()
             empty = _empty_files(read)
-            if _is_only_a_part(flags, read):
+            if _is_only_a_part(flags, read, rejected):
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
@@ -112,7 +112,6 @@ def _mistakes(examination: Examination, plugins: Plugins) -> Iterator[Finding]:
     linter = Linter(plugins, loaded.services)
     for source in examination.sources:
         yield from linter.findings(source)
-    yield from unread_definitions(loaded.paths, file_formats(plugins), loaded.sources)
 
 
 def _empty_files(read: Sequence[ConfigSource]) -> list[Finding]:
@@ -123,12 +122,18 @@ def _empty_files(read: Sequence[ConfigSource]) -> list[Finding]:
     return [Finding(Verdict.WARNING, "file", _EMPTY, escape_bytes(name)) for name in names]
 
 
-def _is_only_a_part(flags: AgentFlags, read: Sequence[ConfigSource]) -> bool:
-    """Whether the files are only a part of a configuration, such as service definitions."""
+def _is_only_a_part(
+    flags: AgentFlags, read: Sequence[ConfigSource], rejected: ErrorCollector
+) -> bool:
+    """Whether the files are only a part of a configuration, such as service definitions.
+
+    Files in which every key is `rejected` count as a part: nothing shows that they are more.
+    """
     keys = {path for source in read for path in source.written()}
     if keys:
         return _are_files(flags, read) and keys.isdisjoint(_KEYS_OF_AN_AGENT)
-    return any(any(source.decoded.definitions.values()) for source in read)
+    has_definitions = any(any(source.decoded.definitions.values()) for source in read)
+    return has_definitions or bool(rejected.found)
 
 
 def _are_files(flags: AgentFlags, read: Sequence[ConfigSource]) -> bool:

@@ -157,8 +157,8 @@ class CommandSpec(NamedTuple):
     raw: bool = False
     #: Whether the arguments are another program's command line, so that -h there is not for us.
     takes_program: bool = False
-    #: Whether flags may also follow arguments. Keep this off for Consul's commands, where scripts
-    #: expect a later `-word` to be an argument.
+    #: Whether flags may also follow arguments. Keep this off for Consul's commands, where a later
+    #: `-word` may be a stranger's data. The command then refuses its own flags in that place.
     flags_anywhere: bool = False
     #: Printed before the reason if the client cannot be created.
     no_client: str = f"Error connecting to {PROGRAM} agent"

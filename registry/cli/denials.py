@@ -15,17 +15,28 @@ from registry.errors import RemoteProtocolError
 from registry.values.text.quote import quote
 
 
+def connection_hint(error: BaseException) -> str:
+    """Return the next step after a refused connection, to end the error's line; otherwise ""."""
+    cause = _failed_request(error)
+    if isinstance(cause, AgentUnreachable) and cause.reason.endswith("connection refused"):
+        return "; start the agent, or give its address with -http-addr or REGISTRY_HTTP_ADDR"
+    return ""
+
+
+def _failed_request(error: BaseException | None) -> BaseException | None:
+    while error is not None and not isinstance(error, ApiError | AgentUnreachable):
+        error = error.__cause__ or error.__context__
+    return error
+
+
 def explain_error(error: BaseException | None) -> None:
-    """Explain why a request was denied, or could not reach the agent.
+    """Explain why a request was denied.
 
     Scripts compare the error output, so this prints only on a terminal or with REGISTRY_EXPLAIN=1.
     """
     if os.environ.get("REGISTRY_EXPLAIN", "1" if sys.stderr.isatty() else "0") != "1":
         return
-    while error is not None and not isinstance(error, ApiError | AgentUnreachable):
-        error = error.__cause__ or error.__context__
-    if isinstance(error, AgentUnreachable) and error.reason.endswith("connection refused"):
-        warn("Is the agent running? To use another address, set -http-addr or REGISTRY_HTTP_ADDR.")
+    error = _failed_request(error)
     if isinstance(error, ApiError) and error.denial:
         with suppress(ValueError, RemoteProtocolError):  # ignore a malformed denial header
             denial = decode(json.loads(error.denial), DenialObject)

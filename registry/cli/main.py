@@ -20,7 +20,7 @@ from registry.cli.command import (
 from registry.cli.output import drop_output, warn, write_utf8
 from registry.cli.table import COMMANDS, EVERYDAY, GROUPS, PACKAGES, load, longest_name
 from registry.errors import RegistryError, closest_name, did_you_mean
-from registry.values.text.goflags import FlagError, HelpWanted, parse_flags
+from registry.values.text.goflags import FlagError, HelpWanted, MisplacedFlag, parse_flags
 
 HELP_FLAGS = ("-h", "-help", "--help")
 HELP_WORDS = (*HELP_FLAGS, "help")
@@ -46,9 +46,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             sys.stdout.flush()  # flush here, where a closed pipe is handled
         return status
     except (CommandError, RegistryError) as error:
-        from registry.cli.denials import explain_error
+        from registry.cli.denials import connection_hint, explain_error
 
-        warn(str(error) if isinstance(error, CommandError) else f"Error: {error}")
+        text = str(error) if isinstance(error, CommandError) else f"Error: {error}"
+        warn(text + connection_hint(error))
         explain_error(error)
         return 1
     except BrokenPipeError:
@@ -130,16 +131,35 @@ def run(command: CommandSpec, words: Sequence[str]) -> int:
     try:
         if command.raw:
             return command.run(Invocation(command, parse_flags((), ()), list(words))) or 0
-        flags = parse_flags(command.all_flags, words, anywhere=command.flags_anywhere)
+        flags = parse_flags(
+            command.all_flags,
+            words,
+            anywhere=command.flags_anywhere,
+            strict=not command.takes_program,
+        )
         if not command.takes_program and _wants_help(words):
             raise HelpWanted
         return command.run(Invocation(command, flags, flags.arguments)) or 0
     except HelpWanted:
         print(command.help())
         return 0
+    except MisplacedFlag as error:
+        warn(_misplaced_text(command, error))
+        return 1
     except (FlagError, UsageError) as error:
         warn(usage_line(str(error), f"{PROGRAM} {command.name}"))
         return 1
+
+
+def _misplaced_text(command: CommandSpec, error: MisplacedFlag) -> str:
+    """Show the right order, without any word of the user's: it may be a secret."""
+    line = f"{PROGRAM} {command.name}"
+    arguments = command.usage.partition(" [options]")[2].strip()
+    if not arguments or arguments.startswith("-"):
+        return usage_line(f"Too many arguments: a word before -{error.flag.name} is no flag", line)
+    flag = f"-{error.flag.name}{'' if error.flag.is_switch else '=...'}"
+    remedy = "" if command.takes_program else "; if it is data, put -- before it"
+    return f"{error}: {line} {flag} {arguments}{remedy}"
 
 
 def _wants_help(words: Sequence[str]) -> bool:

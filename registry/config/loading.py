@@ -49,7 +49,7 @@ from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.protections import Protections, count_offs, overruled_warnings, protection_keys
 from registry.config.rules import validate_host
-from registry.config.skipped_files import files_without_plugin
+from registry.config.skipped_files import files_without_plugin, unread_definitions
 from registry.config.tls import certificate_paths
 from registry.config.unloaded_plugins import has_missing_handler, missing_check_types
 from registry.config.unsupported import no_effect_reason, refused_keys
@@ -421,6 +421,7 @@ class _Definitions:
             self._add(source, errors)
         names = {source.name for source in sources}
         self._findings += files_without_plugin(self._loaded.paths, self._formats, names)
+        self._findings += unread_definitions(self._loaded.paths, self._formats, names)
         return replace(
             self._loaded,
             services=tuple(self._services.values()),

@@ -410,6 +410,8 @@ def config_warnings(config: AgentConfig) -> Iterator[str | Finding]:
     for key, time_ns in _values(config, "reconnect_timeout", "reconnect_timeout_wan"):
         if time_ns < RECONNECT_TIMEOUT_NS_MIN:
             yield f"{key} is below 8h: a server that is down for longer is removed from the cluster"
+    if config.dev_mode and config.data_dir:
+        yield "data_dir is not used with -dev: a stop loses all data; leave out -dev to keep it"
     if config.bootstrap:
         yield "bootstrap = true: do not enable unless necessary"
     if expect == 2:

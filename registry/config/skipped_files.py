@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Sequence
+from functools import cache
 from pathlib import Path
 
 from registry.config.validation_report import Finding, Verdict
@@ -35,14 +36,17 @@ def unread_definitions(
     paths: Sequence[str], suffixes: Collection[str], read: Collection[str]
 ) -> Iterator[Finding]:
     """Warn of definitions in files with an unknown suffix, and in direct subdirectories."""
-    resolved = {Path(name).resolve() for name in read}
+    # Resolving every path is slow, and an agent usually has no file to warn of.
+    resolved = cache(lambda: {Path(name).resolve() for name in (*read, *paths)})
     for path in (entry for directory in paths for entry in _entries(Path(directory))):
+        if str(path) in read:
+            continue
         has_format = path.suffix in suffixes or path.suffix in PLUGIN_SUFFIXES
-        if not has_format and _has_definition(path) and path.resolve() not in resolved:
+        if not has_format and _has_definition(path) and path.resolve() not in resolved():
             yield _warning(path, f"its name must end in {' or '.join(sorted(suffixes))}")
         for below in _entries(path):
             is_definition = below.suffix in suffixes and _has_definition(below)
-            if is_definition and below.resolve() not in resolved:
+            if is_definition and resolved().isdisjoint((below.resolve(), path.resolve())):
                 yield _warning(below, "move it up, or give its subdirectory as another -config-dir")
 
 

@@ -56,3 +56,7 @@ def test_the_commands_work_without_a_leader_and_name_the_missing_servers(
             _, out, err = run(*line.split())
             assert ("web" in out, "stale data" in err) == (True, True), line
             assert facts(*line.split())["Stale"]
+
+        main(["why", "web", f"-http-addr={survivor.http_address}"])
+        first = capfd.readouterr().out.splitlines()[0]
+        assert first.startswith("/v1/health/service/web?passing fails: 500 ")

@@ -48,7 +48,7 @@ from registry.programs.program import (
 )
 from registry.programs.start_errors import start_error
 from registry.runtime.backoff import retry_pause_s
-from registry.values.text.goflags import Flag, integer, switch
+from registry.values.text.goflags import Flag, integer, switch, validate_no_flags
 
 #: Pause before the lock is checked again after an error.
 MONITOR_RETRY_SECONDS = 2.0
@@ -104,6 +104,7 @@ def lock(call: Invocation) -> int:
         raise CommandError("Lock holder limit must be positive")
     if len(call.arguments) < 2:
         raise CommandError("Key prefix and child command must be specified")
+    validate_no_flags(call.command.all_flags, call.arguments[1:2])  # the name of the child
     timeout_ns = call["timeout"] or call["try"]
     if timeout_ns < 0:
         raise CommandError("Timeout must be positive")

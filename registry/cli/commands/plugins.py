@@ -18,7 +18,7 @@ from registry.cli.command import (
     command,
     fails_as,
 )
-from registry.cli.output import print_json, table
+from registry.cli.output import print_json, table, warn
 from registry.cli.plugin_commands import command_name_error
 from registry.cli.responses import decode
 from registry.hooks import CliCommand
@@ -26,6 +26,7 @@ from registry.plugins import Plugins
 from registry.plugins.discovery import INSTALLED
 from registry.plugins.record import BUILTIN
 from registry.plugins.trial import try_out
+from registry.values.text.goflags import switch
 
 #: The prefix of all hook names.
 _PREFIX = "registry_"
@@ -36,14 +37,28 @@ _NO_TERMINAL = (1 << 16, 24)
 _DISABLED = "disabled: it is in plugins.disable, or missing from plugins.enable"
 
 
-@command("plugins list [options]", FORMAT, http="client", flags_anywhere=True)
+@command(
+    "plugins list [options]",
+    switch("all", "Also list the built-in plugins."),
+    FORMAT,
+    http="client",
+    flags_anywhere=True,
+)
 def plugins_list(call: Invocation) -> None:
-    """Lists the agent's plugins, built-in ones included, with their hooks and errors."""
-    found = _read_plugins(call)
+    """Lists the agent's installed plugins, with their hooks and errors. A built-in plugin is
+    listed only if it has errors, or with -all.
+    """
+    found = [
+        each
+        for each in _read_plugins(call)
+        if call["all"] or each["Source"] != BUILTIN or each["ErrorCount"]
+    ]
     if call.wants_json:
         print_json(found)
         return
-    print(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns))
+    print(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns), flush=True)
+    if not found:
+        warn("The agent has no installed plugins. Add -all to list the built-in ones.")
 
 
 def _read_plugins(call: Invocation) -> list[PluginObject]:
@@ -81,7 +96,7 @@ def info(call: Invocation) -> None:
         if plugin["Name"] == name:
             (print_json if call.wants_json else _describe)(plugin)
             return
-    raise CommandError(f"The agent has no plugin {name} (see {PROGRAM} plugins list)")
+    raise CommandError(f"The agent has no plugin {name} (see {PROGRAM} plugins list -all)")
 
 
 def _describe(plugin: PluginObject) -> None:

@@ -81,6 +81,18 @@ class Reader:
         self.incomplete = self.incomplete or answer.incomplete
         return answer
 
+    def plain_read_error(self, path: str) -> str:
+        """Return the error that an application's read of `path` gets now, or "" if it is answered.
+
+        Without a leader, `get` asks for stale data, which an application does not do by default.
+        """
+        try:
+            if not self.leader:
+                self._client.get(path, timeout=TIMEOUT_S)
+        except ApiError as error:
+            return f"{error.status} {error.text}"
+        return ""
+
     def part(
         self,
         what: str,

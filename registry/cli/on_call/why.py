@@ -75,7 +75,8 @@ def why(call: Invocation) -> int:
 
     The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. A
     drain, maintenance and a preferred zone are no cause for 3. If the agent serves no
-    DNS, the health query decides.
+    DNS, the health query decides. If the health query fails, as on a server without a leader, the
+    first line says so, and the exit status is not 0.
 
     $ registry why payments
     $ registry why v2.payments.service.consul
@@ -114,6 +115,7 @@ def why(call: Invocation) -> int:
         is_troubled = any(check.is_notable for each in rows for check in each.instance.checks)
         diagnosis = read_diagnosis(reader, rows[0].instance.service) if is_troubled else None
         applications = releases.read_applications(reader, service) if is_troubled else []
+        query_error = reader.plain_read_error(path)
     failures = diagnosis.failures if diagnosis else []
     narrowed = {"tag": tag, "dc": reader.datacenter}
     query = f"{path}?passing" + "".join(
@@ -133,6 +135,7 @@ def why(call: Invocation) -> int:
                 "Service": service,
                 "DNS": about,
                 "Query": query,
+                "QueryError": query_error,
                 "Instances": rows,
                 "Failures": failures,
                 "Applications": applications,
@@ -144,7 +147,7 @@ def why(call: Invocation) -> int:
             }
         )
     else:
-        _print(rows, dns, query, applications)
+        _print(rows, dns, query, query_error, applications)
         print_failures(failures)
         releases.print_releases(applications)
         screen.say_section("Drains", list(map(out_of_service.row, drains)))
@@ -153,9 +156,9 @@ def why(call: Invocation) -> int:
         _print_section(blocked.TITLE, [blocked.cells(each) for each in not_synced])
         _print_section(external_checks.TITLE, [external_checks.cells(each) for each in external])
         reader.warn_of_limits()
-    if not any(each.is_returned for each in rows):
+    if not any(each.is_returned for each in rows) or (query_error and not (dns and dns.is_served)):
         return OUTAGE
-    is_unsure = not_synced or any(each.problem for each in external)
+    is_unsure = query_error or not_synced or any(each.problem for each in external)
     return reader.exit_status(DEGRADED if is_unsure or any(it.is_lost for it in rows) else 0)
 
 
@@ -214,9 +217,14 @@ def _print(
     rows: Sequence[Explanation],
     dns: DnsExplanationObject | None,
     query: str,
+    query_error: str,
     applications: Sequence[releases.Application],
 ) -> None:
     total = screen.counted(len(rows), "instance")
+    label = "?passing"
+    if query_error:
+        screen.say(f"{query} fails: {query_error}", screen.RED)
+        query, label = f"{query}&stale", f"{label}&stale"
     if dns and dns.is_served:
         count = sum(each.is_returned for each in rows)
         screen.say(f"DNS returns {count} of {total} for {dns.name}", screen.BOLD)
@@ -233,7 +241,7 @@ def _print(
         screen.say(f"{instance.id} on {instance.node} ({instance.address})", screen.BOLD)
         lines = [
             (screen.GREEN if verdict.included else screen.RED, [title, verdict.describe()])
-            for title, verdict in (("DNS", row.dns), ("?passing", row.query))
+            for title, verdict in (("DNS", row.dns), (label, row.query))
             if verdict
         ]
         for check in instance.checks:

@@ -34,6 +34,14 @@ class UnknownFlag(FlagError):
         super().__init__(f"flag provided but not defined: {flag}{did_you_mean(suggestion)}")
 
 
+class MisplacedFlag(FlagError):
+    """A flag follows an argument. The message omits the flag's value, which may be a secret."""
+
+    def __init__(self, flag: Flag) -> None:
+        super().__init__(f"-{flag.name} must come before the arguments")
+        self.flag = flag
+
+
 class HelpWanted(Exception):
     """`-h` or `-help` was given."""
 
@@ -138,12 +146,13 @@ class ParsedFlags:
 
 
 def parse_flags(
-    flags: Iterable[Flag], arguments: Sequence[str], *, anywhere: bool = False
+    flags: Iterable[Flag], arguments: Sequence[str], *, anywhere: bool = False, strict: bool = False
 ) -> ParsedFlags:
     """Parse the flags at the start of `arguments`; the remaining arguments are in `.arguments`.
 
-    With `anywhere`, flags may also follow other arguments, up to a `--`. Raises `FlagError`. Raises
-    `HelpWanted` for -h, -help and --help, unless the table has such a flag.
+    With `anywhere`, flags may also follow other arguments, up to a `--`. With `strict`, a known
+    flag in that place is a `MisplacedFlag`. Raises `FlagError`. Raises `HelpWanted` for -h, -help
+    and --help, unless the table has such a flag.
     """
     table = {flag.name: flag for flag in flags}
     values: dict[str, Any] = {
@@ -155,6 +164,11 @@ def parse_flags(
     while rest:
         if not rest[0].startswith("-") or rest[0] == "-":
             if not anywhere:
+                if strict:
+                    # A last `--` protects nothing, so it is an argument itself.
+                    end = rest.index("--") if "--" in rest[:-1] else len(rest)
+                    validate_no_flags(table.values(), rest[:end])
+                    del rest[end : end + 1]
                 break
             passed.append(rest.pop(0))
             continue
@@ -185,6 +199,14 @@ def parse_flags(
             values[flag.place] = converted
         given.add(name)
     return ParsedFlags(values, frozenset(given), passed, rest)
+
+
+def validate_no_flags(flags: Iterable[Flag], arguments: Iterable[str]) -> None:
+    """Raise `MisplacedFlag` if an argument is one of `flags`, with or without a value."""
+    spellings = {dashes + flag.name: flag for flag in flags for dashes in ("-", "--")}
+    for word in arguments:
+        if flag := spellings.get(word.partition("=")[0]):
+            raise MisplacedFlag(flag)
 
 
 def _convert(flag: Flag, value: str) -> Any:

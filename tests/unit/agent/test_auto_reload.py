@@ -97,6 +97,20 @@ async def test_a_new_yaml_file_without_its_plugin_is_named(
         await until(lambda: "web.yaml: this file is not read" in caplog.text)
 
 
+async def test_a_new_file_with_another_suffix_is_named_once(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level(logging.INFO, "registry.agent")
+    async with agent_in_process() as agent:
+        agent.write_config("a.json", {"service": {"name": "a"}})
+        await until(lambda: "service a: added" in caplog.text)
+        agent.write_config("db.conf", {"service": {"name": "db"}})
+        await until(lambda: "db.conf: this file is not read" in caplog.text)
+        agent.write_config("b.json", {"service": {"name": "b"}})
+        await until(lambda: "service b: added" in caplog.text)
+    assert caplog.text.count("db.conf: this file is not read") == 1
+
+
 @pytest.mark.parametrize(
     ("arguments", "watched"),
     [

@@ -37,7 +37,7 @@ PARTS: dict[str, tuple[Callable[[Any], object], object]] = {
     "operator usage instances": (list, ["dc1"]),
     "plugins info dns": (lambda found: found["Name"], "dns"),
     "watches": (lambda found: found, []),
-    "plugins list": (lambda found: "dns" in [each["Name"] for each in found], True),
+    "plugins list -all": (lambda found: "dns" in [each["Name"] for each in found], True),
 }
 
 

@@ -173,7 +173,7 @@ def test_validate_uses_plugins(
 
 
 def test_plugins_list_and_info(registry: RunCommand) -> None:
-    listed = registry("plugins", "list")
+    listed = registry("plugins", "list", "-all")
     assert listed.status == 0
     assert listed.out.splitlines()[0].split() == ["Plugin", "Version", "Calls", "Errors", "Hooks"]
     name = listed.out.splitlines()[1].split()[0]

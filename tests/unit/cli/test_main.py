@@ -201,7 +201,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "operator usage instances": ("all-datacenters billable connect format", SERVER_FLAGS),
     "plugins check": ("format", set()),
     "plugins info": ("format", CLIENT_FLAGS),
-    "plugins list": ("format", CLIENT_FLAGS),
+    "plugins list": ("all format", CLIENT_FLAGS),
     "plugins new": ("dir with", set()),
     "release apply": (f"base detach m {OF_DIRECTORY}", SERVER_FLAGS),
     "release approve": ("app m", SERVER_FLAGS),
@@ -512,7 +512,7 @@ def test_a_command_of_another_package_names_that_package(cli: RunCommand, words:
 
 
 def test_flags_after_arguments_are_arguments(registry: RunCommand) -> None:
-    assert registry("kv", "get", "a", "-keys").err == ("Too many arguments (expected 1, got 2)\n")
+    assert registry("kv", "get", "a", "-keys").err.startswith("-keys must come before the arg")
 
 
 def test_arguments_that_are_not_utf8_keep_their_bytes(agent: AgentProcess) -> None:
@@ -674,7 +674,44 @@ def test_main_reads_the_process_arguments(
     assert "Consul v" in capfd.readouterr().out
 
 
-def test_a_refused_connection_gets_a_hint(cli: RunCommand, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "agent running?" not in cli("members", "-http-addr=127.0.0.1:1").err
-    monkeypatch.setenv("REGISTRY_EXPLAIN", "1")
-    assert "agent running?" in cli("members", "-http-addr=127.0.0.1:1").err
+def test_a_refused_connection_names_the_flag_for_the_address(cli: RunCommand, stub: Stub) -> None:
+    (line,) = cli("members", "-http-addr=127.0.0.1:1").err.splitlines()
+    assert "connection refused; start the agent, or give its address with -http-addr" in line
+    stub.answer("GET /v1/agent/members", b"{")
+    assert "-http-addr or" not in cli("members").err
+
+
+@pytest.mark.parametrize(
+    ("line", "order"),
+    [
+        ("kv put k -http-addr=secret:8500", "kv put -http-addr=... KEY [DATA]"),
+        ("kv put k --token secret", "kv put -token=... KEY [DATA]"),
+        ("kv put k -flags=secret -- v", "kv put -flags=... KEY [DATA]"),
+        ("kv put -reason -- k -token=secret", "kv put -token=... KEY [DATA]"),
+        ("kv put k -release", "kv put -release KEY [DATA]"),
+        ("acl set-agent-token agent -token=secret", "acl set-agent-token -token=... TYPE TOKEN"),
+        ("join a -token=secret", "join -token=... address ..."),
+        ("lock a -token=secret true", "lock -token=... prefix child..."),
+    ],
+)
+def test_a_flag_in_the_place_of_data_is_refused(
+    cli: RunCommand, stub: Stub, line: str, order: str
+) -> None:
+    done = cli(*line.split())
+    assert (done.status, done.out, stub.requests) == (1, "", [])
+    assert f"must come before the arguments: registry {order}" in done.err
+    assert "secret" not in done.err
+
+
+@pytest.mark.parametrize(
+    "line", ["-- dash -token=x", "dash -- -token=x", "dash -5", "dash -Xmx=1g", "dash --"]
+)
+def test_data_may_begin_with_a_dash(registry: RunCommand, line: str) -> None:
+    assert registry("kv", "put", *line.split()).status == 0
+    assert registry("kv", "get", "dash").out == f"{line.split()[-1]}\n"
+
+
+def test_standard_input_and_the_arguments_of_a_child_are_not_flags(registry: RunCommand) -> None:
+    assert registry("kv", "put", "dash", "-", stdin=b"-token=y").status == 0
+    assert registry("kv", "get", "dash").out == "-token=y\n"
+    assert "-token=z" in registry("lock", "dashes", "echo", "-token=z").out

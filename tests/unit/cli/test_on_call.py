@@ -22,7 +22,7 @@ from registry.api_objects.timeline import TimelineEntryObject
 from registry.cli.on_call import absences, screen, timeline
 from registry.cli.on_call.servers import read_servers
 from registry.cli.responses import decode
-from registry.client import Client, Settings
+from registry.client import ApiError, Client, Settings
 from registry.errors import ServerTooOld
 from registry.testing.agent_thread import agent_thread
 from registry.testing.command_line import RunCommand, Stub, StubAnswer, StubRequest
@@ -339,6 +339,27 @@ def test_why_names_the_absent_nodes_of_its_instances(
     absent = [AbsentNode(each, "restarting", 18) for each in ("n1", "n2")]
     monkeypatch.setattr(absences, "read_absences", lambda _: absent)
     assert re.findall(r"(\w+) +has announced a restart", run("why", "cache").out) == ["n1"]
+
+
+@pytest.mark.parametrize("is_answered", [False, True], ids=["server", "client with a cache"])
+def test_why_begins_with_what_an_application_gets_without_a_leader(
+    run: RunCommand, monkeypatch: pytest.MonkeyPatch, is_answered: bool
+) -> None:
+    get = Client.get
+
+    def without_leader(client: Client, path: str, asked: Any = None, **more: Any) -> Any:
+        if path == "/v1/status/leader":
+            return Mock(json=lambda: "")
+        if not (is_answered or (asked or {}).get("stale")):
+            raise ApiError(500, "No cluster leader")
+        return get(client, path, asked, **more)
+
+    monkeypatch.setattr(Client, "get", without_leader)
+    done = run("why", "consul")
+    query = "/v1/health/service/consul?passing"
+    assert done.status == (0 if is_answered else 3)
+    assert done.out.startswith(f"{query} fails: 500 No cluster leader\n") is not is_answered
+    assert f"{query}{'' if is_answered else '&stale'} returns 1 of 1" in done.out
 
 
 def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> None:

@@ -132,6 +132,19 @@ def test_services_from_a_directory_with_a_plugin_format(
     assert [body["Name"] for body in _from_files([str(tmp_path)])] == ["web", "api", "db"]
 
 
+def test_built_in_plugins_are_listed_on_request(cli: RunCommand, stub: Stub) -> None:
+    def names(*flags: str) -> list[str]:
+        lines = cli("plugins", "list", *flags).out.splitlines()
+        return [line.split()[0] for line in lines[1:]]
+
+    dns, failing = plugin("dns", Source="builtin"), plugin("kv", Source="builtin", ErrorCount=1)
+    stub.answer("GET /v1/agent/plugins", [dns, failing, plugin("mine")])
+    assert (names(), names("-all")) == (["kv", "mine"], ["dns", "kv", "mine"])
+    stub.answer("GET /v1/agent/plugins", [dns])
+    assert names() == []  # scripts take each line after the first for a plugin
+    assert "Add -all" in cli("plugins", "list").err
+
+
 def test_a_disabled_plugin_is_shown_as_disabled(cli: RunCommand, stub: Stub) -> None:
     stub.answer("GET /v1/agent/plugins", json.dumps([plugin("dns", Disabled=True)]).encode())
     assert cli("plugins", "list").out.endswith("(disabled)\n")

@@ -207,6 +207,33 @@ def test_yaml_without_its_plugin_gets_one_warning(tmp_path: Path) -> None:
     assert not load_config([*flags, "-config-format=json"]).warnings
 
 
+def test_the_agent_warns_of_an_unread_definition(cli: RunCommand, tmp_path: Path) -> None:
+    for name in ("db.conf", "db.json.bak", "web.json"):
+        (tmp_path / name).write_text(service())
+    (warning,) = load_config(["-dev", f"-config-dir={tmp_path}"]).warnings
+    assert "db.conf: this file is not read; its name must end in .hcl or .json" in warning
+    assert cli("validate", str(tmp_path)).out.count("this file is not read") == 1
+
+
+def test_dev_mode_warns_that_it_keeps_nothing_in_a_data_directory(tmp_path: Path) -> None:
+    (warning,) = load_config(["-dev", f"-data-dir={tmp_path}"]).warnings
+    assert "data_dir is not used with -dev" in warning
+    assert not load_config(["-dev"]).warnings
+    assert not load_config(["-bind=127.0.0.1", f"-data-dir={tmp_path}"]).warnings
+
+
+@pytest.mark.parametrize("text", ['{"name":"a","port":80}', '{"servce":{}}', '{"service":1}'])
+@pytest.mark.parametrize("path", ["a.json", "."])
+def test_a_rejected_definition_needs_no_data_dir(
+    cli: RunCommand, tmp_path: Path, text: str, path: str
+) -> None:
+    (tmp_path / "a.json").write_text(text)
+    done = cli("validate", path)
+    assert (done.status, "a.json:1" in done.err, "data_dir" in done.err) == (1, True, False)
+    (tmp_path / "b.json").write_text('{"server": true}')
+    assert "data_dir cannot be empty" in cli("validate", ".").err
+
+
 def documented_definitions() -> Iterator[tuple[Path, Any]]:
     """Yield each JSON object that begins with definitions, also inside commands and comments."""
     start = re.compile(r'(?<!": )\{\s*"(?:services?|checks?|watches)": *[\[{]|\{"\$schema": "\.')
