@@ -13,6 +13,7 @@ import registry_consul_move
 
 from registry.cli.manual import text_of
 from registry.cli.table import COMMANDS, longest_name
+from tools.docs.summaries import anchor_of
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 DOCS = REPOSITORY / "registry" / "docs"
@@ -45,10 +46,13 @@ def sources() -> list[Path]:
     return sorted(p for p in found if "node_modules" not in p.parts and p != own)
 
 
+def without_code(text: str) -> str:
+    return re.sub(r"(?ms)^ *```.*?^ *```", "", text)
+
+
 @cache
 def headings(document: Path) -> list[str]:
-    text = re.sub(r"(?ms)^ *```.*?^ *```", "", text_of(document))
-    return re.findall(r"(?m)^#+ (.*)", text)
+    return re.findall(r"(?m)^#+ (.*)", without_code(text_of(document)))
 
 
 def sections(document: Path) -> set[str]:
@@ -57,9 +61,18 @@ def sections(document: Path) -> set[str]:
     return {found[1] for found in numbers if found}
 
 
+@cache
 def anchors(document: Path) -> set[str]:
-    """The fragments of links to its headings, as GitHub makes them."""
-    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings(document)}
+    """The fragments that lead to a heading both in the file and on the site."""
+    in_file = re.findall(r"(?m)^#+ (.*)", without_code(document.read_text()))
+    return set(map(anchor_of, in_file)) & set(map(anchor_of, headings(document)))
+
+
+def markdown_files() -> list[Path]:
+    tops = ("registry", "plugins", "tests", "examples", "config.d", ".github")
+    found = (path for top in tops for path in (REPOSITORY / top).rglob("*.md"))
+    ours = (p for p in found if not {"node_modules", "build"} & {*Path(name_of(p)).parts})
+    return [*REPOSITORY.glob("*.md"), *sorted(ours)]
 
 
 def cited_sections(path: Path) -> Iterator[tuple[str, str]]:
@@ -134,14 +147,17 @@ def test_mentioned_files_and_names_exist(document: Path) -> None:
     assert not missing
 
 
-@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
+@pytest.mark.parametrize("document", markdown_files(), ids=name_of)
 def test_links_lead_somewhere(document: Path) -> None:
     broken = []
-    for target in re.findall(r"\]\(([^)\s]+)\)", document.read_text()):
+    prose = re.sub(r"`[^`\n]+`", "", without_code(document.read_text()))
+    for target in re.findall(r"\]\(([^)\s]+)\)", prose):
         if target.startswith(("http://", "https://")):
             continue
         file, _, anchor = target.partition("#")
         path = (document.parent / file).resolve() if file else document
+        if anchor and path.is_dir():
+            path /= "README.md"
         if not path.exists() or (anchor and anchor not in anchors(path)):
             broken.append(target)
     assert not broken

@@ -1,6 +1,7 @@
 """The short form of each reference page, for people who read its file in the repository.
 
-The whole references are too large to commit, so a file has one line for each entry.
+The whole references are too large to commit, so a file has one line for each entry. The hooks and
+their types are there in full, and so is each entry that a page of the manual links to.
 """
 
 from __future__ import annotations
@@ -8,9 +9,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from registry.cli.manual import generated_part
+from registry.cli.manual import DIRECTORY, generated_part
 
-_LINK = re.compile(r"\[([^]]+)\]\(#[^)]*\)")
+_LINK = re.compile(r"\[([^]]+)\]\(#([^)]*)\)")
+
+
+def anchor_of(heading: str) -> str:
+    """Return the fragment of a link to a heading, as GitHub makes it."""
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
 
 
 def _parts(text: str, level: str) -> list[tuple[str, str]]:
@@ -42,16 +48,32 @@ def _entries(page: str, wanted: str) -> Iterator[str]:
             yield f"- {title}: {_first_sentence(text)}{suffix}"
 
 
+def _linked_entries(name: str, page: str) -> Iterator[str]:
+    """Yield the whole entries of `page` that the manual links to."""
+    manual = "".join(each.read_text() for each in DIRECTORY.rglob("*.md"))
+    linked = set(re.findall(rf"[(/]{re.escape(name)}#([^)]+)\)", manual))
+    entries = [each for each in _parts(page, "###?") if anchor_of(each[0]) in linked]
+    if entries:
+        yield "\n## Entries that other pages link to"
+    for title, text in entries:
+        yield f"\n### {title}\n{text.rstrip()}"
+
+
 def summary(name: str) -> str:
     """Return the short form of the generated part of a page, such as "settings.md"."""
-    page = _LINK.sub(r"\1", generated_part(name))  # most headings are not in the short form
+    page = generated_part(name)
     match name:
         case "commands.md":
-            lines = _commands(page)
+            lines = list(_commands(page))
         case "http-api.md":
-            lines = _entries(page, r"`[A-Z]+ /")
-        case "hooks.md" | "settings.md":
-            lines = _entries(page, "`")
+            lines = list(_entries(page, r"`[A-Z]+ /"))
+        case "settings.md":
+            lines = list(_entries(page, "`"))
+        case "hooks.md":
+            hooks, page = re.split(r"\n(?=## Names in registry\.plugin_api\n)", page)
+            lines = [hooks.rstrip(), *_entries(page, "`")]
         case _:
             return page.strip()
-    return "\n".join(lines).strip()
+    text = "\n".join([*lines, *_linked_entries(name, page)]).strip()
+    anchors = {anchor_of(title) for title, _ in _parts(text, "###?")}
+    return _LINK.sub(lambda link: link[0] if link[2] in anchors else link[1], text)
