@@ -5,10 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-import pytest
-
 from registry import hooks
-from registry.client import ApiError
+from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
 from support.plugins.packages import PLUGINS
 from tools.docs.manual import DOCS
@@ -29,9 +27,16 @@ def test_the_folder_lists_every_package() -> None:
 
 def test_the_plugin_of_the_first_page_works(registry_agent: StartAgent, tmp_path: Path) -> None:
     page = (PLUGINS.parent / "README.md").read_text()
-    (code,) = re.findall(r"```python\n(# ports\.py\n.*?)```", page, re.DOTALL)
-    (tmp_path / "ports.py").write_text(code)
-    client = registry_agent(arguments=("-dev", f"-plugin-dir={tmp_path}")).client
-    assert client.put("/v1/kv/ports/web", body=b"80").json() is True
-    with pytest.raises(ApiError, match="ports/web must be a number"):
-        client.put("/v1/kv/ports/web", body=b"http")
+    (code,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    (tmp_path / "disk.py").write_text(code)
+    checks = [
+        f'-hcl=check {{ name = "{name}", interval = "1s", min_free_gb = {gb} }}'
+        for name, gb in (("little", 0), ("much", 10**12))
+    ]
+    client = registry_agent(arguments=("-dev", f"-plugin-dir={tmp_path}", *checks)).client
+
+    def results() -> dict[str, str]:
+        found = client.get("/v1/agent/checks").json()
+        return {name: it["Status"] for name, it in found.items() if "GB free" in it["Output"]}
+
+    wait_until(lambda: results() == {"little": "passing", "much": "critical"}, "both results")

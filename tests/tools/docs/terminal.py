@@ -223,7 +223,7 @@ def copy_demo(home: Path) -> None:
     """Copy what `make run` needs."""
     copy_makefile(home)
     of_the_tour = shutil.ignore_patterns("cache.json")
-    for name in ("config.d", "examples/shop"):
+    for name in ("config.d", "examples/shop", "examples/local_cluster"):
         shutil.copytree(REPOSITORY / name, home / name, ignore=of_the_tour)
 
 
