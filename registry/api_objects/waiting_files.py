@@ -57,4 +57,7 @@ def pause_text(app: str, paused_by: str) -> str:
 
 
 def resume_advice(app: str) -> str:
-    return f"They have no rolled-back value: to release them, run `registry release resume {app}`"
+    return (
+        "The new files have no rolled-back value: to release them, run "
+        f"`registry release resume {app}`"
+    )

@@ -449,7 +449,7 @@ def _print_without_rollouts(
         current = current_text(names, read_applications(call, names))
         screen.say(f"{success}{current} The unfinished release was {words}")
     elif outcome.number and all(each.release != outcome.number for each in apps):
-        result = "is served. It changes no known application, so it has no rollout."
+        result = "is served. No known application gets another value, so it has no rollout."
         if stopped := [each.application for each in outcome.stopped]:
             result = f"is stored, but not served to {names_text(stopped)}."
         screen.say(f"{success}Release {outcome.number} of {outcome.repository} {result}")

@@ -287,8 +287,8 @@ def _print_application(call: Invocation, app: str) -> None:
         _print_findings(call)
     if (known := read_application(call, app)) and known.paused_by:
         advice = pause_advice(call, app) or (
-            f"{pause_text(app, known.paused_by)}. They may still have a rolled-back value: "
-            "`registry release plan` checks them"
+            f"{pause_text(app, known.paused_by)}. The new files may still have a rolled-back "
+            "value: `registry release plan` checks them"
         )
         screen.say(f"{advice}.", screen.YELLOW)
     print_heads(call, app, found.repository)

@@ -80,10 +80,10 @@ def _pause_obstacle(attempt: Attempt, draft: AppDraft, remaining: Remaining) -> 
     if not remaining.unchanged:
         advice = f"If that is corrected, run `registry release resume -force {app}`"
     return Obstacle(
-        f"{cause}. They {remaining.text(has_names=True)}. {advice}",
+        f"{cause}. The new files {remaining.text(has_names=True)}. {advice}",
         is_pause=True,
-        stored_reason=f"{cause}. They {remaining.text(has_names=False)}, so {RESUME} refuses "
-        f"them. `registry release status {app}` shows what to correct",
+        stored_reason=f"{cause}. The new files {remaining.text(has_names=False)}, so {RESUME} "
+        f"refuses them. `registry release status {app}` shows what to correct",
     )
 
 
@@ -108,7 +108,7 @@ async def resumption_refusal(attempt: Attempt) -> str:
             "The servers cannot tell whether an edit corrects a list, a whole file, or a release "
             f"that is no longer stored. If it is corrected, run {command}"
         )
-    return f"{pause_text(app, paused_by)}. They {fact}. {advice}"
+    return f"{pause_text(app, paused_by)}. The new files {fact}. {advice}"
 
 
 def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | None:
@@ -153,6 +153,8 @@ async def update_pause(attempt: Attempt, draft: AppDraft) -> None:
             wanted = (await attempt.read(newest_files, draft.current)).content
         if not await _differ(attempt, draft, wanted, draft.old.content):
             _end_pause(draft)
+            text = "the files match what is served again, so new files are no longer paused"
+            attempt.plan.warnings.append(f"{draft.app}: {text}")
 
 
 def _has_unfinished_files(draft: AppDraft) -> bool:
@@ -168,7 +170,8 @@ def _pause(attempt: Attempt, draft: AppDraft) -> None:
         draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
     text = (
         "new files are now paused, so that no commit brings the rolled-back values back. "
-        "Revert or correct these values in your files, and apply or push that change"
+        "Revert these values in your files, and apply or push that change. If you correct them "
+        f"instead, also run `registry release resume {draft.app}`"
     )
     attempt.plan.warnings.append(f"{draft.app}: {text}")
 

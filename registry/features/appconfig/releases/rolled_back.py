@@ -40,7 +40,7 @@ class Remaining(NamedTuple):
     def text(self, *, has_names: bool) -> str:
         """Return what follows "The files". It never quotes a value."""
         verb = "still have" if self.unchanged else "may still have"
-        names = first_few([*self.unchanged, *self.uncertain], _NAMED_MAX)
+        names = first_few(self.unchanged or self.uncertain, _NAMED_MAX)
         return f"{verb} a rolled-back value" + f" in {names}" * has_names
 
 
