@@ -27,7 +27,7 @@ PAGES = {
     "sessions": ("sessions", "orders leader"),
     "cluster": ("cluster", "test-node"),
     "events": ("events", "cache-flush"),
-    "plugins": ("plugins", "builtin"),
+    "plugins": ("plugins", "Show built-in plugins"),
 }
 
 #: Pages that show plain text first, and colours after their editor is loaded.

@@ -54,7 +54,8 @@ async def _list(
 async def service_states(request: ApiRequest) -> ReadResponse[list[ServiceState]]:
     """List the services with their healthy instances, their last change and their availability.
 
-    Values that depend on the current time, such as the availability, may be a minute old.
+    Values that depend on the current time, such as the availability, may be a minute old. If a
+    service passes without any check of its own, `Cause` is a check of one of its nodes.
     """
     request.declare(subjects.of_service(name := _SERVICE.of(request)))
     return await _list(request, ServiceStates(now_ms=now_ms(), name=name), ExaminedService.summary)

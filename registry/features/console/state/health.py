@@ -124,6 +124,10 @@ def _examined(
 ) -> ExaminedService:
     states = [state for _, state in instances]
     service = capacity.service_state(states, share)
+    is_unchecked = all(check.is_of_node for state in states for check in state.checks)
+    if is_unchecked and service.cause is None:
+        # Only its nodes make this service pass. The UI shows that nothing checks the service.
+        service = replace(service, cause=next((it.checks[0] for it in states if it.checks), None))
     examined = ExaminedService(*astuple(service))
     for state in states if service.is_failing else ():
         if check := explaining_check(state, service):

@@ -2,7 +2,7 @@
 
 import { agent } from "./agent.svelte";
 import { get } from "./api";
-import { isMaintenance, worstFirst, type Check } from "./catalog";
+import { isMaintenance, SERVER_SERVICE, worstFirst, type Check } from "./catalog";
 import { Reloaded } from "./reloaded.svelte";
 import type { Api } from "./schema";
 
@@ -14,6 +14,10 @@ export type ServiceState = Api["ServiceState"];
 export type FailureGroup = Api["FailureGroup"];
 export type Triage = Api["Diagnosis"];
 type History = Omit<Api["CheckHistoryObject"], "Since"> & Past;
+
+/** Whether a service passes only because its nodes do. That is enough for the servers' own service. */
+export const passesUnchecked = (state: ServiceState | undefined): boolean =>
+  state?.Status === "passing" && state.Name !== SERVER_SERVICE && !state.Flapping && Boolean(state.Cause?.IsOfNode);
 
 const keyOf = (check: { Node: string; CheckID: string }) => JSON.stringify([check.Node, check.CheckID]).toLowerCase();
 

@@ -15,7 +15,7 @@ const NODE_MAINTENANCE = "_node_maintenance";
 const SERVICE_MAINTENANCE = "_service_maintenance:";
 const SEGMENT = "consul-network-segment";
 const REPORTED_VERSION = "consul-version";
-const SERVER_SERVICE = "consul";
+export const SERVER_SERVICE = "consul";
 const LEASE_NODE = "_leases-";
 
 export const isMaintenance = ({ CheckID, Status }: Check): boolean =>
@@ -43,6 +43,16 @@ export const maintenance = (checks: readonly Check[], id = ""): Check | undefine
 
 /** The servers register this service themselves. */
 export const isOfServers = (service: Service): boolean => service.Service === SERVER_SERVICE;
+
+/** The checks of a node say nothing about a service on it, except about the servers' own service. */
+export const isUnchecked = (service: Service, checks: readonly Check[]): boolean =>
+  !isOfServers(service) && !checks.some((each) => each.ServiceID);
+
+/** A failing node fails its instances, but only a check of the instance can make it pass. */
+export function healthOfInstance(service: Service, checks: readonly Check[]): Health {
+  const health = healthOf(checks);
+  return health === "passing" && isUnchecked(service, checks) ? "none" : health;
+}
 
 export const isServer = (node: Node): boolean => node.Services.some(isOfServers);
 

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Histories } from "../../lib/capacity";
-  import { endpoint, healthOf, worstFirst, type Node } from "../../lib/catalog";
+  import { endpoint, healthOfInstance, worstFirst, type Node } from "../../lib/catalog";
   import { HEALTHS } from "../../lib/health";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
@@ -18,7 +18,7 @@
     node.Services.map((service) => {
       // A failing node check also fails the service.
       const checks = node.Checks.filter((each) => !each.ServiceID || each.ServiceID === service.ID);
-      return { service, checks, health: healthOf(checks), output: worstFirst(checks)[0]?.Output ?? "" };
+      return { service, checks, health: healthOfInstance(service, checks), output: worstFirst(checks)[0]?.Output ?? "" };
     }).sort(
       (a, b) =>
         HEALTHS.indexOf(a.health) - HEALTHS.indexOf(b.health) || collator.compare(a.service.ID, b.service.ID),

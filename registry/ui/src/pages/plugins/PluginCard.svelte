@@ -26,6 +26,7 @@
     {#each plugin.NeedsRestart as hook (hook)}
       <p class="restart text">{t("restartAbout", { hook: hookName(hook) })}</p>
     {/each}
+    {#if !plugin.Configured}<p class="waiting text">{t("waitingAbout", { name: plugin.Name })}</p>{/if}
     <dl class="figures">
       <div><dt>{t("calls")}</dt><dd>{number(plugin.Calls)}</dd></div>
       <div><dt>{t("errors")}</dt><dd class:bad={plugin.ErrorCount > 0}>{number(plugin.ErrorCount)}</dd></div>
@@ -52,7 +53,7 @@
   h2 { overflow-wrap: anywhere; }
   .state { padding: 0.08rem 0.6rem; border-radius: 99px; font-size: 0.88em; font-weight: 600; }
   .fine { color: var(--good); background: var(--good-bg); }
-  .failed, .restart { color: var(--warn); background: var(--warn-bg); }
+  .failed, .restart, .waiting { color: var(--warn); background: var(--warn-bg); }
   .alone { color: var(--bad); background: var(--bad-bg); }
   .text { padding: 0.5rem 0.8rem; border-radius: 7px; }
   .bad { color: var(--bad); }

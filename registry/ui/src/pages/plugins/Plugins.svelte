@@ -5,13 +5,13 @@
   import { collator } from "../../lib/shown";
   import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import { stateOf, type Plugin, type State } from "./plugin";
+  import { isNotable, stateOf, type Plugin, type State } from "./plugin";
   import PluginCard from "./PluginCard.svelte";
   import { t } from "./words";
 
   const PAUSE_MS = 5000;
   /** Plugins with problems come first. */
-  const ORDER: State[] = ["alone", "restart", "failed", "fine"];
+  const ORDER: State[] = ["alone", "restart", "failed", "waiting", "fine"];
 
   const plugins = new Latest(async (signal) => {
     const { value } = await get<Plugin[]>("/v1/agent/plugins", {}, { signal });
@@ -19,15 +19,19 @@
       (a, b) => ORDER.indexOf(stateOf(a)) - ORDER.indexOf(stateOf(b)) || collator.compare(a.Name, b.Name),
     );
   }, PAUSE_MS);
+
+  let showsBuiltIn = $state(false);
+  const shown = $derived((plugins.value ?? []).filter((each) => showsBuiltIn || isNotable(each)));
 </script>
 
 <div class="head">
   <h1>{t("title")}</h1>
   <span class="faint">{agent.node && t("about", { node: agent.node })}</span>
+  <label class="row push"><input type="checkbox" bind:checked={showsBuiltIn} />{t("builtIn")}</label>
 </div>
 <div class="stack">
   <Denied />
-  {#each plugins.value ?? [] as plugin (plugin.Name)}
+  {#each shown as plugin (plugin.Name)}
     <PluginCard {plugin} />
   {:else}
     {#if plugins.value}<Notice icon="plugins" title={t("none")}>{t("noneAbout")}</Notice>{/if}

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Past } from "../../lib/capacity";
-  import { isMaintenance, maintenance, worstFirst } from "../../lib/catalog";
+  import { isMaintenance, isUnchecked, maintenance, worstFirst } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
   import Availability from "../../parts/catalog/Availability.svelte";
   import Flapping from "../../parts/catalog/Flapping.svelte";
@@ -41,7 +41,7 @@
     <span class="cut faint small">{(Service.Tags ?? []).join(" · ")}</span>
   </span>
   <span class="about small"><Flapping {past} /><span class={["cut", isFailing ? row.health : "faint"]} title={about}>{about}</span></span>
-  <span class="two small when"><span class="faint"><Since {past} /></span><Availability share={past.Availability} isLabelled /></span>
+  <span class="two small when"><span class="faint"><Since {past} /></span><Availability share={isUnchecked(Service, Checks) ? null : past.Availability} isLabelled /></span>
 </div>
 
 <style>

@@ -70,6 +70,7 @@
   const past = $derived(judged.value?.[0]);
   const failures = $derived(triage.value ? failuresOf(triage.value) : []);
   const healthy = $derived(rows.filter((row) => row.health !== "critical" && row.health !== "maintenance").length);
+  const unchecked = $derived(rows.filter((row) => row.health === "none").length);
   const fitting = $derived.by(() => {
     const fits = textFilter();
     return rows.filter((row) => fits(row.text));
@@ -115,12 +116,13 @@
   {#if rows.length}
     <p class="row facts">
       <strong>{catalogText("capacity", { healthy, n: rows.length })}</strong>
+      {#if unchecked}<span class="faint">{t("unchecked", { unchecked })}</span>{/if}
       <span class="faint"><Since {past} /></span>
       <Flapping {past} />
-      <span class="push"><Availability share={past?.Availability} isLabelled /></span>
+      <span class="push"><Availability share={unchecked < rows.length ? past?.Availability : null} isLabelled /></span>
     </p>
     <HealthBar healths={rows.map((row) => row.health)} />
-    {#if failures.length}<TroubleList title={t("failures")} found={failures} step={3} /><LastReleases service={name} failing={rows.filter((row) => row.health !== "passing").map((row) => row.instance)} />{/if}
+    {#if failures.length}<TroubleList title={t("failures")} found={failures} step={3} /><LastReleases service={name} failing={rows.filter((row) => row.health !== "passing" && row.health !== "none").map((row) => row.instance)} />{/if}
     <div class="row">
       <HealthFilter healths={fitting.map((row) => row.health)} />
       <TextFilter label={t("searchInstances")} />

@@ -85,7 +85,7 @@
             <span class="health"><HealthBadge {health} />{#if state?.Status === worstOf(service, state)}<span class="wide faint small"><Since past={state} /></span>{/if}</span>
             <span class="name"><strong class="cut">{service.Name}</strong><Kind kind={service.Kind} proxied={service.ProxyFor?.[0]} /><Flapping past={state} /></span>
             <span class="tags cut">{(service.Tags ?? []).join(" · ")}</span>
-            <span class="wide number"><Availability share={state?.Availability} /></span>
+            <span class="wide number"><Availability share={health === "none" ? null : state?.Availability} /></span>
             <span class="faint number">
               {state && state.Healthy < state.Instances ? t("some", { healthy: state.Healthy, n: state.Instances }) : service.InstanceCount}
             </span>

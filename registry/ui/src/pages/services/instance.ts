@@ -1,4 +1,4 @@
-import { metaOf, endpoint, healthOf, type Instance } from "../../lib/catalog";
+import { metaOf, endpoint, healthOfInstance, type Instance } from "../../lib/catalog";
 import { searchable } from "../../lib/filter";
 import type { Health } from "../../lib/health";
 
@@ -21,7 +21,7 @@ export function rowOf(instance: Instance): Row {
   return {
     id: idOf(instance),
     instance,
-    health: healthOf(Checks),
+    health: healthOfInstance(Service, Checks),
     endpoint: address,
     text: searchable([Node.Node, Service.ID, address, ...(Service.Tags ?? []), ...meta, ...checks]),
   };

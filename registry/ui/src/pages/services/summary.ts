@@ -1,4 +1,4 @@
-import type { ServiceState } from "../../lib/capacity";
+import { passesUnchecked, type ServiceState } from "../../lib/capacity";
 import { ofService, worst, type Health } from "../../lib/health";
 import type { Api } from "../../lib/schema";
 
@@ -10,7 +10,7 @@ export function worstOf(summary: Summary, state: ServiceState | undefined): Heal
   if (state?.Maintenance) return worst([state.Status]);
   if (summary.ChecksCritical) return "critical";
   if (summary.ChecksWarning) return "warning";
-  return summary.ChecksPassing ? "passing" : "none";
+  return summary.ChecksPassing && !passesUnchecked(state) ? "passing" : "none";
 }
 
 export function healthOf(summary: Summary, state: ServiceState | undefined): Health {

@@ -38,6 +38,7 @@ export const t = words(
     nodeChecks: "Node checks",
     dns: "Copy the DNS name",
     curl: "Copy the curl command",
+    unchecked: "Nothing checks {unchecked} of them. An instance without a check counts as healthy.",
     unfold: "Details of {id} on {node}",
   },
   {
@@ -77,6 +78,7 @@ export const t = words(
     nodeChecks: "节点检查",
     dns: "复制 DNS 名称",
     curl: "复制 curl 命令",
+    unchecked: "其中 {unchecked} 个没有任何检查。没有检查的实例视为健康。",
     unfold: "{node} 上 {id} 的详情",
   },
 );
