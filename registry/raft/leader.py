@@ -507,6 +507,7 @@ class Leader:
         if reply.round < progress.since_round:
             return
         progress.last_index = reply.last_index
+        progress.is_blank = not reply.last_index
         if not reply.success:
             last = log.last_index_with_term_up_to(reply.conflict_term, reply.conflict_index)
             progress.refused(reply.rejected_prev, retry_from=last + 1)
@@ -525,6 +526,7 @@ class Leader:
 
     def handle_heartbeat_reply(self, reply: HeartbeatReply, progress: Progress) -> None:
         progress.last_index = reply.last_index
+        progress.is_blank = not reply.last_index
         log = self._replica.log
         progress.heartbeat_answered()
         is_waiting = progress.state is ProgressState.REPLICATE and progress.match < log.last_index

@@ -79,6 +79,7 @@ class ProgressView(msgspec.Struct, frozen=True):
     is_voter: bool
     is_departing: bool
     condition: EngineCondition = EngineCondition()
+    is_blank: bool = False
 
 
 @dataclass(slots=True)
@@ -97,6 +98,7 @@ class Progress:
     acked_round: int = 0  # highest heartbeat round that the peer has answered
     commit_sent: int = 0  # highest commit index sent to the peer
     last_index: int = 0  # the last index that the peer has reported; only a hint
+    is_blank: bool = False  # whether the peer's last reply reported an empty log
     since_round: int = 0  # ignore replies to earlier rounds: the peer may have restarted since
     departs_at: int = 0  # tick at which a removed peer is dropped; 0 = not removed
     # The engine problems that the peer last reported.
@@ -198,6 +200,7 @@ class Progress:
             match=self.match,
             next=self.next,
             last_index=self.last_index,
+            is_blank=self.is_blank,
             inflight=len(self.inflight),
             ticks_since_heard=now - self.heard_at,
             is_voter=is_voter,

@@ -63,6 +63,7 @@ def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
         agent_check(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
         ),
+        agent_check(name="state", run=partial(incoming_state, server)),
         agent_check(name="tasks", run=partial(failing_tasks, server)),
         agent_check(name=TLS, run=partial(rejected_certificate, server)),
         agent_check(name="tokens", run=TokenCheck(server).run, where="leader"),
@@ -219,6 +220,30 @@ async def failing_tasks(server: Server, caller: Caller) -> list[Finding]:
     ]
 
 
+_LET_IT_RUN = (
+    "Keep it running: a large state takes minutes. If it makes no progress, see its log and the "
+    "leader's."
+)
+
+
+async def incoming_state(server: Server, caller: Caller) -> list[Finding]:
+    """Report how far this server's snapshot is, and on the leader which servers wait for one."""
+    names = server.members.server_names()
+    found = {
+        names.get(peer, peer): "waits for a copy of the state"
+        for peer, view in server.driver.followers().items()
+        if view.waits_for_state
+    }
+    if progress := server.driver.snapshot_progress():
+        found[caller.agent.node_name] = progress
+    return [
+        Finding(
+            severity="note", text=f"{name} {text}.", remedy=_LET_IT_RUN, node=name, is_public=True
+        )
+        for name, text in sorted(found.items())
+    ]
+
+
 async def agents(server: Server, caller: Caller) -> list[Finding]:
     """Report running agents that refuse requests or cannot reach the leader."""
     refusing = [
@@ -231,6 +256,10 @@ async def agents(server: Server, caller: Caller) -> list[Finding]:
         )
         for name, reason in sorted(server.syncs.refusing_agents().items())
     ]
+    # A server without the state cannot report yet. The check `state` names it.
+    names = server.members.server_names()
+    followers = server.driver.followers()
+    waiting = {names.get(peer) for peer, view in followers.items() if view.waits_for_state}
     return refusing + [
         Finding(
             severity="warning",
@@ -241,5 +270,5 @@ async def agents(server: Server, caller: Caller) -> list[Finding]:
             node=name,
             is_public=True,
         )
-        for name in sorted(server.syncs.silent_agents())
+        for name in sorted(set(server.syncs.silent_agents()) - waiting)
     ]

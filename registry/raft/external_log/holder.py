@@ -245,6 +245,7 @@ class LeaseHolder:
             progress.heard_at = self._replica.now
             progress.match = min(reply.last_index, log.last_index)
             progress.condition = reply.condition
+            progress.is_blank = not reply.last_index
             if log.first_index <= reply.wanted_index <= log.last_index:
                 self._replica.send(
                     relayed_entries(self._replica, reply.sender, reply.wanted_index, BATCH_ENTRIES)

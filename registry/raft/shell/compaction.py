@@ -191,6 +191,17 @@ class Compaction:
         is_first = self._parts.log.is_founding and meta.configuration.segment.number > 0
         return is_first or meta.index > self._state.core.commit_index
 
+    def progress(self) -> str:
+        """Say how far this server is with a snapshot that it needs, or return "" without one."""
+        if self._offering.locked():
+            return "has received a snapshot of the state, and is installing it"
+        incoming = self._parts.snapshots.incoming
+        if incoming is None or not self.is_needed(incoming.meta):
+            return ""
+        size = max(1, incoming.meta.size)
+        share = f"{100 * incoming.offset // size}% of {size / 1e6:,.1f} MB"
+        return f"is receiving a snapshot of the state, and has {share}"
+
     def _acknowledge_chunk(
         self, sender: str, meta: SnapshotMeta, offset: int, refused: bool
     ) -> None:

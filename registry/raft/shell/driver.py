@@ -115,7 +115,7 @@ class RaftDriver:
         self._proposals = proposals = Proposals(settings, inbox.wake, metrics)
         self._reads = reads = WaitingReads()
         applier = Applier(state, machine, inbox, proposals, reads, metrics)
-        compaction = Compaction(parts, state, inbox)
+        self._compaction = compaction = Compaction(parts, state, inbox)
         self._commit = commit = GroupCommit(parts, compaction, inbox.wake, metrics.time_sync)
         self._segments = segments = SegmentWork(
             parts, inbox, self.change_configuration, compaction.offer
@@ -485,6 +485,10 @@ class RaftDriver:
     def followers(self) -> dict[str, FollowerView]:
         """The leader's view of each peer in the configuration; empty on other servers."""
         return follower_views(self._state.core, self._log, self._settings.tick_ms)
+
+    def snapshot_progress(self) -> str:
+        """How far this server is with receiving a snapshot; "" if it receives none."""
+        return self._compaction.progress()
 
     def last_contact_ms(self) -> int:
         """Milliseconds since the last message from a leader: 0 on the leader itself, `NEVER_MS` if

@@ -12,6 +12,7 @@ from registry.errors import EngineUnavailable
 from registry.hooks import EngineDescription
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, EngineCondition, VotingRole
+from registry.raft.progress import ProgressState
 from registry.raft.ready import RaftRole
 from registry.values.reporting.publisher import Publisher
 
@@ -39,6 +40,10 @@ _LEFT_BEHIND_REASON = (
 )
 
 
+#: A peer that is busy with a snapshot may answer late. It counts as answering for this long.
+_ANSWERING_MS = 5000
+
+
 class FollowerView(msgspec.Struct, frozen=True):
     """The leader's view of a peer.
 
@@ -51,6 +56,13 @@ class FollowerView(msgspec.Struct, frozen=True):
     silence_ms: int
     is_voter: bool
     condition: EngineCondition = EngineCondition()
+    #: Whether the peer's log is empty, or ends before the first entry that the leader still has.
+    lacks_state: bool = False
+
+    @property
+    def waits_for_state(self) -> bool:
+        """Whether the peer answers the leader, and has no usable state yet."""
+        return self.lacks_state and self.silence_ms < _ANSWERING_MS
 
 
 class LogStatus(msgspec.Struct, frozen=True):
@@ -184,6 +196,7 @@ def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, Fo
             silence_ms=int(max(0, progress.ticks_since_heard - beat_ticks) * tick_ms),
             is_voter=progress.is_voter,
             condition=progress.condition,
+            lacks_state=progress.is_blank or progress.state is ProgressState.SNAPSHOT,
         )
         for peer, progress in core.progress.items()
         if not progress.is_departing

@@ -55,6 +55,8 @@ class SnapshotStore(ABC):
 
     def __init__(self) -> None:
         self.metas: dict[str, SnapshotMeta] = {}  # by id
+        #: The snapshot that is being received, from a leader or from a log engine.
+        self.incoming: IncomingSnapshot | None = None
 
     def latest(self) -> SnapshotMeta | None:
         """The newest snapshot, None without one. Does not block."""
@@ -93,7 +95,8 @@ class SnapshotStore(ABC):
 
     def receive(self, meta: SnapshotMeta) -> IncomingSnapshot:
         """Start to receive the snapshot `meta`."""
-        return self.build(meta)
+        self.incoming = incoming = self.build(meta)
+        return incoming
 
     def prune(self, keep: frozenset[str]) -> None:
         """Delete all but the newest `RETAINED` snapshots and those in `keep`."""
@@ -153,10 +156,16 @@ class IncomingSnapshot:
             self.abort()  # delete the file, which may have filled the disk
             raise
         self._owner.metas[meta.id] = meta
+        self._end()
         return meta
 
     def abort(self) -> None:
+        self._end()
         self._owner.discard(self._file)
+
+    def _end(self) -> None:
+        if self._owner.incoming is self:
+            self._owner.incoming = None
 
 
 def new_snapshot_id(term: int, index: int) -> str:
@@ -223,7 +232,8 @@ class FileSnapshots(SnapshotStore):
             raise DiskFull(
                 f"no room to install a snapshot of {meta.size} bytes: {free} bytes are free"
             )
-        return self.build(meta, _INCOMING)
+        self.incoming = incoming = self.build(meta, _INCOMING)
+        return incoming
 
     def build(self, meta: SnapshotMeta, prefix: str = _BUILDING) -> IncomingSnapshot:
         path = self._root / (prefix + meta.id)

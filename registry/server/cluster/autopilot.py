@@ -124,6 +124,8 @@ def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
     if server_id == inputs.leader_id:
         return None
     follower = inputs.followers.get(server_id)
+    if follower is not None and follower.waits_for_state:
+        return "it waits for a copy of the state; `registry status` shows how far that is"
     if follower is None or not follower.match:
         return (
             "it has accepted no entry of this leader; see its log, and empty its data directory if "

@@ -6,6 +6,7 @@ import asyncio
 import base64
 import re
 import shutil
+import threading
 from contextlib import AsyncExitStack
 from datetime import timedelta
 from pathlib import Path
@@ -25,14 +26,17 @@ from registry.calls.self_checks import (
 )
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, Unavailable
-from registry.hooks import Finding, KvValidator, PluginContext, SelfCheck, hookimpl
+from registry.hooks import Finding, KvValidator, LogEngine, PluginContext, SelfCheck, hookimpl
+from registry.raft.messages import SnapshotMeta
+from registry.raft.shell.snapshots import IncomingSnapshot, SnapshotStore
 from registry.server.acl.authorizer import ResolvedToken
-from registry.server.cluster import agent_syncs
+from registry.server.cluster import agent_syncs, autopilot
 from registry.server.datacenters import DatacenterClients
 from registry.state.acl.grants import permissions_of
 from registry.testing.command_line import Stub
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
+from registry.testing.memory_engine import MemoryEngine
 from registry.values.kv_versions import KvVersions
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
@@ -205,6 +209,63 @@ async def test_a_client_with_another_authority_is_not_green(
         [finding] = await agent.until(PATH, lambda it: len(it) == 1)
         assert (finding["Node"], "ca_file" in finding["Remedy"]) == ("b", True)
         assert await agent.run_command(ROOT, "status") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["raft", "shared"])
+async def test_a_blank_server_is_said_to_wait_for_the_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, engine: str
+) -> None:
+    may_write, may_install = threading.Event(), threading.Event()
+    write, validate = IncomingSnapshot.write, SnapshotStore.validate
+
+    def slow_write(snapshot: IncomingSnapshot, data: bytes) -> None:
+        if snapshot.meta.checksum:  # the sender's own copy has none yet
+            may_write.wait()
+        write(snapshot, data)
+
+    def slow_validate(store: SnapshotStore, meta: SnapshotMeta) -> None:
+        may_install.wait()
+        validate(store, meta)
+
+    def texts(findings: list[Any]) -> str:
+        return " ".join(each["Text"] for each in findings)
+
+    class Engines:
+        shared = MemoryEngine()
+
+        @hookimpl
+        def registry_log_engines(self) -> list[LogEngine]:
+            return [LogEngine(name="shared", open=lambda _, name: self.shared.open(name))]
+
+    monkeypatch.setattr(IncomingSnapshot, "write", slow_write)
+    monkeypatch.setattr(SnapshotStore, "validate", slow_validate)
+    monkeypatch.setattr(agent_syncs, "UNCONNECTED_S", 0)
+    monkeypatch.setattr(runner, "CHECK_S", 0.3)  # other checks of the blank server wait in vain
+    monkeypatch.setattr(autopilot, "ACT_INTERVAL_S", 0.1)
+    keys: dict[str, Any] = {"server": True, "log_engine": engine}
+    if engine == "raft":
+        keys |= {"raft_snapshot_threshold": 1, "raft_snapshot_interval": "100ms"}
+        keys |= {"raft_trailing_logs": 1}
+    caplog.set_level("INFO", "registry.raft")
+    async with AsyncExitStack() as stack:
+        leader = member(tmp_path / "a", keys | {"bootstrap": True}, None, {"engines": Engines()})
+        agent = Guarded(first := await stack.enter_async_context(leader))
+        await agent.until("catalog/nodes", bool)
+        await until(lambda: engine != "raft" or "compacted the log" in caplog.text)
+        await stack.enter_async_context(member(tmp_path / "b", keys, first, {"engines": Engines()}))
+        stack.callback(may_write.set)
+        stack.callback(may_install.set)
+
+        seen = texts(await agent.until(PATH, lambda it: "and has 0% of" in texts(it)))
+        assert "b waits for a copy of the state." in seen
+        assert "cannot reach the leader" not in seen
+        await until(lambda: "no vote, because it waits for a copy of the state" in caplog.text)
+        may_write.set()
+        await agent.until(PATH, lambda it: "is installing it" in texts(it))
+        may_install.set()
+        await agent.until(PATH, lambda it: "the state" not in texts(it))
+    assert "empty its data directory" not in caplog.text
 
 
 async def test_a_client_that_cannot_write_its_enforced_audit_log_is_named(
