@@ -26,6 +26,7 @@ from registry.hooks import (
 )
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
+from registry.values.definitions import WatchDefinition
 
 
 class Passing:
@@ -164,7 +165,7 @@ async def test_registry_watch_handlers(plugins: Plugins) -> None:
     plugins.add("mine", Plugin())
     handler = plugins.watch_handler("collect")
     assert handler is not None
-    await handler.create({}, None)(7, b"[]")
+    await handler.create({}, WatchDefinition(type="key", key="a"))(7, b"[]")
     assert seen == [(7, b"[]")]
     assert reported(plugins, "mine")["Calls"] == 3  # the hook, `create` and the handler
 

@@ -22,6 +22,7 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.plugins import Plugins
+from registry.values.definitions import WatchDefinition
 from support.plugins.kinds import Kinds
 from support.plugins.plugin_context import mark_started
 
@@ -154,7 +155,7 @@ async def test_a_handler_runs_on_its_plugins_loop(plugins: Plugins) -> None:
     plugins.add("mine", Kinds(create))
     kind = plugins.watch_handler("mine")
     assert kind is not None
-    await kind.create({}, None)(7, b"[]")
+    await kind.create({}, WatchDefinition(type="key", key="a"))(7, b"[]")
     assert calls == [(7, b"[]", "plugin-mine")]
 
 
