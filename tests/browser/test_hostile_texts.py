@@ -144,7 +144,7 @@ def test_the_copied_curl_command_is_only_that(
     name = "../x'&id&'"
     register(agent.client, name)
     page = open_window(permissions=["clipboard-read", "clipboard-write"])
-    page.goto("services")
+    page.goto("services?health=none")  # the whole list draws only its first rows
     page.get_by_role("link", name=name).click()
     page.get_by_role("button", name="curl").click()
     command = page.evaluate("navigator.clipboard.readText()")

@@ -200,7 +200,7 @@ def test_rotation_and_a_missing_key(tmp_path: Path) -> None:
     with guarded_thread(tmp_path, "a", *SERVER) as agent:
         assert "set secrets.key_file" in agent.send("GET /v1/appconfig/new").text
         assert "set secrets.key_file" in agent.send("PUT /v1/release/apply", body=body).text
-    with guarded_thread(tmp_path, "a", *SERVER, acl={}) as agent:
+    with guarded_thread(tmp_path, "a", *SERVER, acl={"enabled": False}) as agent:
         assert agent.send("GET /v1/appconfig/new").status == 403
         assert "set acl.enabled" in agent.send("PUT /v1/release/apply", body=body).text
     assert TEXT.encode() not in inflated(files(tmp_path))
