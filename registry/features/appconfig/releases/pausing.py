@@ -170,8 +170,8 @@ def _pause(attempt: Attempt, draft: AppDraft) -> None:
         draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
     text = (
         "new files are now paused, so that no commit brings the rolled-back values back. "
-        "Revert these values in your files, and apply or push that change. If you correct them "
-        f"instead, also run `registry release resume {draft.app}`"
+        "Revert or correct these values in your files, and apply or push that change. After a "
+        "correction, the result names one more step"
     )
     attempt.plan.warnings.append(f"{draft.app}: {text}")
 
