@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from registry.state.level import OLDEST_LEVEL
 from simulation.cluster.cluster import Cluster
 from simulation.faults import links, processes
 from simulation.world.substitutes import PRETENDED_LEVEL
@@ -59,7 +60,7 @@ async def broken_start(cluster: Cluster) -> None:
 async def old_start(cluster: Cluster) -> None:
     """Some servers begin at a lower feature level, until `members.rolling_upgrade` lifts them."""
     for server in cluster.servers:
-        server.installed_level = cluster.rng.randint(1, PRETENDED_LEVEL)
+        server.installed_level = cluster.rng.randint(OLDEST_LEVEL, PRETENDED_LEVEL)
     await plain_start(cluster)
 
 
