@@ -4,7 +4,7 @@ A running server keeps its code and its plugins, while an upgrade moves a link t
 a new process of that build performs the first step of a start (`registry.app.agent.try_start`).
 That takes too long for `status`, whose check `restart` judges with the running code.
 
-The question travels as a call of the built-in plugin, because that is how 0.9.1 asks and answers.
+The question travels as a call of the built-in plugin, because that is how 0.10 asks and answers.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from registry.agent.process.listening import PortUse
 from registry.agent.process.startup import BROKEN_PLUGIN, TRIAL_REPORT
 from registry.calls.base import decode
 from registry.config.flags import parse_agent_flags
-from registry.errors import ConfigError, NoPath, PermissionDenied, RegistryError, Rejected
+from registry.errors import ConfigError, NoPath, PermissionDenied, RegistryError
 from registry.plugins.discovery import GROUP, in_directories
 from registry.runtime.own_directory import next_start
 from registry.runtime.process_names import named
@@ -82,8 +82,6 @@ async def ask_for_trial(caller: Caller, node: str) -> Trial:
         return decode(await caller.ask(trial_call(node)), Trial)
     except (NoPath, PermissionDenied):
         raise
-    except Rejected:  # a server of 0.9.0 does not know the call
-        return Trial()
     except RegistryError as error:
         return _undecided(node, str(error))
 
